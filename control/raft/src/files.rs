@@ -8,7 +8,7 @@ use std::{
     fs::{File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
     os::unix::fs::{FileExt, OpenOptionsExt},
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -18,7 +18,9 @@ use std::{
 
 use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
-use rustix::io::Errno;
+use rustix::{fs::FallocateFlags, io::Errno};
+
+use crate::direct::Appender;
 
 /// Opens a file for reading and writing, which nobody else can read; makes an empty one if it is not there.
 pub(crate) fn open_private(path: &Path) -> io::Result<File> {
@@ -119,6 +121,7 @@ pub(crate) struct LogFiles {
 /// An open log file.
 pub(crate) struct LogFile {
     file: File,
+    path: PathBuf,
     health: Arc<FileHealth>,
     cuts: Cuts,
 }
@@ -153,16 +156,22 @@ impl Drop for Cut {
     }
 }
 
-/// A position in an open log file, for reading or writing.
+/// A position in an open log file, for reading.
 pub(crate) struct Cursor {
     file: Arc<LogFile>,
     offset: u64,
 }
 
+/// The end of a log file, for writing.
+pub(crate) struct Writer {
+    at: Cursor,
+    appender: Appender,
+}
+
 impl FileSystem for LogFiles {
     type Handle = LogFile;
     type Reader = Cursor;
-    type Writer = Cursor;
+    type Writer = Writer;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<LogFile> {
         if self.health.fault_space.load(Ordering::Relaxed) {
@@ -179,6 +188,7 @@ impl FileSystem for LogFiles {
         })?;
         Ok(LogFile {
             file,
+            path: path.as_ref().to_owned(),
             health: self.health.clone(),
             cuts: self.cuts.clone(),
         })
@@ -188,9 +198,10 @@ impl FileSystem for LogFiles {
         let file = OpenOptions::new()
             .read(true)
             .write(perm == Permission::ReadWrite)
-            .open(path)?;
+            .open(&path)?;
         Ok(LogFile {
             file,
+            path: path.as_ref().to_owned(),
             health: self.health.clone(),
             cuts: self.cuts.clone(),
         })
@@ -212,8 +223,11 @@ impl FileSystem for LogFiles {
         Ok(Cursor { file, offset: 0 })
     }
 
-    fn new_writer(&self, file: Arc<LogFile>) -> io::Result<Cursor> {
-        Ok(Cursor { file, offset: 0 })
+    fn new_writer(&self, file: Arc<LogFile>) -> io::Result<Writer> {
+        Ok(Writer {
+            appender: Appender::new(&file.path),
+            at: Cursor { file, offset: 0 },
+        })
     }
 }
 
@@ -277,21 +291,21 @@ impl Read for Cursor {
     }
 }
 
-impl Write for Cursor {
+impl Write for Writer {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        let health = &self.file.health;
+        let LogFile { file, health, .. } = &*self.at.file;
         let result = if health.fault_space.load(Ordering::Relaxed) {
             Err(io::Error::from(io::ErrorKind::StorageFull))
         } else if health.fault_read_only.load(Ordering::Relaxed) {
             Err(io::Error::from(io::ErrorKind::ReadOnlyFilesystem))
         } else {
-            self.file.file.write_at(buf, self.offset)
+            self.appender.append(file, buf, self.at.offset)
         };
         match result {
-            Ok(written) => {
-                health.written.fetch_add(written as u64, Ordering::Relaxed);
-                self.offset += written as u64;
-                Ok(written)
+            Ok(()) => {
+                health.written.fetch_add(buf.len() as u64, Ordering::Relaxed);
+                self.at.offset += buf.len() as u64;
+                Ok(buf.len())
             }
             Err(error) if is_shortage(&error) => {
                 health.no_space.store(true, Ordering::Relaxed);
@@ -318,24 +332,28 @@ impl Seek for Cursor {
     }
 }
 
-impl WriteExt for Cursor {
+impl Seek for Writer {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.at.seek(to)
+    }
+}
+
+impl WriteExt for Writer {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
-        self.file.file.set_len(offset as u64)?;
-        self.offset = offset as u64;
+        self.at.file.file.set_len(offset as u64)?;
+        self.at.offset = offset as u64;
+        self.appender.resized(offset as u64);
         Ok(())
     }
 
-    /// Reserves space ahead, so that an fsync writes data and no new metadata. Only a wish: the engine logs a
-    /// refusal and goes on.
+    /// Reserves space ahead, so that an fsync need not write a new length. Only a wish: the engine logs a refusal and goes on.
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        match rustix::fs::fallocate(
-            &self.file.file,
-            rustix::fs::FallocateFlags::empty(),
-            offset as u64,
-            size as u64,
-        ) {
-            Err(Errno::OPNOTSUPP) | Ok(()) => Ok(()),
-            Err(error) => Err(error.into()),
+        let (offset, size) = (offset as u64, size as u64);
+        match rustix::fs::fallocate(&self.at.file.file, FallocateFlags::empty(), offset, size) {
+            Ok(()) => self.appender.resized(offset + size),
+            Err(Errno::OPNOTSUPP) => {}
+            Err(error) => return Err(error.into()),
         }
+        Ok(())
     }
 }

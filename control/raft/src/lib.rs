@@ -14,6 +14,7 @@
 mod causes;
 mod confirmed;
 pub mod core;
+mod direct;
 mod disk;
 mod driver;
 mod files;

@@ -1,0 +1,189 @@
+//! Appending to a log file past the page cache (`O_DIRECT`, open(2)), into blocks that have been written before.
+//!
+//! Space from fallocate(2) is marked as unwritten: the fsync of a record that begins a new block has to write that mark as well, and
+//! on most file systems a journal. So a short record takes zeros along, and the next ones only overwrite. And what is fsynced at
+//! once gains nothing by the page cache, whose write-back is most of an fsync's processor time.
+//!
+//! ```text
+//!   │ block             │ block             │ block             │
+//!   │ earlier │ the record        │ zeros   │ zeros, ahead      │ reserved, unwritten
+//!   └──────────────────── one write ────────────────────────────┘
+//! ```
+//!
+//! The file reads as it would without this: reserved space is zeros, and the page cache too writes a last block again and again.
+//! Nothing is durable before the fsync. Reads stay with the page cache, from which Linux drops what a direct write covers.
+
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{Mode, OFlags};
+
+/// What offsets, lengths and addresses are multiples of. A disk with larger sectors refuses, and is written as usual.
+const BLOCK: usize = 4096;
+/// Zeros that a record takes along: for some hundred short ones, and no long wait on a slow disk.
+const AHEAD: usize = 128 << 10;
+/// Longest record that takes zeros along. For longer ones, writing all blocks twice costs more than their marks.
+const SHORT: usize = AHEAD / 4;
+/// Longest record that is written here; it bounds the buffer.
+const LONGEST: usize = 256 << 10;
+
+enum Descriptor {
+    /// Opened with the first record: when a file is begun, the engine may need the last free descriptor itself.
+    Unopened(PathBuf),
+    Open(File),
+    Refused,
+}
+
+/// Writes at the end of one file.
+pub(crate) struct Appender {
+    descriptor: Descriptor,
+    /// Where reserved space ends. Zeros beyond would make the file longer than the engine knows.
+    reserved: u64,
+    /// Where the blocks end that were written.
+    written: u64,
+    /// Where the last record ended, and what its last block has up to there.
+    end: u64,
+    tail: Vec<u8>,
+    buffer: Vec<u8>,
+}
+
+impl Appender {
+    pub fn new(path: &Path) -> Self {
+        Self {
+            descriptor: Descriptor::Unopened(path.to_owned()),
+            reserved: 0,
+            written: 0,
+            end: 0,
+            tail: Vec::new(),
+            buffer: Vec::new(),
+        }
+    }
+
+    /// Tells that the file has `length` bytes now, with space for all of them.
+    pub fn resized(&mut self, length: u64) {
+        self.reserved = length;
+        self.written = self.written.min(length);
+    }
+
+    /// Writes `record` at `offset` of `file`, behind which there is nothing to keep. Directly where that can be done, else as usual.
+    ///
+    /// # Errors
+    /// Those of pwrite(2); a part may have been written.
+    pub fn append(&mut self, file: &File, record: &[u8], offset: u64) -> io::Result<()> {
+        match self.append_directly(file, record, offset) {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.refused(&error),
+            Err(error) => return Err(error),
+        }
+        self.end = 0;
+        self.tail.clear();
+        file.write_all_at(record, offset)
+    }
+
+    fn append_directly(&mut self, file: &File, record: &[u8], offset: u64) -> io::Result<bool> {
+        let earlier = (offset % BLOCK as u64) as usize;
+        let (start, filled) = (offset - earlier as u64, earlier + record.len());
+        let room = usize::try_from(self.reserved.saturating_sub(start)).unwrap_or(usize::MAX) / BLOCK * BLOCK;
+        let mut length = filled.next_multiple_of(BLOCK);
+        if record.len() > LONGEST || length > room {
+            return Ok(false);
+        }
+        if start + length as u64 > self.written && record.len() <= SHORT {
+            length = room.min(length + AHEAD);
+        }
+        self.open();
+        let Descriptor::Open(direct) = &self.descriptor else {
+            return Ok(false);
+        };
+        let blocks = aligned(&mut self.buffer, length);
+        if self.end == offset {
+            blocks[..earlier].copy_from_slice(&self.tail);
+        } else {
+            file.read_exact_at(&mut blocks[..earlier], start)?;
+        }
+        blocks[earlier..filled].copy_from_slice(record);
+        blocks[filled..].fill(0);
+        direct.write_all_at(blocks, start)?;
+        self.written = self.written.max(start + length as u64);
+        self.end = start + filled as u64;
+        blocks[filled / BLOCK * BLOCK..filled].clone_into(&mut self.tail);
+        Ok(true)
+    }
+
+    fn open(&mut self) {
+        if let Descriptor::Unopened(path) = &self.descriptor {
+            let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+            match rustix::fs::open(path, flags, Mode::empty()) {
+                Ok(direct) => self.descriptor = Descriptor::Open(direct.into()),
+                Err(error) => self.refused(&error.into()),
+            }
+        }
+    }
+
+    fn refused(&mut self, error: &io::Error) {
+        tracing::debug!(%error, "this file of the log is written through the page cache");
+        self.descriptor = Descriptor::Refused;
+    }
+}
+
+/// `length` bytes of `buffer` that begin at a block's address.
+fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
+    if buffer.len() < length + BLOCK {
+        *buffer = vec![0; length + BLOCK];
+    }
+    let skipped = buffer.as_ptr().addr().wrapping_neg() % BLOCK;
+    &mut buffer[skipped..skipped + length]
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+    use super::*;
+
+    #[test]
+    fn the_file_reads_as_if_it_had_been_written_as_usual() {
+        for seed in 0..20 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let named = tempfile::NamedTempFile::new().unwrap();
+            let (file, mut appender) = (named.as_file(), Appender::new(named.path()));
+            let (mut expected, mut end) = (Vec::new(), 0);
+            for step in 1..=60 {
+                if random.random_ratio(1, 6) {
+                    // Space is reserved, or the file is cut, also in what was written.
+                    let length = random.random_range(end - end.min(SHORT)..end + 3 * AHEAD);
+                    file.set_len(length as u64).unwrap();
+                    appender.resized(length as u64);
+                    expected.resize(length, 0);
+                    end = end.min(length);
+                }
+                let length = match random.random_range(0..10) {
+                    0 => random.random_range(SHORT..2 * LONGEST),
+                    1 => BLOCK - end % BLOCK,
+                    _ => random.random_range(1..BLOCK),
+                };
+                appender.append(file, &vec![step; length], end as u64).unwrap();
+                expected.resize(expected.len().max(end + length), 0);
+                expected[end..end + length].fill(step);
+                end += length;
+                let read = std::fs::read(named.path()).unwrap();
+                assert!(read == expected, "seed {seed}, step {step}");
+            }
+        }
+    }
+
+    #[test]
+    fn without_a_direct_descriptor_records_are_written_as_usual() {
+        let named = tempfile::NamedTempFile::new().unwrap();
+        let mut appender = Appender::new(&named.path().join("nowhere"));
+        appender.resized(1 << 20);
+        appender.append(named.as_file(), b"one ", 0).unwrap();
+        appender.append(named.as_file(), b"two", 4).unwrap();
+        assert_eq!(std::fs::read(named.path()).unwrap(), b"one two");
+    }
+}
