@@ -147,7 +147,7 @@ impl Cgroup {
     }
 
     fn limit(&self, resources: &LinuxResources) -> io::Result<()> {
-        let Some(unit) = &self.unit else {
+        let (Some(unit), Version::V2) = (&self.unit, self.version) else {
             return self.write_limits(resources);
         };
         let dir = &self.directories[0].1;

@@ -453,6 +453,10 @@ impl Cgroup {
         if self.unit.is_some() {
             return Ok(());
         }
+        self.make_directories()
+    }
+
+    fn make_directories(&self) -> io::Result<()> {
         for (controller, dir) in &self.directories {
             let mount = self.mount_of(dir);
             // A parent may vanish between two steps, removed with the last container in it: begin again.
@@ -532,7 +536,7 @@ impl Cgroup {
     /// thread is moved with it. v2 has this for threads of threaded cgroups only. Source: Linux 5.7,
     /// cgroup_procs_write_start.
     pub fn doors(&self) -> io::Result<Vec<OwnedFd>> {
-        if self.version != Version::V1 {
+        if !self.has_doors() {
             return Ok(Vec::new());
         }
         self.directories
@@ -546,7 +550,7 @@ impl Cgroup {
 
     /// A process moves itself in by [`Cgroup::doors`].
     pub fn has_doors(&self) -> bool {
-        self.version == Version::V1
+        self.version == Version::V1 && self.unit.is_none()
     }
 
     /// The hierarchies as a process is in them that has moved itself in by [`Cgroup::doors`]. The kernel need not be asked, who would
@@ -575,13 +579,14 @@ impl Cgroup {
 
     /// Moves a process in.
     pub fn attach(&self, pid: u32) -> io::Result<()> {
-        if let Some(unit) = &self.unit {
-            return unit.attach(pid, self.directories[0].1.exists());
+        match &self.unit {
+            Some(unit) => self.attach_by_systemd(unit, pid),
+            None => self.attach_by_files(pid),
         }
-        for (_, dir) in &self.directories {
-            add(pid, dir)?;
-        }
-        Ok(())
+    }
+
+    fn attach_by_files(&self, pid: u32) -> io::Result<()> {
+        self.directories.iter().try_for_each(|(_, dir)| add(pid, dir))
     }
 
     /// Moves a process to where process `first` of the container is now (v2): one that has made cgroups below its own and

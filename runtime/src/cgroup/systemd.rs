@@ -1,4 +1,7 @@
 //! Cgroups that systemd makes: a transient scope per container (`--systemd-cgroup`).
+//!
+//! On v2 the container is in the scope itself, and systemd is told its limits. On v1 it is in a cgroup below, which systemd leaves alone:
+//! a scope's own rules for devices it would replace by "all are allowed" whenever it reloads.
 
 use std::{
     collections::HashMap,
@@ -17,6 +20,9 @@ use super::{
 };
 use crate::error::{Context, invalid};
 
+/// The container's cgroup in its scope, on v1.
+const BELOW: &str = "container";
+
 /// The scope of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Unit {
@@ -33,14 +39,16 @@ impl Cgroup {
     /// The cgroup of the unit that `path` (`slice:prefix:name`) names; systemd makes it with its first process.
     ///
     /// # Errors
-    /// For another path or a property that can't be read, and where systemd does not run or cgroup v2 is not in use.
+    /// For another path or a property that can't be read, and where systemd does not run; on v1 for all but root.
     pub(super) fn of_systemd(
         path: &str,
         id: &str,
         annotations: Option<&HashMap<String, String>>,
     ) -> io::Result<Self> {
         let top = Path::new(TOP);
-        if !top.join("cgroup.controllers").exists() || !runs() {
+        let (is_v2, system) = (top.join("cgroup.controllers").exists(), of_the_system());
+        // A user's manager has no controllers of v1.
+        if !runs() || !(is_v2 || system) {
             return Err(invalid(
                 "systemd cgroup flag passed, but systemd support for managing cgroups is not available",
             ));
@@ -57,7 +65,6 @@ impl Cgroup {
                 "expected cgroupsPath to be of format \"slice:prefix:name\" for systemd cgroups, got {path:?} instead"
             )));
         };
-        let system = of_the_system();
         let slice = match slice {
             "" if system => "system.slice",
             "" => "user.slice",
@@ -75,18 +82,43 @@ impl Cgroup {
         let relative = Path::new(above.trim_start_matches('/'))
             .join(expanded)
             .join(&name);
+        let mut unit = Unit {
+            slice: slice.to_owned(),
+            name,
+            system,
+            asked: asked(annotations)?,
+        };
+        let keep = relative.components().count().saturating_sub(1);
+        if is_v2 {
+            return Ok(Cgroup {
+                version: Version::V2,
+                directories: vec![(String::new(), top.join(&relative))],
+                keep,
+                path: relative,
+                unit: Some(unit),
+            });
+        }
+        // What systemd gives a scope by itself would hold beside the container's own limit.
+        unit.asked
+            .insert(0, ("TasksMax".to_owned(), Value::Number(u64::MAX)));
         Ok(Cgroup {
-            version: Version::V2,
-            directories: vec![(String::new(), top.join(&relative))],
-            keep: relative.components().count().saturating_sub(1),
-            path: relative,
-            unit: Some(Unit {
-                slice: slice.to_owned(),
-                name,
-                system,
-                asked: asked(annotations)?,
-            }),
+            keep,
+            unit: Some(unit),
+            ..Self::plan(&relative.join(BELOW).to_string_lossy(), true)?
         })
+    }
+
+    /// Moves a process into the cgroup of `unit`, which is begun if it is not there.
+    pub(super) fn attach_by_systemd(&self, unit: &Unit, pid: u32) -> io::Result<()> {
+        if self.version == Version::V2 {
+            return unit.attach(pid, self.directories[0].1.exists());
+        }
+        let exists = Path::new(TOP).join("systemd").join(&self.path).exists();
+        unit.attach(pid, exists)?;
+        if !exists {
+            self.make_directories()?;
+        }
+        self.attach_by_files(pid)
     }
 }
 
