@@ -1,17 +1,23 @@
 //! The server: listeners, TLS, connections, and its end.
 
 pub(crate) mod body;
-mod calm;
 mod resource;
 pub(crate) mod respond;
 mod route;
+mod shards;
 pub(crate) mod unsent;
 
-use std::{io, net::SocketAddr, os::fd::AsRawFd as _, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    os::fd::{AsFd as _, AsRawFd as _},
+    sync::Arc,
+    time::Duration,
+};
 
-use calm::Calm;
 pub(crate) use route::Call;
 use route::Peer;
+use shards::Shards;
 
 use hyper::service::service_fn;
 use hyper_util::{
@@ -21,8 +27,11 @@ use hyper_util::{
 use rustix::process::{Resource, getrlimit};
 use skiff_auth::{token::TokenError, token::Tokens};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::TlsAcceptor;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
 
 use crate::{
     Config, Join, Members, audit,
@@ -71,6 +80,9 @@ pub enum StartError {
     /// A listener.
     #[error("listen")]
     Listen(#[source] io::Error),
+    /// A thread, or what it waits with.
+    #[error("start the threads that serve connections")]
+    Threads(#[source] io::Error),
 }
 
 /// What all requests share.
@@ -84,6 +96,7 @@ pub(crate) struct App {
     pub(crate) members: Option<Arc<dyn Members>>,
     pub(crate) audit: Option<Arc<audit::Audit>>,
     pub(crate) stop: CancellationToken,
+    shards: Shards,
     /// The first objects are there.
     pub(crate) ready: tokio::sync::watch::Receiver<bool>,
 }
@@ -94,6 +107,8 @@ pub struct Server {
     addresses: Vec<SocketAddr>,
     stop: CancellationToken,
     tasks: TaskTracker,
+    /// Ends the shards, which outlast `stop` for the requests that are open.
+    _shards: DropGuard,
 }
 
 impl Server {
@@ -102,7 +117,7 @@ impl Server {
     /// background, and `/readyz` says so).
     ///
     /// # Errors
-    /// When a key can't be used or a listener is broken.
+    /// When a key can't be used, a listener is broken, or there is no thread to be had.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;
         let registry = Registry::new(Parts {
@@ -116,6 +131,8 @@ impl Server {
         });
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
+        let dropped = CancellationToken::new();
+        let _shards = dropped.clone().drop_guard();
         let (is_ready, mut ready) = tokio::sync::watch::channel(false);
         let mut tls = (*config.tls).clone();
         if tls.alpn_protocols.is_empty() {
@@ -137,6 +154,7 @@ impl Server {
                 .transpose()?
                 .map(Arc::new),
             stop: stop.clone(),
+            shards: Shards::start(&dropped).map_err(StartError::Threads)?,
             ready: ready.clone(),
         });
         let mut listeners = Vec::new();
@@ -170,6 +188,7 @@ impl Server {
             addresses,
             stop,
             tasks,
+            _shards,
         })
     }
 
@@ -206,14 +225,15 @@ async fn accept(listener: TcpListener, acceptor: TlsAcceptor, app: Arc<App>, tas
             () = stop.cancelled() => return,
             accepted = listener.accept() => accepted,
         };
-        match accepted {
+        match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
             Ok((stream, peer)) if is_spare(&stream) => {
                 drop(stream);
                 tracing::warn!(%peer, "too few descriptors are left: a connection is refused (ulimit -Hn)");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
             Ok((stream, peer)) => {
-                tasks.spawn(connection(stream, peer, acceptor.clone(), app.clone()));
+                let connection = connection(stream, peer, acceptor.clone(), app.clone());
+                app.shards.serve(tasks.track_future(connection));
             }
             Err(error) => {
                 tracing::warn!(%error, "accept failed");
@@ -224,30 +244,50 @@ async fn accept(listener: TcpListener, acceptor: TlsAcceptor, app: Arc<App>, tas
 }
 
 /// Whether a connection has one of the last descriptors: the kernel gives out the lowest that is free.
-fn is_spare(stream: &TcpStream) -> bool {
+fn is_spare(stream: &std::net::TcpStream) -> bool {
     let number = u64::try_from(stream.as_raw_fd()).unwrap_or_default();
     let limit = getrlimit(Resource::Nofile).current;
     limit.is_some_and(|limit| number + SPARE >= limit)
 }
 
-async fn connection(stream: TcpStream, peer: SocketAddr, acceptor: TlsAcceptor, app: Arc<App>) {
+async fn connection(stream: std::net::TcpStream, peer: SocketAddr, acceptor: TlsAcceptor, app: Arc<App>) {
+    let mut tls = match handshake(stream, &acceptor).await {
+        Ok(tls) => Box::new(tls),
+        Err(error) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
+    };
+    let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let remote = Arc::new(Peer::of(certificate, peer));
+    if remote.member(&app).is_none() {
+        return serve(tls, remote, app).await;
+    }
+    // Raft's messages are read by tasks of the shared runtime, and are not to wait behind clients.
+    let same = app.clone();
+    let moved = async move {
+        if let Err(error) = register_here(tls.get_mut().0) {
+            tracing::debug!(%peer, %error, "a member's connection is polled among those of clients");
+        }
+        serve(tls, remote, same).await;
+    };
+    app.shards.aside(Box::pin(moved)).await;
+}
+
+async fn handshake(stream: std::net::TcpStream, acceptor: &TlsAcceptor) -> io::Result<TlsStream<TcpStream>> {
+    let stream = TcpStream::from_std(stream)?;
     let _ = stream.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
     let handshake = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(TLS_BUFFER)));
-    let tls = match tokio::time::timeout(HANDSHAKE, handshake).await {
-        Ok(Ok(tls)) => tls,
-        Ok(Err(error)) => {
-            tracing::debug!(%peer, %error, "TLS handshake failed");
-            return;
-        }
-        Err(_) => return,
-    };
-    let certificate = tls
-        .get_ref()
-        .1
-        .peer_certificates()
-        .and_then(|chain| chain.first());
-    let remote = Arc::new(Peer::of(certificate, peer));
+    tokio::time::timeout(HANDSHAKE, handshake).await?
+}
+
+/// Has the caller's runtime poll a socket, instead of the one that did so far.
+fn register_here(stream: &mut TcpStream) -> io::Result<()> {
+    *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+    Ok(())
+}
+
+/// Answers the requests of a connection until it ends.
+async fn serve(tls: Box<TlsStream<TcpStream>>, remote: Arc<Peer>, app: Arc<App>) {
+    let peer = remote.address;
     let stop = app.stop.clone();
     let (revoking, key) = (app.clone(), remote.clone());
     let service = service_fn(move |request| {
@@ -270,14 +310,13 @@ async fn connection(stream: TcpStream, peer: SocketAddr, acceptor: TlsAcceptor, 
         .max_concurrent_streams(250)
         .keep_alive_interval(Duration::from_secs(30));
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(tls), service);
-    let connection = std::pin::pin!(connection);
-    let mut connection = Calm::new(connection);
+    let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
         ended = &mut connection => ended,
         // Watches that go on would tell more to whoever may know nothing any more.
         () = members::refused(&revoking, key.certificate()) => return,
         () = stop.cancelled() => {
-            connection.future.as_mut().graceful_shutdown();
+            connection.as_mut().graceful_shutdown();
             connection.await
         }
     };

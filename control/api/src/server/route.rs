@@ -52,6 +52,12 @@ impl Peer {
         &self.certificate
     }
 
+    /// Its id, if it is a member.
+    pub(super) fn member(&self, app: &App) -> Option<u64> {
+        let user = self.user.as_ref().ok()?.as_ref()?;
+        app.members.as_ref()?.member_of(user, &self.certificate.key)
+    }
+
     pub(super) fn of(certificate: Option<&CertificateDer<'_>>, address: SocketAddr) -> Self {
         let Some(leaf) = certificate else {
             return Self {
@@ -126,15 +132,14 @@ async fn answer(
         learn_roles(app, &info, &query).await?;
     }
     let certificate = peer.user.as_ref().map_err(Clone::clone)?;
-    let mut member = None;
-    if let (Some(members), Some(user)) = (&app.members, certificate) {
-        if let Some(why) = members.refused(&peer.certificate) {
-            let mut status = Status::unauthorized();
-            status.message = why;
-            return Err(status);
-        }
-        member = members.member_of(user, &peer.certificate.key);
+    if let (Some(members), Some(_)) = (&app.members, certificate)
+        && let Some(why) = members.refused(&peer.certificate)
+    {
+        let mut status = Status::unauthorized();
+        status.message = why;
+        return Err(status);
     }
+    let member = peer.member(app);
     let user = authn::authenticate(
         &app.registry,
         &app.tokens,
@@ -170,6 +175,24 @@ async fn answer(
     if members::is_ours(&call.info) {
         return Box::pin(members::answer(app, call, member)).await;
     }
+    if !may_take_long(&call.info) {
+        return dispatch(app, call).await;
+    }
+    let same = app.clone();
+    let answered = app
+        .shards
+        .aside(Box::pin(async move { dispatch(&same, call).await }));
+    answered
+        .await
+        .ok_or_else(|| Status::internal("the server is ending"))?
+}
+
+/// Whether a request is about all objects of a kind, or all kinds: more than other connections of its shard should wait for.
+fn may_take_long(info: &RequestInfo) -> bool {
+    matches!(info.verb, "list" | "watch" | "deletecollection") || info.path.starts_with("/openapi/")
+}
+
+async fn dispatch(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     if call.info.is_resource {
         return resource::answer(app, call).await;
     }

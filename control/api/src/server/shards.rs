@@ -1,0 +1,128 @@
+//! The threads that serve connections. Each has a runtime of its own and keeps a connection from its handshake to its end.
+//!
+//! A runtime whose workers steal from each other wakes a second one whenever a task becomes ready, in case there are more. For a
+//! client that waits for each answer there are none, and a sixth of its request's processor time went into that (`docs/performance.md`).
+//!
+//! The price is that a shard's connections wait for each other. So work that grows with the cluster is done [`Shards::aside`].
+
+use std::{io, num::NonZeroUsize, panic, sync::Arc, thread};
+
+use tokio::runtime::{Builder, Handle};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+/// Most shards. All writes meet in one log, which a few of them keep busy, and each thread costs memory.
+const MOST: usize = 4;
+
+/// A thread for each processor, and the runtime that the rest of the server shares.
+pub(crate) struct Shards {
+    /// Each connection holds a reference: their count is the shard's load.
+    shards: Vec<Arc<Handle>>,
+    shared: Handle,
+}
+
+impl Shards {
+    /// Starts the threads, which drop their tasks and end at `end`. The caller's runtime is the shared one.
+    ///
+    /// # Errors
+    /// When there is no thread or descriptor to be had.
+    pub fn start(end: &CancellationToken) -> io::Result<Self> {
+        let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        Self::with(processors.min(MOST), end)
+    }
+
+    fn with(count: usize, end: &CancellationToken) -> io::Result<Self> {
+        let shards = (0..count).map(|number| start_shard(number, end.clone()).map(Arc::new));
+        Ok(Self {
+            shards: shards.collect::<io::Result<_>>()?,
+            shared: Handle::current(),
+        })
+    }
+
+    /// Runs a connection on the shard that has the fewest. Its socket must be registered by the future, not before.
+    pub fn serve(&self, connection: impl Future<Output = ()> + Send + 'static) {
+        let least = self.shards.iter().min_by_key(|shard| Arc::strong_count(shard));
+        let shard = least.expect("there is one at least");
+        // Boxed, or the task would have room for it twice: as it is captured, and as it is awaited.
+        let (load, connection) = (shard.clone(), Box::pin(connection));
+        shard.spawn(async move {
+            connection.await;
+            drop(load);
+        });
+    }
+
+    /// Has the shared runtime do `work`, which ends when this is dropped. None when that runtime has ended.
+    ///
+    /// # Panics
+    /// When `work` does.
+    pub async fn aside<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        match AbortOnDropHandle::new(self.shared.spawn(work)).await {
+            Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
+            done => done.ok(),
+        }
+    }
+}
+
+fn start_shard(number: usize, end: CancellationToken) -> io::Result<Handle> {
+    // Built on its thread: a runtime can't be dropped within another one, as it would be here if there were no thread.
+    let (tell, told) = std::sync::mpsc::channel();
+    let run = move || match Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => {
+            drop(tell.send(Ok(runtime.handle().clone())));
+            runtime.block_on(end.cancelled());
+        }
+        Err(error) => drop(tell.send(Err(error))),
+    };
+    thread::Builder::new().name(format!("api-{number}")).spawn(run)?;
+    told.recv().map_err(io::Error::other)?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::pending, time::Duration};
+
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_are_spread_evenly_and_dropped_at_the_end() {
+        let end = CancellationToken::new();
+        let shards = Shards::with(2, &end).unwrap();
+        let (tell, mut told) = mpsc::unbounded_channel();
+        for expected in ["api-0", "api-1", "api-0", "api-1"] {
+            let tell = tell.clone();
+            shards.serve(async move {
+                tell.send(thread::current().name().unwrap().to_owned()).unwrap();
+                pending().await
+            });
+            assert_eq!(told.recv().await.unwrap(), expected);
+        }
+        drop(tell);
+        end.cancel();
+        assert_eq!(told.recv().await, None);
+    }
+
+    #[tokio::test]
+    async fn work_that_is_done_aside_holds_up_no_other_connection() {
+        let end = CancellationToken::new();
+        let shards = Arc::new(Shards::with(1, &end).unwrap());
+        let _end = end.drop_guard();
+        let (begin, begun) = oneshot::channel();
+        let (release, released) = std::sync::mpsc::channel();
+        let (finish, finished) = oneshot::channel();
+        let long = async move {
+            begin.send(()).unwrap();
+            released.recv_timeout(Duration::from_secs(60))
+        };
+        let same = shards.clone();
+        shards.serve(async move { finish.send(same.aside(long).await).unwrap() });
+        shards.serve(async move {
+            begun.await.unwrap();
+            release.send(()).unwrap();
+        });
+        assert_eq!(finished.await.unwrap(), Some(Ok(())));
+    }
+}
