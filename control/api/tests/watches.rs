@@ -232,3 +232,22 @@ async fn secrets_are_not_compressed_however_many_watch_them() -> anyhow::Result<
     cluster.stop().await;
     Ok(())
 }
+
+/// They are looked at some hundreds at a time, and of the first ones nothing is to be sent.
+#[tokio::test]
+async fn a_watch_begins_with_the_last_of_many_objects_when_it_selects_no_other() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let client = cluster.admin()?;
+    for number in 100..700 {
+        let metadata = json!({"name": format!("m{number}"), "labels": {"number": number.to_string()}});
+        client.post(MAPS, &json!({"metadata": metadata})).await?;
+    }
+    let initial = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+    let path = format!("{MAPS}?watch=true&labelSelector=number%3D699&{initial}");
+    let mut frames = Frames::open(&client, &path).await?;
+    let first = frames.next().await?.expect("the object");
+    assert_eq!(seen(&first), ("ADDED".to_owned(), 699));
+    assert_eq!(frames.next().await?.expect("their end")["type"], "BOOKMARK");
+    cluster.stop().await;
+    Ok(())
+}

@@ -25,7 +25,7 @@ use crate::Revision;
 /// The pause for each watcher and change: about the processor time that writing one small piece takes.
 const EACH: Duration = Duration::from_micros(5);
 /// Changes in a round that count. With more, what each delivery costs is bytes, and a longer pause saves nothing.
-const COUNTED: u32 = 5;
+const COUNTED: u32 = 8;
 /// Shorter pauses are none: timers are not finer.
 const SHORTEST: Duration = Duration::from_millis(1);
 /// However many they are: who watches is to be told well within a tenth of a second.

@@ -350,13 +350,21 @@ impl Watch {
     /// # Errors
     /// As [`next`](Self::next).
     pub fn read(&mut self, bytes: usize) -> Result<Vec<Event>, Error> {
+        self.read_until(Revision::MAX, bytes)
+    }
+
+    /// As [`read`](Self::read), and no further than revision `last`, which is not before the position.
+    ///
+    /// # Errors
+    /// As [`next`](Self::next).
+    pub fn read_until(&mut self, last: Revision, bytes: usize) -> Result<Vec<Event>, Error> {
         let mut events: Vec<Event> = Vec::new();
         let state = self.watched.state.read();
         if !self.may_read(&state)? {
             return Ok(events);
         }
         let mut size = 0;
-        let mut seen = state.revision.min(self.wake.bound());
+        let mut seen = state.revision.min(self.wake.bound()).min(last);
         for event in state.history.after(self.position) {
             if event.revision > seen {
                 break;

@@ -74,7 +74,8 @@ impl Change {
 
     /// Finds it in an event, whatever the event's form.
     pub fn of(event: &[u8]) -> anyhow::Result<Self> {
-        let mut parts = event.split(|byte| *byte == b'#').skip(1);
+        let mark = memchr::memchr(b'#', event).context("an event without a mark")?;
+        let mut parts = event[mark + 1..].split(|byte| *byte == b'#');
         let mut number = || -> anyhow::Result<u64> {
             let text = parts.next().context("an event without a mark")?;
             Ok(std::str::from_utf8(text)?.parse()?)

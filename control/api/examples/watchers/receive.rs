@@ -27,7 +27,7 @@ const MSG_TRUNC: i32 = 0x20;
 /// Most that is dropped with one call.
 const ROOM: usize = 256 << 10;
 /// How often connections are looked at.
-const LOOK: Duration = Duration::from_millis(10);
+const LOOK: Duration = Duration::from_millis(25);
 /// How long after everything has come.
 const LINGER: Duration = Duration::from_millis(300);
 /// What a connection holds between two looks, at the highest rate.
@@ -65,7 +65,7 @@ impl Form {
     /// The length of the first event in `bytes`, if it is whole.
     fn event(self, bytes: &[u8]) -> Option<usize> {
         let length = match self {
-            Self::Json => bytes.iter().position(|byte| *byte == b'\n')? + 1,
+            Self::Json => memchr::memchr(b'\n', bytes)? + 1,
             Self::Protobuf => 4 + u32::from_be_bytes(*bytes.first_chunk()?) as usize,
         };
         (length <= bytes.len()).then_some(length)

@@ -13,7 +13,10 @@ use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use skiff_resources::Resource;
 use skiff_store::{Entry, Range, Revision};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::{
+    task::{coop::consume_budget, yield_now},
+    time::{Instant, Sleep, sleep_until},
+};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use form::Form;
@@ -38,6 +41,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
 const PIECE: usize = 32 << 10;
 /// The same of what is compressed then: a tenth of it is left.
 const PACKED_PIECE: usize = 256 << 10;
+/// Objects that are looked at before other connections of the thread have their turn: a selector may pass over nearly all there are.
+const LOOKED_AT: usize = 256;
 
 /// What to watch.
 pub(crate) struct Request {
@@ -165,11 +170,17 @@ impl Running {
         if self.ended {
             return None;
         }
-        if let Some(piece) = self.next_initial() {
-            return Some(self.own(piece));
-        }
-        if self.ended {
-            return None;
+        while self.initial.is_some() || self.initial_end.is_some() {
+            let piece = self.next_initial();
+            if self.ended {
+                return None;
+            }
+            if self.initial.is_some() {
+                yield_now().await;
+            }
+            if let Some(piece) = piece {
+                return Some(self.own(piece));
+            }
         }
         loop {
             let watch = match &mut self.watch {
@@ -194,7 +205,7 @@ impl Running {
                 changed = watch.changed() => changed,
             };
             match changed.and_then(|()| self.piece()) {
-                Ok(piece) if piece.is_empty() => {}
+                Ok(piece) if piece.is_empty() => consume_budget().await,
                 Ok(piece) => return Some(piece),
                 Err(skiff_store::Error::Closed(_)) => {
                     self.ended = true;
@@ -209,10 +220,11 @@ impl Running {
         let mut out = BytesMut::new();
         if let Some(initial) = &self.initial {
             let left = initial.take(|entries| {
-                while out.len() < PIECE
-                    && let Some(entry) = entries.next()
-                {
+                for entry in entries.take(LOOKED_AT) {
                     self.form.initial(&mut out, &entry);
+                    if out.len() >= PIECE {
+                        break;
+                    }
                 }
                 entries.len()
             });
@@ -261,7 +273,9 @@ impl Running {
             watch.skip_to(known.until);
             known
         } else {
-            let events = watch.read(if packed { PACKED_PIECE } else { PIECE })?;
+            let next = (self.feed.as_ref()).and_then(|feed| shared.next_span(feed, from, packed));
+            let bytes = if packed { PACKED_PIECE } else { PIECE };
+            let events = watch.read_until(next.unwrap_or(Revision::MAX), bytes)?;
             let mut out = BytesMut::new();
             for event in &events {
                 if let Err(status) = self.form.change(&mut out, event) {

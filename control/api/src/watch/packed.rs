@@ -51,7 +51,8 @@ pub(super) struct Stream {
 
 impl Default for Packer {
     fn default() -> Self {
-        Self(DeflateEncoder::new(Vec::new(), Compression::fast()))
+        // Not the fastest level, which leaves several times as much: it is compressed once, and sent many times.
+        Self(DeflateEncoder::new(Vec::new(), Compression::default()))
     }
 }
 

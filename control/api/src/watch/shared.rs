@@ -3,10 +3,12 @@
 //! A **feed** is all who watch the same prefix with the same selectors in the same form. What a feed sees of the changes after a revision
 //! is a **span**: the first of its watchers that wants it makes it, the others get the same bytes. They are told of changes
 //! in rounds, so that their positions are the same. The youngest spans are kept.
+//!
+//! Whoever is at a position of its own, being late or new, makes a span only up to where a kept one begins, and shares from there. Else
+//! it would stay out of step until it has caught up, and what it makes for itself alone would make the others late as well.
 
 use std::{
-    collections::{HashMap, VecDeque},
-    hash::Hash,
+    collections::{BTreeMap, HashMap, VecDeque},
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
@@ -19,14 +21,16 @@ use skiff_store::Revision;
 
 use super::packed::{Packer, Part};
 
-/// Spans are kept up to so many bytes: a third of a second of a thousand changes of pods. Whoever is later makes its own.
+/// Plain spans are kept up to so many bytes, and so are packed ones: of a thousand changes of pods per second, a quarter of a second and
+/// some ten seconds. Whoever is later makes its own.
 const SPANS: usize = 1 << 20;
 /// Frames in protobuf, which several feeds may want of one change.
 const FRAMES: usize = 256 << 10;
 /// What an item weighs beside its bytes.
 const OVERHEAD: usize = 128;
-/// Watchers of a feed from which on compressing what they see costs less than sending it to all.
-const MANY: usize = 50;
+/// Watchers of a feed from which on compressing what they see costs less than sending it to all. Those who came before stay
+/// without, and at a thousand changes per second each of them is sent as much as forty others.
+const MANY: usize = 16;
 
 /// What all watchers of a feed have in common.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -49,11 +53,11 @@ pub(super) struct Span {
     pub(super) frames: Part,
 }
 
-/// A feed, a revision, and whether packed.
-type SpanKey = (u64, Revision, bool);
+/// Spans by their feed and the revision after which they begin.
+type Spans = Mutex<Recent<(u64, Revision), Span>>;
 
 /// Which frame of which change.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FrameKey {
     /// Address of the row.
     pub(super) resource: usize,
@@ -66,7 +70,9 @@ pub(super) struct FrameKey {
 pub(crate) struct Shared {
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
     next_feed: AtomicU64,
-    spans: Mutex<Recent<SpanKey, Span>>,
+    plain: Spans,
+    /// Apart from the plain ones, which are ten times as large and far cheaper to make again.
+    packed: Spans,
     frames: Mutex<Recent<FrameKey, Bytes>>,
     packer: Mutex<Packer>,
 }
@@ -76,7 +82,8 @@ impl Default for Shared {
         Self {
             feeds: Mutex::default(),
             next_feed: AtomicU64::new(0),
-            spans: Mutex::new(Recent::new(SPANS)),
+            plain: Mutex::new(Recent::new(SPANS)),
+            packed: Mutex::new(Recent::new(SPANS)),
             frames: Mutex::new(Recent::new(FRAMES)),
             packer: Mutex::default(),
         }
@@ -105,16 +112,27 @@ impl Shared {
 
     /// What the feed sees after `from`, if somebody made it.
     pub(super) fn span(&self, feed: &Arc<Feed>, from: Revision, packed: bool) -> Option<Span> {
-        self.spans.lock().get(&(feed.0, from, packed))
+        self.spans(packed).lock().get(&(feed.0, from))
+    }
+
+    /// Where the first span of the feed begins that is kept and later than `from`.
+    pub(super) fn next_span(&self, feed: &Arc<Feed>, from: Revision, packed: bool) -> Option<Revision> {
+        let later = (feed.0, from + 1)..(feed.0 + 1, 0);
+        let spans = self.spans(packed).lock();
+        spans.known.range(later).next().map(|((_, from), _)| *from)
+    }
+
+    fn spans(&self, packed: bool) -> &Spans {
+        if packed { &self.packed } else { &self.plain }
     }
 
     /// Keeps a span for the other watchers of the feed, if it has any.
     pub(super) fn keep(&self, feed: &Arc<Feed>, from: Revision, packed: bool, span: &Span) {
         if Arc::strong_count(feed) > 1 {
             let weight = span.frames.bytes.len();
-            self.spans
+            self.spans(packed)
                 .lock()
-                .put((feed.0, from, packed), span.clone(), weight);
+                .put((feed.0, from), span.clone(), weight);
         }
     }
 
@@ -137,16 +155,16 @@ impl Shared {
 
 /// The youngest items, up to a weight.
 struct Recent<K, V> {
-    known: HashMap<K, (V, usize)>,
+    known: BTreeMap<K, (V, usize)>,
     order: VecDeque<K>,
     weight: usize,
     most: usize,
 }
 
-impl<K: Clone + Eq + Hash, V: Clone> Recent<K, V> {
+impl<K: Clone + Ord, V: Clone> Recent<K, V> {
     fn new(most: usize) -> Self {
         Self {
-            known: HashMap::new(),
+            known: BTreeMap::new(),
             order: VecDeque::new(),
             weight: 0,
             most,
@@ -232,6 +250,20 @@ mod tests {
         assert!(shared.span(&feed, 8, false).is_none());
         assert!(shared.span(&feed, 7, true).is_none(), "it is not packed");
         assert!(shared.span(&other, 7, false).is_none());
+    }
+
+    #[test]
+    fn who_is_out_of_step_is_told_where_it_can_share_again() {
+        let shared = Shared::default();
+        let feeds = [b"/a/", b"/a/", b"/b/", b"/b/"].map(|prefix| shared.join(key(prefix)));
+        let [feed, _, other, _] = &feeds;
+        shared.keep(feed, 10, true, &span(20, 10));
+        shared.keep(feed, 20, true, &span(30, 10));
+        shared.keep(other, 25, true, &span(30, 10));
+        // However much is kept of plain ones.
+        shared.keep(feed, 5, false, &span(30, SPANS - OVERHEAD));
+        let next = [3, 12, 22].map(|from| shared.next_span(feed, from, true));
+        assert_eq!(next, [Some(10), Some(20), None]);
     }
 
     #[test]

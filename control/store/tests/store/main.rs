@@ -398,3 +398,18 @@ async fn a_restart_keeps_the_revision_and_the_history_with_and_without_a_checkpo
         }
     }
 }
+
+#[tokio::test]
+async fn a_watcher_that_reads_up_to_a_revision_goes_on_from_there() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
+    let mut watch = store.watch(b"/r/", 1).unwrap();
+    for key in ["/r/a", "/other", "/r/b", "/r/c"] {
+        soon(store.commit(put(key, ""))).await.unwrap();
+    }
+    for (last, expected, position) in [(3, 2, 3), (4, 4, 4), (9, 5, 5)] {
+        let events = watch.read_until(last, usize::MAX).unwrap();
+        let read: Vec<_> = events.iter().map(|event| event.revision).collect();
+        assert_eq!((read, watch.position()), (vec![expected], position));
+    }
+}
