@@ -130,6 +130,7 @@ pub fn remove(value: &mut Value, path: &str) -> Option<Value> {
 /// Makes the field at `path` in `to` what it is in `from`, absence included.
 pub fn carry(path: &str, from: &Value, to: &mut Value) {
     match get(from, path) {
+        Some(v) if get(to, path) == Some(v) => {}
         Some(v) => set(to, path, v.clone()),
         None => {
             remove(to, path);

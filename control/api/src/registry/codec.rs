@@ -3,14 +3,9 @@
 //! The layout of stored bytes is fixed: `{"apiVersion":…,"kind":…,"metadata":{"resourceVersion":"<spliced>",…},…}`,
 //! so that the place of the revision is known without searching. Secrets are sealed: see `seal.rs`.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    path::Path,
-    sync::{Arc, Weak},
-};
+use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde_json::Value;
 use skiff_resources::Resource;
 use skiff_store::{Entry, Revision, Store};
@@ -18,6 +13,7 @@ use skiff_store::{Entry, Revision, Store};
 use super::{
     file_key::{FileKeys, KeyError},
     meta,
+    parsed::Parsed,
     seal::Seal,
 };
 use crate::status::Status;
@@ -167,58 +163,6 @@ fn field_into(out: &mut Vec<u8>, key: &str, value: &Value) {
 fn json_into<T: serde::Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
     // Writing JSON values into memory does not fail.
     let _ = serde_json::to_writer(out, value);
-}
-
-/// Parsed objects: as long as somebody holds one, everybody gets the same; the youngest are held here.
-#[derive(Default)]
-struct Parsed {
-    inner: Mutex<ParsedInner>,
-}
-
-#[derive(Default)]
-struct ParsedInner {
-    known: HashMap<Bytes, (Revision, Weak<Value>)>,
-    recent: VecDeque<(usize, Arc<Value>)>,
-    recent_bytes: usize,
-    sweep_at: usize,
-}
-
-/// How much JSON (not memory: that is several times more) the youngest may stand for.
-const RECENT_BYTES: usize = 1 << 20;
-
-impl Parsed {
-    fn get(&self, key: &Bytes, revision: Revision) -> Option<Arc<Value>> {
-        let inner = self.inner.lock();
-        let (known, value) = inner.known.get(key)?;
-        (*known == revision).then(|| value.upgrade())?
-    }
-
-    fn put(&self, key: Bytes, revision: Revision, value: &Arc<Value>, size: usize) {
-        // Taken apart when others may go on.
-        let mut dropped = Vec::new();
-        let mut inner = self.inner.lock();
-        let newer = inner
-            .known
-            .get(&key)
-            .is_some_and(|(known, value)| *known > revision && value.strong_count() > 0);
-        if !newer {
-            inner.known.insert(key, (revision, Arc::downgrade(value)));
-        }
-        inner.recent.push_back((size, value.clone()));
-        inner.recent_bytes += size;
-        while inner.recent_bytes > RECENT_BYTES
-            && let Some((size, value)) = inner.recent.pop_front()
-        {
-            inner.recent_bytes -= size;
-            dropped.push(value);
-        }
-        if inner.known.len() >= inner.sweep_at.max(256) {
-            inner.known.retain(|_, (_, value)| value.strong_count() > 0);
-            inner.sweep_at = inner.known.len() * 2;
-        }
-        drop(inner);
-        drop(dropped);
-    }
 }
 
 #[cfg(test)]

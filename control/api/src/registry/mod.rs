@@ -13,6 +13,7 @@ mod evict;
 mod file_key;
 mod follow;
 pub(crate) mod meta;
+mod parsed;
 mod patch;
 mod read;
 mod scale;

@@ -95,6 +95,27 @@ pub(super) fn check_fields(
     body::strict(problems, ctx.field_validation, &invalid)
 }
 
+/// Lets `check` see a patched object without those of its large parts that are as they were: they were checked before they were stored.
+fn without_unchanged<T>(
+    old: &Value,
+    new: &mut Value,
+    check: impl FnOnce(&mut Value) -> Result<T, Status>,
+) -> Result<T, Status> {
+    let parts = [("", "spec"), ("", "status"), ("/metadata", "managedFields")];
+    let aside = parts.map(|(parent, name)| {
+        let members = new.pointer_mut(parent)?.as_object_mut()?;
+        let is_same = members.get(name) == old.pointer(parent)?.get(name);
+        Some((parent, is_same.then(|| members.remove_entry(name))??))
+    });
+    let checked = check(new)?;
+    for (parent, (name, value)) in aside.into_iter().flatten() {
+        if let Some(Value::Object(members)) = new.pointer_mut(parent) {
+            members.insert(name, value);
+        }
+    }
+    Ok(checked)
+}
+
 impl Registry {
     /// Patches an object, or with server-side apply creates it.
     ///
@@ -144,7 +165,9 @@ impl Registry {
                             skiff_schema::merge_patch(&old, &parsed)
                         }
                     };
-                    warnings = check_fields(ctx, &api_version_of(resource), &resource.kind, &mut new)?;
+                    let check =
+                        |new: &mut Value| check_fields(ctx, &api_version_of(resource), &resource.kind, new);
+                    warnings = without_unchanged(&old, &mut new, check)?;
                     to_storage(resource, &mut new)?;
                     Ok(new)
                 },

@@ -210,7 +210,10 @@ fn compare_node(
         new.filter(|value| !value.is_null()),
     );
     let mut delta = Delta::default();
-    let Some(some) = new.or(old) else { return delta };
+    // Most of an object stays, which is found out far sooner without the schema.
+    let Some(some) = new.or(old).filter(|_| old != new) else {
+        return delta;
+    };
     let descended = match node(shape, some) {
         Node::Leaf => false,
         Node::Object => compare_objects(old, new, shape, &mut delta),
@@ -220,7 +223,7 @@ fn compare_node(
     match (old, new) {
         (None, _) => delta.changed.member = !kept,
         (_, None) => delta.removed.member = !kept,
-        (old, new) => delta.changed.member = !descended && old != new,
+        _ => delta.changed.member = !descended,
     }
     delta
 }

@@ -52,6 +52,13 @@ impl<T: Object> Held<T> {
     }
 }
 
+/// Nobody can ask for it any more, and now it is still in the processor's caches.
+impl<T> Drop for Held<T> {
+    fn drop(&mut self) {
+        *self.decoded.lock() = None;
+    }
+}
+
 /// The objects decoded last.
 pub struct Recent<T>(Mutex<Inner<T>>);
 

@@ -32,6 +32,16 @@ fn own_writes_are_seen_at_once_and_by_owner() {
 }
 
 #[test]
+fn a_former_revision_is_not_kept_decoded() {
+    let cache = Cache::<Pod>::default();
+    cache.applied(json(pod("a", "1", 5, None)));
+    let former = Arc::downgrade(&cache.get("d", "a").unwrap());
+    assert_eq!(former.strong_count(), 1);
+    cache.applied(json(pod("a", "1", 6, None)));
+    assert_eq!(former.strong_count(), 0);
+}
+
+#[test]
 fn a_late_write_result_does_not_bring_back_a_deleted_object() {
     let cache = Cache::<Pod>::default();
     cache.applied(json(pod("a", "1", 5, None)));
