@@ -101,6 +101,18 @@ fn pause(world: &World) -> Outcome {
     Ok(None)
 }
 
+const SOFT_LIMIT: &str = "memory.soft_limit_in_bytes";
+
+/// Newer kernels (7.3 is one) take a soft limit of v1 and forget it.
+fn keeps_soft_limits() -> anyhow::Result<bool> {
+    let cgroup = format!("/sys/fs/cgroup/memory/soft-limit-{}", std::process::id());
+    let file = format!("{cgroup}/{SOFT_LIMIT}");
+    fs::create_dir(&cgroup)?;
+    let kept = fs::write(&file, "1048576").and_then(|()| fs::read_to_string(&file));
+    fs::remove_dir(&cgroup)?;
+    Ok(kept?.trim() == "1048576")
+}
+
 /// What a limit of the configuration is in the files of v1, where this machine has them. `tests/oci/v2` does the same for v2.
 fn each_limit(world: &World) -> Outcome {
     if skiff_runtime::cgroups_available().version != skiff_runtime::Version::V1 {
@@ -124,7 +136,7 @@ fn each_limit(world: &World) -> Outcome {
     ];
     let files = [
         ("memory", "memory.limit_in_bytes", "67108864"),
-        ("memory", "memory.soft_limit_in_bytes", "33554432"),
+        ("memory", SOFT_LIMIT, "33554432"),
         ("memory", "memory.memsw.limit_in_bytes", "100663296"),
         ("memory", "memory.swappiness", "13"),
         ("memory", "memory.kmem.tcp.limit_in_bytes", "16777216"),
@@ -167,7 +179,8 @@ fn each_limit(world: &World) -> Outcome {
         detached(&mut world.oci(&["delete", "--force", "a"]))?;
     }
     for (at, (_, file, value)) in files.iter().enumerate() {
-        ensure!(seen.contains(&at), "{file} was never {value}");
+        let is_void = *file == SOFT_LIMIT && !keeps_soft_limits()?;
+        ensure!(seen.contains(&at) || is_void, "{file} was never {value}");
     }
     let throttled = seen.iter().filter(|at| **at == files.len()).count();
     ensure!(throttled == 4 || throttle.is_none(), "{throttled} of 4 rates");
