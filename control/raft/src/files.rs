@@ -7,7 +7,8 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    ops::Deref,
+    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -120,10 +121,36 @@ pub(crate) struct LogFiles {
 
 /// An open log file.
 pub(crate) struct LogFile {
-    file: File,
+    file: ClosedAside,
     path: PathBuf,
     health: Arc<FileHealth>,
     cuts: Cuts,
+}
+
+/// A file that is closed by a thread of its own when it has been removed: that frees its blocks, which takes as long as dozens of
+/// fsyncs where the disk is told of them (`discard`), and the engine drops its files on the thread that writes.
+struct ClosedAside(Option<File>);
+
+impl Deref for ClosedAside {
+    type Target = File;
+
+    fn deref(&self) -> &File {
+        self.0.as_ref().expect("it is there until it is dropped")
+    }
+}
+
+impl Drop for ClosedAside {
+    fn drop(&mut self) {
+        let is_removed = |file: &mut File| file.metadata().is_ok_and(|file| file.nlink() == 0);
+        if let Some(file) = self.0.take_if(is_removed) {
+            // Without a thread it is closed here.
+            drop(
+                std::thread::Builder::new()
+                    .name("raft-close".into())
+                    .spawn(|| drop(file)),
+            );
+        }
+    }
 }
 
 /// What the engine has cut off the files while it was opened. Written back where it was when the last of them is dropped,
@@ -187,7 +214,7 @@ impl FileSystem for LogFiles {
             self.full()
         })?;
         Ok(LogFile {
-            file,
+            file: ClosedAside(Some(file)),
             path: path.as_ref().to_owned(),
             health: self.health.clone(),
             cuts: self.cuts.clone(),
@@ -200,7 +227,7 @@ impl FileSystem for LogFiles {
             .write(perm == Permission::ReadWrite)
             .open(&path)?;
         Ok(LogFile {
-            file,
+            file: ClosedAside(Some(file)),
             path: path.as_ref().to_owned(),
             health: self.health.clone(),
             cuts: self.cuts.clone(),
@@ -349,7 +376,7 @@ impl WriteExt for Writer {
     /// Reserves space ahead, so that an fsync need not write a new length. Only a wish: the engine logs a refusal and goes on.
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
         let (offset, size) = (offset as u64, size as u64);
-        match rustix::fs::fallocate(&self.at.file.file, FallocateFlags::empty(), offset, size) {
+        match rustix::fs::fallocate(&*self.at.file.file, FallocateFlags::empty(), offset, size) {
             Ok(()) => self.appender.resized(offset + size),
             Err(Errno::OPNOTSUPP) => {}
             Err(error) => return Err(error.into()),

@@ -177,10 +177,23 @@ impl Directory {
 impl Keeper for Directory {
     fn replace(&self, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         replace(&self.checkpoint(), |file| {
-            let mut out = BufWriter::with_capacity(64 << 10, file);
+            let mut out = BufWriter::with_capacity(64 << 10, Synced(file));
             write(&mut out)?;
             out.flush()
         })
+    }
+}
+
+/// A file that is flushed to the disk.
+struct Synced<'a>(&'a File);
+
+impl Write for Synced<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.sync_data()
     }
 }
 

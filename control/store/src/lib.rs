@@ -17,6 +17,7 @@ mod directory;
 mod history;
 mod machine;
 mod map;
+mod paced;
 mod replication;
 mod rounds;
 #[cfg(test)]

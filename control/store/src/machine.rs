@@ -2,7 +2,10 @@
 
 use std::{
     io::{self, Write},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -13,6 +16,7 @@ use crate::{
     Committed, Config, Error,
     checkpoint::Image,
     codec::decode_txn,
+    paced::Paced,
     state::State,
     watch::{Topic, Watched, wake, wake_all},
 };
@@ -20,7 +24,7 @@ use crate::{
 /// Where a member keeps its checkpoint.
 pub(crate) trait Keeper: Send + Sync + 'static {
     /// Replaces the checkpoint: when it returns the new one is durable; after a crash it is the old one or the new
-    /// one, whole.
+    /// one, whole. What `write` flushes is on the disk by then.
     fn replace(&self, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()>;
 }
 
@@ -30,13 +34,17 @@ struct Kept {
     /// Index of the newest one. A job that comes late, after another member's snapshot, must not bring an older state
     /// back: the log may begin after it already.
     newest: Mutex<u64>,
+    /// Bytes of the entries applied so far, and by how many more a checkpoint lets itself be held up.
+    applied: AtomicU64,
+    allowance: u64,
 }
 
 impl Kept {
     fn replace(&self, index: u64, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let mut newest = self.newest.lock();
         if index >= *newest {
-            self.keeper.replace(write)?;
+            self.keeper
+                .replace(&|out| write(&mut Paced::new(out, &self.applied, self.allowance)))?;
             *newest = index;
         }
         Ok(())
@@ -67,11 +75,14 @@ impl Machine {
             *watched.state.write() = state;
             at
         });
+        let allowance = config.checkpoint_log_bytes / 2;
         Self {
             config,
             watched,
             kept: Arc::new(Kept {
                 keeper,
+                applied: AtomicU64::new(0),
+                allowance,
                 newest: Mutex::new(restored.as_ref().map_or(0, |at| at.index)),
             }),
             restored,
@@ -89,6 +100,7 @@ impl StateMachine for Machine {
     }
 
     fn apply(&mut self, index: u64, _term: u64, data: Bytes) -> Result<Self::Output, String> {
+        self.kept.applied.fetch_add(data.len() as u64, Ordering::Relaxed);
         let txn = decode_txn(data)
             .map_err(|error| format!("entry {index} of the log can't be applied: {error}"))?;
         let mut state = self.watched.state.write();
