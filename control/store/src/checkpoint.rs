@@ -21,7 +21,7 @@ use skiff_raft::{Position, core::members_of_one};
 use crate::{
     Entry, Event, Revision,
     codec::{self, DecodeError},
-    history::History,
+    history::{self, History},
     map::Map,
     state::State,
 };
@@ -74,6 +74,18 @@ impl Image {
         self.map.iter()
     }
 
+    /// About how many bytes [`write`](Self::write) writes.
+    pub fn bytes(&self) -> u64 {
+        (self.live_bytes() + self.events.iter().map(history::weight).sum::<usize>()) as u64
+    }
+
+    fn live_bytes(&self) -> usize {
+        self.entries()
+            .map(|entry| entry.key.len() + entry.value.len())
+            .sum()
+    }
+
+    /// Does not flush `out`.
     pub fn write(&self, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
         out.write_all(MAGIC)?;
         out.write_all(&FORMAT.to_le_bytes())?;
@@ -90,24 +102,23 @@ impl Image {
         ] {
             codec::put_number(&mut block, number);
         }
-        flush(out, &mut block)?;
+        write_block(out, &mut block)?;
         for entry in self.map.iter() {
             codec::put_entry(&mut block, entry);
             if block.len() >= BLOCK {
-                flush(out, &mut block)?;
+                write_block(out, &mut block)?;
             }
         }
         for event in &self.events {
             codec::put_event(&mut block, event);
             if block.len() >= BLOCK {
-                flush(out, &mut block)?;
+                write_block(out, &mut block)?;
             }
         }
         if !block.is_empty() {
-            flush(out, &mut block)?;
+            write_block(out, &mut block)?;
         }
-        flush(out, &mut block)?;
-        out.flush()
+        write_block(out, &mut block)
     }
 
     /// Reads what [`Image::write`] wrote.
@@ -173,11 +184,7 @@ impl Image {
     }
 
     pub fn into_state(self) -> (Position, State) {
-        let live_bytes = self
-            .map
-            .iter()
-            .map(|entry| entry.key.len() + entry.value.len())
-            .sum();
+        let live_bytes = self.live_bytes();
         let mut history = History::new(self.floor);
         for event in self.events {
             history.push(event);
@@ -195,7 +202,7 @@ impl Image {
     }
 }
 
-fn flush(out: &mut (impl Write + ?Sized), block: &mut Vec<u8>) -> io::Result<()> {
+fn write_block(out: &mut (impl Write + ?Sized), block: &mut Vec<u8>) -> io::Result<()> {
     let length = u32::try_from(block.len()).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
     out.write_all(&length.to_le_bytes())?;
     out.write_all(&crc32fast::hash(block).to_le_bytes())?;

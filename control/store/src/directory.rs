@@ -179,7 +179,9 @@ impl Keeper for Directory {
         replace(&self.checkpoint(), |file| {
             let mut out = BufWriter::with_capacity(64 << 10, Synced(file));
             write(&mut out)?;
-            out.flush()
+            // Not `flush`: `replace` has an fsync of its own.
+            out.into_inner()?;
+            Ok(())
         })
     }
 }

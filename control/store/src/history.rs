@@ -93,7 +93,7 @@ impl History {
 }
 
 /// Counts the previous value too: it lives as long as the event does.
-fn weight(event: &Event) -> usize {
+pub(crate) fn weight(event: &Event) -> usize {
     let previous = event.previous.as_ref().map_or(0, |entry| entry.value.len());
     event.entry.key.len() + event.entry.value.len() + previous + EVENT_OVERHEAD
 }

@@ -16,7 +16,7 @@ use crate::{
     Committed, Config, Error,
     checkpoint::Image,
     codec::decode_txn,
-    paced::Paced,
+    paced::{Paced, Schedule},
     state::State,
     watch::{Topic, Watched, wake, wake_all},
 };
@@ -40,11 +40,21 @@ struct Kept {
 }
 
 impl Kept {
-    fn replace(&self, index: u64, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+    /// `bytes`: about how many `write` writes.
+    fn replace(
+        &self,
+        index: u64,
+        bytes: u64,
+        write: &dyn Fn(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut newest = self.newest.lock();
         if index >= *newest {
+            let schedule = Schedule {
+                bytes,
+                allowance: self.allowance,
+            };
             self.keeper
-                .replace(&|out| write(&mut Paced::new(out, &self.applied, self.allowance)))?;
+                .replace(&|out| write(&mut Paced::new(out, &self.applied, schedule)))?;
             *newest = index;
         }
         Ok(())
@@ -122,7 +132,7 @@ impl StateMachine for Machine {
         let index = at.index;
         let image = Image::of(&self.watched.state.read(), at);
         let kept = self.kept.clone();
-        Box::new(move || kept.replace(index, &|out| image.write(out)))
+        Box::new(move || kept.replace(index, image.bytes(), &|out| image.write(out)))
     }
 
     fn snapshot(&mut self, at: Position) -> Job<Vec<u8>> {
@@ -148,7 +158,7 @@ impl StateMachine for Machine {
                 }
                 checked = Some((at.clone(), state));
             }
-            kept.replace(at.index, &|out| out.write_all(&data))?;
+            kept.replace(at.index, data.len() as u64, &|out| out.write_all(&data))?;
             *received.lock() = checked.take();
             Ok(())
         })

@@ -46,7 +46,8 @@ impl Snapshot {
     /// # Errors
     /// Those of `out`.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.0.write(out)
+        self.0.write(out)?;
+        out.flush()
     }
 
     /// Writes it to a file, which is there whole or not at all, and is durable when this returns. Blocks.
