@@ -35,7 +35,7 @@ use rand::{RngExt, rngs::StdRng};
 pub use crate::{
     causes::chain,
     disk::{LogDisk, LogError, Record},
-    log::{encode_members, members_of_one},
+    log::{encode_members, members_of_one, open_log},
     writer::{Report, Task, gather},
 };
 use crate::{

@@ -2,7 +2,7 @@
 //!
 //! Space from fallocate(2) is marked as unwritten: the fsync of a record that begins a new block has to write that mark as well, and
 //! on most file systems a journal. So a short record takes zeros along, and the next ones only overwrite. And what is fsynced at
-//! once gains nothing by the page cache, whose write-back is most of an fsync's processor time.
+//! once gains nothing by the page cache, whose write-back is a third to a half of an fsync's processor time.
 //!
 //! ```text
 //!   │ block             │ block             │ block             │

@@ -7,8 +7,7 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
-    ops::Deref,
-    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
+    os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -21,7 +20,10 @@ use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use rustix::{fs::FallocateFlags, io::Errno};
 
-use crate::direct::Appender;
+use crate::{
+    direct::Appender,
+    freeing::{FreedAside, Freeing},
+};
 
 /// Opens a file for reading and writing, which nobody else can read; makes an empty one if it is not there.
 pub(crate) fn open_private(path: &Path) -> io::Result<File> {
@@ -82,6 +84,10 @@ impl FileHealth {
         self.sync_error.lock().clone()
     }
 
+    pub(crate) fn sync_failed(&self, error: &io::Error) {
+        self.sync_error.lock().get_or_insert_with(|| error.to_string());
+    }
+
     /// Whether a write failed for lack of space since the last call.
     pub(crate) fn take_no_space(&self) -> bool {
         self.no_space.swap(false, Ordering::Relaxed)
@@ -117,40 +123,15 @@ impl FileHealth {
 pub(crate) struct LogFiles {
     pub health: Arc<FileHealth>,
     pub cuts: Cuts,
+    pub freeing: Freeing,
 }
 
 /// An open log file.
 pub(crate) struct LogFile {
-    file: ClosedAside,
+    file: FreedAside,
     path: PathBuf,
     health: Arc<FileHealth>,
     cuts: Cuts,
-}
-
-/// A file that is closed by a thread of its own when it has been removed: that frees its blocks, which takes as long as dozens of
-/// fsyncs where the disk is told of them (`discard`), and the engine drops its files on the thread that writes.
-struct ClosedAside(Option<File>);
-
-impl Deref for ClosedAside {
-    type Target = File;
-
-    fn deref(&self) -> &File {
-        self.0.as_ref().expect("it is there until it is dropped")
-    }
-}
-
-impl Drop for ClosedAside {
-    fn drop(&mut self) {
-        let is_removed = |file: &mut File| file.metadata().is_ok_and(|file| file.nlink() == 0);
-        if let Some(file) = self.0.take_if(is_removed) {
-            // Without a thread it is closed here.
-            drop(
-                std::thread::Builder::new()
-                    .name("raft-close".into())
-                    .spawn(|| drop(file)),
-            );
-        }
-    }
 }
 
 /// What the engine has cut off the files while it was opened. Written back where it was when the last of them is dropped,
@@ -214,7 +195,7 @@ impl FileSystem for LogFiles {
             self.full()
         })?;
         Ok(LogFile {
-            file: ClosedAside(Some(file)),
+            file: self.freeing.adopt(file),
             path: path.as_ref().to_owned(),
             health: self.health.clone(),
             cuts: self.cuts.clone(),
@@ -227,7 +208,7 @@ impl FileSystem for LogFiles {
             .write(perm == Permission::ReadWrite)
             .open(&path)?;
         Ok(LogFile {
-            file: ClosedAside(Some(file)),
+            file: self.freeing.adopt(file),
             path: path.as_ref().to_owned(),
             health: self.health.clone(),
             cuts: self.cuts.clone(),
@@ -301,10 +282,7 @@ impl Handle for LogFile {
         };
         self.health.syncs.fetch_add(1, Ordering::Relaxed);
         if let Err(error) = result {
-            self.health
-                .sync_error
-                .lock()
-                .get_or_insert_with(|| error.to_string());
+            self.health.sync_failed(&error);
         }
         Ok(())
     }

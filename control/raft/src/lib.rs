@@ -18,6 +18,7 @@ mod direct;
 mod disk;
 mod driver;
 mod files;
+mod freeing;
 mod group;
 mod log;
 mod logger;

@@ -19,6 +19,7 @@ use crate::{
     confirmed::Confirmed,
     disk::{LogDisk, LogError, Record},
     files::{Cuts, FileHealth, LogFiles, open_private},
+    freeing::Freeing,
     machine::Position,
 };
 
@@ -110,6 +111,7 @@ impl Log {
         let files = Arc::new(LogFiles {
             health: health.clone(),
             cuts: cuts.clone(),
+            freeing: Freeing::start(dir, health.clone()).map_err(|source| failed(source.into()))?,
         });
         let engine = Engine::open_with_file_system(config, files).map_err(failed)?;
         let records = engine
@@ -276,6 +278,17 @@ impl LogDisk for Log {
         )?;
         self.purge()
     }
+}
+
+/// The log in `dir`, which must exist, without a group: for a simulation that tries what recovery makes of its files.
+///
+/// A thread must read entries of one log only, as those of a server do: `raft-engine` keeps the record that a thread read last, and knows it
+/// by its place alone.
+///
+/// # Errors
+/// When it is damaged, or can't be written.
+pub fn open_log(dir: &Path) -> Result<impl LogDisk + use<>, LogError> {
+    Log::open(dir, Arc::default())
 }
 
 /// On a full disk the engine may make its next file, have no room for the header, and write on to the one before, with
