@@ -1,7 +1,7 @@
 //! Deterministic simulation: three to five members with the real core, state machine and checkpoints, on a simulated
 //! network, disk and clock, under faults; everything that anybody is told is checked. A seed repeats a run exactly.
 //!
-//! - `world.rs`: time, network, faults. `member.rs`: the core on a simulated disk (`disk.rs`).
+//! - `world.rs`: time, network, faults. `member.rs`: the core on a simulated disk (`disk.rs`, `torn.rs`).
 //! - `client.rs`: writes, reads, watches. `truth.rs`: what happened, and the checks.
 //!
 //! `SKIFF_SIM_SEEDS=100000 cargo test -p skiff-store simulation` runs more seeds than by default, `SKIFF_SIM_SEED=7` one.
@@ -9,6 +9,7 @@
 mod client;
 mod disk;
 mod member;
+mod torn;
 mod truth;
 mod world;
 
@@ -76,6 +77,7 @@ fn nothing_acknowledged_is_lost_and_nobody_is_told_what_did_not_happen() {
         }
     });
     println!("{total:?}");
+    assert!(total.torn > 0 || seeds.count() < 100, "no record was torn");
 }
 
 /// Each write takes up to 1 s, three times the configured election timeout, on all disks, and clients go on writing.

@@ -106,6 +106,11 @@ impl SimDisk {
         self.0.lock().full
     }
 
+    pub fn takes_writes(&self) -> bool {
+        let disk = self.0.lock();
+        !disk.full && !disk.broken
+    }
+
     /// From now on an fsync fails, until the member starts again.
     pub fn break_down(&self) {
         self.0.lock().broken = true;

@@ -2,13 +2,14 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use rand::{Rng, RngExt as _};
 use skiff_raft::{
     Config, FirstStart, Job, LogError, Shared,
     core::{Core, End, Input, Output, Report, Task, gather},
     eraftpb::Message,
 };
 
-use super::{disk::SimDisk, truth::Truth};
+use super::{disk::SimDisk, torn, truth::Truth};
 use crate::{
     Committed, Error, Revision,
     machine::Machine,
@@ -136,23 +137,32 @@ impl Member {
         self.step(0, false, truth)
     }
 
-    /// Everything in memory is lost, and of what was under way on the disk some parts; `coin` decides which.
-    pub fn crash(&mut self, mut coin: impl FnMut() -> bool) {
-        let Some(run) = self.run.take() else { return };
+    /// Everything in memory is lost, and of what was under way on the disk some parts. True: a record was torn.
+    pub fn crash(&mut self, random: &mut impl Rng) -> bool {
+        let Some(run) = self.run.take() else { return false };
+        let mut is_torn = false;
         // What was being written may have reached the disk, though nobody was told.
-        if let Some(mut task) = run.writing
-            && coin()
-        {
-            task.step(&self.disk).ok();
+        if let Some(mut task) = run.writing {
+            let arrived = match &task {
+                Task::Write { record, .. } if self.disk.takes_writes() && random.random() => {
+                    is_torn = !torn::survives(&self.disk, record, random);
+                    !is_torn
+                }
+                _ => random.random(),
+            };
+            if arrived {
+                task.step(&self.disk).ok();
+            }
         }
         for work in run.work {
             if let Work::Checkpoint(job) = work
-                && coin()
+                && random.random()
             {
                 job().ok();
             }
         }
-        self.disk.crash(coin());
+        self.disk.crash(random.random());
+        is_torn
     }
 
     /// Takes in what waits, and lets the core get on.

@@ -61,6 +61,7 @@ pub struct Summary {
     pub relists: u64,
     pub snapshots: u64,
     pub crashes: u64,
+    pub torn: u64,
     pub changes: u64,
 }
 
@@ -71,6 +72,7 @@ impl Summary {
         self.relists += other.relists;
         self.snapshots += other.snapshots;
         self.crashes += other.crashes;
+        self.torn += other.torn;
         self.changes += other.changes;
     }
 }
@@ -85,6 +87,7 @@ pub struct World {
     gone: BTreeSet<u64>,
     cut: BTreeSet<(u64, u64)>,
     lossy: bool,
+    outage: bool,
     weather: Weather,
     clients: Vec<Client>,
     watchers: Vec<Watcher>,
@@ -118,6 +121,7 @@ impl World {
             gone: BTreeSet::new(),
             cut: BTreeSet::new(),
             lossy: false,
+            outage: false,
             weather,
             clients: (0..4).map(Client::new).collect(),
             watchers: PREFIXES.map(Watcher::new).into(),
@@ -309,6 +313,9 @@ impl World {
                 let Some(m) = self.members.get_mut(&member).filter(|m| m.life == life) else {
                     return;
                 };
+                if self.outage {
+                    return self.lose_power(member);
+                }
                 let (more, slowness) = (m.written(), m.slowness);
                 let log = m.disk.describe();
                 self.trace(format_args!("{member} has written: {log}"));
@@ -339,7 +346,7 @@ impl World {
             Event::Settle => {
                 self.calm = true;
                 self.cut.clear();
-                self.lossy = false;
+                (self.lossy, self.outage) = (false, false);
                 (self.weather.loss, self.weather.repeat) = (0, 0);
                 for id in self.members.keys().copied().collect::<Vec<_>>() {
                     for fault in [
@@ -481,7 +488,7 @@ impl World {
         let Some(m) = self.members.get_mut(&member) else {
             return;
         };
-        m.crash(|| random.random_bool(0.5));
+        self.summary.torn += u64::from(m.crash(random));
         let log = m.disk.describe();
         self.trace(format_args!("{member} crashes: {log}"));
         self.summary.crashes += 1;

@@ -15,6 +15,8 @@ use crate::simulation::{disk::SimDisk, member::Member};
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
     Crash(u64),
+    /// The power fails in the middle of the next write, also for others: a crash at a random time seldom meets one.
+    Outage,
     /// Messages from the first to the second are lost.
     Cut(u64, u64),
     Isolate(u64),
@@ -42,8 +44,9 @@ pub struct Weather {
 
 impl Weather {
     pub fn new(random: &mut StdRng) -> Self {
-        let every: [fn(u64) -> Fault; 12] = [
+        let every: [fn(u64) -> Fault; 13] = [
             Fault::Crash,
+            |_| Fault::Outage,
             |id| Fault::Cut(id, id % 3 + 1),
             |id| Fault::Cut(id, (id + 1) % 3 + 1),
             Fault::Isolate,
@@ -83,6 +86,7 @@ impl World {
         let mut lasts = [50 * MILLISECOND, 500 * MILLISECOND, 2 * SECOND][self.random.random_range(0..3)];
         match fault {
             Fault::Crash(id) => return self.crash(id),
+            Fault::Outage => self.outage = true,
             Fault::Cut(from, to) => drop(self.cut.insert((from, to))),
             Fault::Isolate(id) => {
                 for other in self.members.keys().copied().filter(|other| *other != id) {
@@ -135,6 +139,7 @@ impl World {
     pub(super) fn heal(&mut self, fault: Fault) {
         match fault {
             Fault::Crash(member) => self.start(member),
+            Fault::Outage => self.outage = false,
             Fault::Cut(from, to) => drop(self.cut.remove(&(from, to))),
             Fault::Isolate(id) => self.cut.retain(|(from, to)| *from != id && *to != id),
             Fault::Slow(id) => self
@@ -154,6 +159,16 @@ impl World {
                 }
             }
             Fault::Broken(_) | Fault::Jump(_) | Fault::Transfer | Fault::Members | Fault::Rumour(_) => {}
+        }
+    }
+
+    /// The [`Fault::Outage`] meets `writer`, and with it any of the others, or all.
+    pub(super) fn lose_power(&mut self, writer: u64) {
+        self.outage = false;
+        for id in self.members.keys().copied().collect::<Vec<_>>() {
+            if id == writer || self.random.random() {
+                self.crash(id);
+            }
         }
     }
 
