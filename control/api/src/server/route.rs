@@ -184,7 +184,7 @@ async fn answer(
         .aside(Box::pin(async move { dispatch(&same, call).await }));
     answered
         .await
-        .ok_or_else(|| Status::internal("the server is ending"))?
+        .ok_or_else(|| Status::unavailable("the server is ending"))?
 }
 
 /// Whether a request is about all objects of a kind, or all kinds: more than other connections of its shard should wait for.

@@ -1,7 +1,7 @@
 //! The threads that serve connections. Each has a runtime of its own and keeps a connection from its handshake to its end.
 //!
 //! A runtime whose workers steal from each other wakes a second one whenever a task becomes ready, in case there are more. For a
-//! client that waits for each answer there are none, and a sixth of its request's processor time went into that (`docs/performance.md`).
+//! client that waits for each answer there are none, and a tenth of its request's processor time went into that.
 //!
 //! The price is that a shard's connections wait for each other. So work that grows with the cluster is done [`Shards::aside`].
 

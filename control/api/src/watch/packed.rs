@@ -51,7 +51,7 @@ pub(super) struct Stream {
 
 impl Default for Packer {
     fn default() -> Self {
-        // Not the fastest level, which leaves several times as much: it is compressed once, and sent many times.
+        // Not the fastest level, which leaves twice as much: it is compressed once, and sent many times.
         Self(DeflateEncoder::new(Vec::new(), Compression::default()))
     }
 }

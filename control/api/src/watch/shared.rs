@@ -22,14 +22,14 @@ use skiff_store::Revision;
 use super::packed::{Packer, Part};
 
 /// Plain spans are kept up to so many bytes, and so are packed ones: of a thousand changes of pods per second, a quarter of a second and
-/// some ten seconds. Whoever is later makes its own.
+/// some seven seconds. Whoever is later makes its own.
 const SPANS: usize = 1 << 20;
 /// Frames in protobuf, which several feeds may want of one change.
 const FRAMES: usize = 256 << 10;
 /// What an item weighs beside its bytes.
 const OVERHEAD: usize = 128;
 /// Watchers of a feed from which on compressing what they see costs less than sending it to all. Those who came before stay
-/// without, and at a thousand changes per second each of them is sent as much as forty others.
+/// without, and at a thousand changes per second each of them is sent as much as some thirty others.
 const MANY: usize = 16;
 
 /// What all watchers of a feed have in common.
