@@ -3,7 +3,7 @@
 //! The log's fsyncs wait behind whatever the disk was given before: behind a whole checkpoint, if that is fsynced at its end only. So it goes
 //! to the disk in steps, with pauses that are the log's. But the log can't be dropped before the checkpoint is done, so there is a schedule,
 //! as in PostgreSQL (`checkpoint_completion_target`): done when the log has grown by an allowance. Behind it, steps are longer and there are no
-//! pauses. Where nobody writes, as at a shutdown, there are neither.
+//! pauses. Where nobody writes, as at a shutdown, the rest goes at once after a few steps.
 
 use std::{
     io::{self, Write},

@@ -41,7 +41,7 @@ impl Snapshot {
         Self(Image::of(state, at))
     }
 
-    /// Writes it. Blocks.
+    /// Writes it, and flushes `out`. Blocks.
     ///
     /// # Errors
     /// Those of `out`.
@@ -56,9 +56,7 @@ impl Snapshot {
     /// The file can't be written.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         replace(path, |file| {
-            let mut out = BufWriter::with_capacity(64 << 10, file);
-            self.write(&mut out)?;
-            out.flush()
+            self.write(&mut BufWriter::with_capacity(64 << 10, file))
         })
     }
 }

@@ -33,6 +33,19 @@ struct Disk {
     lies: bool,
 }
 
+impl Disk {
+    /// What a write of the log meets.
+    fn check(&self) -> Result<(), LogError> {
+        if self.broken {
+            return Err(LogError::Sync("broken".into()));
+        }
+        if self.full {
+            return Err(LogError::NoSpace);
+        }
+        Ok(())
+    }
+}
+
 /// Shared by the runs of a member.
 #[derive(Clone, Default)]
 pub struct SimDisk(Arc<Mutex<Disk>>);
@@ -107,8 +120,7 @@ impl SimDisk {
     }
 
     pub fn takes_writes(&self) -> bool {
-        let disk = self.0.lock();
-        !disk.full && !disk.broken
+        self.0.lock().check().is_ok()
     }
 
     /// From now on an fsync fails, until the member starts again.
@@ -160,12 +172,7 @@ impl LogDisk for SimDisk {
 
     fn append(&self, record: &Record) -> Result<(), LogError> {
         let mut disk = self.0.lock();
-        if disk.broken {
-            return Err(LogError::Sync("broken".into()));
-        }
-        if disk.full {
-            return Err(LogError::NoSpace);
-        }
+        disk.check()?;
         disk.before = disk.lies.then(|| disk.now.clone());
         if let Some(first) = record.entries.first() {
             let files = &mut disk.now;
@@ -186,12 +193,7 @@ impl LogDisk for SimDisk {
 
     fn reset(&self, base: &Position, hard: &HardState) -> Result<(), LogError> {
         let mut disk = self.0.lock();
-        if disk.broken {
-            return Err(LogError::Sync("broken".into()));
-        }
-        if disk.full {
-            return Err(LogError::NoSpace);
-        }
+        disk.check()?;
         disk.before = None;
         disk.now = Files {
             entries: Vec::new(),
@@ -203,12 +205,7 @@ impl LogDisk for SimDisk {
 
     fn compact(&self, base: &Position) -> Result<(), LogError> {
         let mut disk = self.0.lock();
-        if disk.broken {
-            return Err(LogError::Sync("broken".into()));
-        }
-        if disk.full {
-            return Err(LogError::NoSpace);
-        }
+        disk.check()?;
         disk.before = None;
         disk.now.entries.retain(|entry| entry.index > base.index);
         disk.now.base = Some(base.clone());
