@@ -14,11 +14,10 @@ fn link(option: &str) {
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
-    println!("cargo:rerun-if-changed=runtime/hot.ld");
     println!("cargo:rerun-if-env-changed=SKIFF_SYMBOLS");
     let is = |name: &str, what: &str| std::env::var(name).is_ok_and(|value| value.contains(what));
     if is("PROFILE", "release") {
-        // For runtime/hot-order, which looks for functions by their names.
+        // Profilers need the symbols.
         if std::env::var_os("SKIFF_SYMBOLS").is_none() {
             // Cargo forgets `strip` for a package whose profile has settings of its own, and ours is made small.
             link("-Wl,--strip-all");
@@ -27,10 +26,6 @@ fn main() {
                 link("-Wl,--icf=all");
             }
         }
-        // What `skiff oci` uses lies together: the kernel maps more of a program's file than is touched, and all of that counts as memory.
-        // Asked when this runs: with one target directory for several checkouts it may have been compiled in another one.
-        let here = std::env::var("CARGO_MANIFEST_DIR").expect("Cargo says where the package is");
-        link(&format!("-Wl,-T,{here}/runtime/hot.ld"));
     }
     if is("CARGO_CFG_TARGET_FEATURE", "crt-static") {
         // GCC's start code registers the table for unwinding where the program's headers lead to it as well, and touches it for that.
