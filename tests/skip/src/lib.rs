@@ -1,0 +1,44 @@
+//! Reports skipped tests by name.
+//!
+//! libtest cannot skip at run time: a test that returns early counts as passed, and its output is hidden. These functions
+//! print past that capture and append to the file `SKIFF_SKIP_LOG`, which `./test` lists when it finishes.
+//! `tests/lib/skip.sh` does the same for scripts.
+
+use std::{fmt::Display, fs::OpenOptions, io::Write};
+
+/// Whether `CI=true` is set.
+pub fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| value == "true")
+}
+
+/// Skips the calling `#[test]` for a requirement that CI must meet, such as root or a package.
+///
+/// # Panics
+/// In CI.
+#[track_caller]
+pub fn unmet(reason: impl Display) {
+    assert!(!is_ci(), "cannot skip with CI=true: {reason}");
+    unavailable(reason);
+}
+
+/// Skips the calling `#[test]`, in CI too, for a requirement that cannot be installed, such as a kernel feature.
+pub fn unavailable(reason: impl Display) {
+    // libtest names each thread after its test.
+    report(std::thread::current().name().unwrap_or("unnamed test"), reason);
+}
+
+/// Reports a skipped test of a custom harness.
+///
+/// # Panics
+/// If the report cannot be written.
+pub fn report(test: &str, reason: impl Display) {
+    let line = format!("SKIPPED {test}: {reason}\n");
+    std::io::stderr()
+        .write_all(line.as_bytes())
+        .expect("write to stderr");
+    if let Some(path) = std::env::var_os("SKIFF_SKIP_LOG") {
+        let log = OpenOptions::new().append(true).open(path);
+        log.and_then(|mut log| log.write_all(line.as_bytes()))
+            .expect("append to SKIFF_SKIP_LOG");
+    }
+}
