@@ -64,7 +64,6 @@ impl From<io::Error> for Failure {
             io::ErrorKind::InvalidInput => Some(libc::EINVAL),
             io::ErrorKind::AlreadyExists => Some(libc::EEXIST),
             io::ErrorKind::AddrInUse => Some(libc::EADDRINUSE),
-            io::ErrorKind::ExecutableFileBusy => Some(libc::ETXTBSY),
             io::ErrorKind::UnexpectedEof => None,
             _ => None,
         });
@@ -110,7 +109,6 @@ mod tests {
             io::ErrorKind::InvalidInput,
             io::ErrorKind::AlreadyExists,
             io::ErrorKind::AddrInUse,
-            io::ErrorKind::ExecutableFileBusy,
         ] {
             let back = io::Error::from(Failure::from(io::Error::new(kind, "why")));
             assert_eq!((back.kind(), back.to_string().as_str()), (kind, "why"));

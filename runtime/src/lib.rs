@@ -28,9 +28,5 @@ mod wire;
 pub use cgroup::{Available, Version, cgroups_available};
 pub use seccomp::{default_seccomp, default_seccomp_for};
 
-/// The system's, and that of a process which begins in its creator's memory.
-#[global_allocator]
-static HEAP: skiff_sys::lend::Heap = skiff_sys::lend::Heap;
-
 /// Version of the runtime-spec this runtime follows.
 pub const OCI_VERSION: &str = "1.3.0";

@@ -33,14 +33,10 @@ fn begin(path: &Path) -> (BorrowedFd<'static>, &Path) {
         Some([b'/', below @ ..]) if !below.starts_with(b"/") => Path::new(OsStr::from_bytes(below)),
         _ => return (CWD, path),
     };
-    // What is open in a process that works in its creator's memory is not open there.
-    if !skiff_sys::lend::is_borrower() {
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        OPEN.get_or_init(|| rustix::fs::open(TOP, flags, Mode::empty()).ok());
-    }
-    match top() {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    match OPEN.get_or_init(|| rustix::fs::open(TOP, flags, Mode::empty()).ok()) {
         None => (CWD, path),
-        Some(top) => (top, below),
+        Some(top) => (top.as_fd(), below),
     }
 }
 

@@ -98,10 +98,6 @@ pub(crate) fn own() -> io::Result<Vec<Hierarchy>> {
             mounted(&mountinfo, &membership)
         }
     };
-    // Whose memory ends with its exec keeps nothing for others.
-    if skiff_sys::lend::is_borrower() {
-        return Ok(joined(&found, &membership));
-    }
     Ok(joined(MOUNTED.get_or_init(|| found), &membership))
 }
 

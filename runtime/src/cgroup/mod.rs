@@ -549,7 +549,7 @@ impl Cgroup {
     }
 
     /// A process moves itself in by [`Cgroup::doors`].
-    pub fn has_doors(&self) -> bool {
+    fn has_doors(&self) -> bool {
         self.version == Version::V1 && self.unit.is_none()
     }
 

@@ -13,14 +13,14 @@ use skiff_sys::{path::straight_directory, process::Child};
 
 use super::{
     args::{Args, Create, Run},
-    config, console, foreground, lifecycle, own_file,
+    config, console, foreground, lifecycle,
     readiness::Readiness,
     shared_mounts::Shared,
     store::{Entry, Saved, Store},
 };
 use crate::{
     cgroup::Cgroup,
-    container::{Join, Plan, Stdio, UNEXECUTED, WITHIN_REACH, create as creation, exec, lent::limits_memory},
+    container::{Join, Plan, Stdio, UNEXECUTED, create as creation, exec},
     error::{Context, invalid},
     rootfs::mounts,
     seccomp::Filter,
@@ -122,7 +122,6 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
         }
         done => Some(done?),
     };
-    let watched = way == Way::Run && own_file::is_within_reach()?;
     let entry = store.make(&args.id)?;
     if let Err(e) = cgroup.as_ref().map_or(Ok(()), check_vacant) {
         entry.remove()?;
@@ -149,21 +148,10 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
             && args.pid_file.is_none()
             && args.pidfd_socket.is_none()
             && Readiness::wanted(entry.dir()).is_none(),
-        watched,
     };
     let mut watch = None;
     super::step(all, || "nsexec container setup".into());
     let made = making.make(&spec, &mut told, &mut watch);
-    let undo = || {
-        if let Some(cgroup) = &making.cgroup {
-            let _ = cgroup.remove(|| ());
-        }
-        let _ = entry.remove();
-    };
-    if making.watched && made.as_ref().is_err_and(|e| e.kind() == WITHIN_REACH) {
-        undo();
-        own_file::put_out_of_reach()?;
-    }
     super::notes(all, &told);
     if made.is_ok() {
         super::step(all, || "init: closing the pipe to signal completion".into());
@@ -180,7 +168,10 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
             console: created.console,
         }),
         Err(e) => {
-            undo();
+            if let Some(cgroup) = &making.cgroup {
+                let _ = cgroup.remove(|| ());
+            }
+            let _ = entry.remove();
             lifecycle::poststop(&args.id, &bundle, &spec);
             Err(e)
         }
@@ -274,8 +265,6 @@ struct Making<'a> {
     started_later: bool,
     /// It starts by itself when it is ready, without waiting for a word.
     at_once: bool,
-    /// See [`Plan::watched`].
-    watched: bool,
 }
 
 impl Making<'_> {
@@ -319,8 +308,6 @@ impl Making<'_> {
             keyring: !self.args.no_new_keyring,
             preserve_fds: self.preserve_fds,
             prepared_mounts: Default::default(),
-            at_once: self.at_once && !limits_memory(linux.resources().as_ref()),
-            watched: self.watched,
             gate: if self.started_later {
                 Some(self.entry.make_gate()?)
             } else {

@@ -80,47 +80,34 @@ pub fn is_runtime_name(name: &str) -> bool {
 }
 
 fn run(args: &Args) -> io::Result<i32> {
-    if starts_out_of_reach(&args.command) {
+    if matches!(
+        args.command,
+        Command::Create(_) | Command::Run(_) | Command::Exec(_)
+    ) {
         own_file::put_out_of_reach()?;
     }
     let store = store::Store::new(args.root.as_deref())?;
     match &args.command {
-        Command::Spec(spec) => apart(|| spec::write(spec)),
-        Command::Create(create) => apart(|| create::create(&store, create, args)),
-        Command::Start { id } => apart(|| lifecycle::start(&store, id)),
-        Command::Run(run) => apart(|| create::run(&store, run, args)),
-        Command::State { id } => apart(|| query::state(&store, id)),
-        Command::Kill(kill) => apart(|| lifecycle::kill(&store, kill)),
-        Command::Delete(delete) => apart(|| lifecycle::delete(&store, delete, args.by_systemd())),
-        Command::Pause { id } => apart(|| pause::pause(&store, id)),
-        Command::Resume { id } => apart(|| pause::resume(&store, id)),
-        Command::Update(update) => apart(|| update::update(&store, update, args)),
-        Command::Events(events) => apart(|| events::events(&store, events)),
+        Command::Spec(spec) => spec::write(spec),
+        Command::Create(create) => create::create(&store, create, args),
+        Command::Start { id } => lifecycle::start(&store, id),
+        Command::Run(run) => create::run(&store, run, args),
+        Command::State { id } => query::state(&store, id),
+        Command::Kill(kill) => lifecycle::kill(&store, kill),
+        Command::Delete(delete) => lifecycle::delete(&store, delete, args.by_systemd()),
+        Command::Pause { id } => pause::pause(&store, id),
+        Command::Resume { id } => pause::resume(&store, id),
+        Command::Update(update) => update::update(&store, update, args),
+        Command::Events(events) => events::events(&store, events),
         Command::Unsupported => Err(io::Error::new(
             io::ErrorKind::Unsupported,
             "checkpoint and restore are not supported",
         )),
-        Command::Exec(exec) => apart(|| exec::exec(&store, exec, args)),
-        Command::List(list) => apart(|| query::list(&store, list)),
-        Command::Ps { id, format, rest } => apart(|| query::ps(&store, id, format, rest)),
-        Command::Features => apart(features::features),
+        Command::Exec(exec) => exec::exec(&store, exec, args),
+        Command::List(list) => query::list(&store, list),
+        Command::Ps { id, format, rest } => query::ps(&store, id, format, rest),
+        Command::Features => features::features(),
     }
-}
-
-/// The command starts itself anew before it brings a process into a container, unless it can watch that: not in a user namespace, which the
-/// containers of ordinary users have.
-fn starts_out_of_reach(command: &Command) -> bool {
-    match command {
-        Command::Create(_) | Command::Exec(_) => true,
-        Command::Run(run) => run.detach || !rustix::process::geteuid().is_root(),
-        _ => false,
-    }
-}
-
-/// Calls a command in a frame of its own. In that of their caller, which each start would touch page by page, there would be room for all.
-#[inline(never)]
-fn apart(command: impl FnOnce() -> io::Result<i32>) -> io::Result<i32> {
-    command()
 }
 
 /// Prints what was asked for, and a line's end. Somebody who has read enough of it is no error.

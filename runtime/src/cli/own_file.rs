@@ -1,11 +1,13 @@
-//! Keeping our own program file from containers.
+//! Protects the runtime's binary from containers (CVE-2019-5736).
 //!
-//! Whoever can change a container's files while its process is about to execute a program can put a script there whose interpreter is
-//! `/proc/self/exe`. The container then runs the file that this process was started from, and could write it once nobody
-//! executes it any more (CVE-2019-5736). So a command that brings a process into a container runs from where the file can't be
-//! written: a read-only mount of it that is attached nowhere, whose attributes nobody can change once its descriptor is closed, or a sealed
-//! copy in memory where we may not mount. That takes half a millisecond, a tenth of a `run` in the foreground, which looks at what the container's
-//! process has executed instead, before that runs ([`Plan::watched`](crate::container::Plan::watched)), if nobody else can see the process then.
+//! A container can replace its entrypoint with a script whose interpreter is `/proc/self/exe`. It then runs our binary, keeps it open,
+//! and could overwrite it once no process executes it. So `create`, `run` and `exec` first re-execute the binary from a place that
+//! cannot be written. In order of cost:
+//!
+//! 1. A detached read-only mount of the file. Once its descriptor is closed it belongs to no mount namespace, so the kernel lets no one
+//!    remount or clone it.
+//! 2. The same mount, created by a helper in a new user namespace, when we may not mount.
+//! 3. A sealed memfd copy, when user namespaces are unavailable too.
 
 use std::{
     fs::File,
@@ -18,6 +20,7 @@ use std::{
     process::Command,
 };
 
+use nix::sched::CloneFlags;
 use rustix::fs::{Access, AtFlags, CWD, MemfdFlags, SealFlags, StatVfsMountFlags};
 use skiff_sys::mount::{MOUNT_ATTR_RDONLY, MountAttr, mount_setattr};
 
@@ -25,13 +28,14 @@ use crate::{error::Context, rootfs};
 
 const OWN: &str = "/proc/self/exe";
 
-/// Starts this program anew, with the same arguments, from where nobody can write it. Returns when it runs from there, or when no
-/// container of ours could write the file anyway. Call it before anything else is done.
+/// Re-executes the binary read-only, with the same arguments. Returns if that has happened already, or if none of our containers
+/// could write the binary anyway. Call it first, while the process has one thread.
 pub(super) fn put_out_of_reach() -> io::Result<()> {
     if !is_within_reach()? {
         return Ok(());
     }
-    let program = read_only_mount()
+    let program = read_only_mount(Path::new(OWN))
+        .or_else(|_| rootless_mount())
         .or_else(|_| sealed_copy())
         .context(|| "put our own program file out of reach".into())?;
     let mut args = std::env::args_os();
@@ -41,7 +45,7 @@ pub(super) fn put_out_of_reach() -> io::Result<()> {
 }
 
 /// A container of ours could write the program file.
-pub(super) fn is_within_reach() -> io::Result<bool> {
+fn is_within_reach() -> io::Result<bool> {
     if is_out_of_reach()? {
         // The kernel has named this process after the number of a descriptor.
         let _ = rustix::thread::set_name(c"skiff-oci");
@@ -72,13 +76,27 @@ fn is_ours_to_write() -> io::Result<bool> {
     Ok(is_owner || may_write())
 }
 
-fn read_only_mount() -> io::Result<OwnedFd> {
-    let mount = rootfs::open_tree(Path::new(OWN), false)?;
+fn read_only_mount(path: &Path) -> io::Result<OwnedFd> {
+    let mount = rootfs::open_tree(path, false)?;
     let read_only = MountAttr {
         set: MOUNT_ATTR_RDONLY,
         ..Default::default()
     };
     mount_setattr(mount.as_fd(), &read_only)?;
+    Ok(mount)
+}
+
+fn rootless_mount() -> io::Result<OwnedFd> {
+    // The helper cannot clone the mount behind `/proc/self/exe`, which is in our mount namespace, so it goes by path.
+    let path = std::fs::read_link(OWN)?;
+    let mount = rootfs::prepared::elsewhere(|| {
+        nix::sched::unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)?;
+        read_only_mount(&path)
+    })?;
+    let (own, mounted) = (rustix::fs::stat(OWN)?, rustix::fs::fstat(&mount)?);
+    if (own.st_dev, own.st_ino) != (mounted.st_dev, mounted.st_ino) {
+        return Err(io::Error::other(format!("{path:?} has been replaced")));
+    }
     Ok(mount)
 }
 
@@ -95,4 +113,21 @@ fn sealed_copy() -> io::Result<OwnedFd> {
     io::copy(&mut File::open(OWN)?, &mut copy)?;
     rustix::fs::fcntl_add_seals(&copy, SEALS)?;
     Ok(copy.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn the_fallback_copy_is_complete_and_immutable() {
+        let mut copy = File::from(sealed_copy().unwrap());
+        let length = std::fs::metadata(OWN).unwrap().len();
+        assert_eq!(copy.metadata().unwrap().len(), length);
+        assert_eq!(rustix::io::pwrite(&copy, b"x", 0), Err(rustix::io::Errno::PERM));
+        assert!(copy.write_all(b"x").is_err());
+        assert!(copy.set_len(0).is_err());
+    }
 }

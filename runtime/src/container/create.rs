@@ -13,18 +13,16 @@ use skiff_sys::{
 };
 
 use super::{
-    FromChild, Plan, ToChild, WITHIN_REACH,
+    FromChild, Plan, ToChild,
     fork::{fork_after, make_child},
-    hooks,
-    init::{self, Network},
-    lent::{self, Lent},
+    hooks, init,
     net_devices::Given,
     network,
 };
 use crate::{cgroup::Cgroup, error::Context, rootfs, wire};
 
 /// How long a new process may take to become ready (a bind mount's file server may not answer).
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A process that waits for its start.
 #[derive(Debug)]
@@ -42,14 +40,11 @@ pub(crate) struct Created {
 }
 
 /// Creates a container up to the exec of its process. While that makes its mounts, `meanwhile` is called, and says whether the
-/// process is to go on when it is ready, without waiting for a word. One that starts `at_once` may have done so by then.
+/// process is to go on when it is ready, without waiting for a word.
 ///
 /// # Errors
 /// What failed, in the creator or in the new process; nothing of it is left then but the cgroup.
 pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> io::Result<Created> {
-    if plan.watched && !plan.at_once {
-        return Err(WITHIN_REACH.into());
-    }
     plan.prepared_mounts = rootfs::prepared::mounts(&plan.spec, &plan.bundle, &plan.rootfs)?;
     // The many directories of v1 are made while the child makes its mounts.
     let birthplace = match &plan.cgroup {
@@ -59,14 +54,6 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
         }
         _ => None,
     };
-    if lent::fits(&plan, birthplace.is_some())
-        && let Some(lent) = lent::create(&plan, birthplace.as_ref().map(AsFd::as_fd))?
-    {
-        return finish(&plan, lent, meanwhile);
-    }
-    if plan.watched {
-        return Err(WITHIN_REACH.into());
-    }
     let (ours, theirs) = wire::pair()?;
     let home = network::Home::of(&plan);
     if home.is_some() {
@@ -83,8 +70,7 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
         drop(ours);
         let birth = init::Birth {
             in_cgroup: born,
-            network: home.as_ref().map_or(Network::AsPlanned, |_| Network::Awaited),
-            prepared: false,
+            awaits_network: home.is_some(),
         };
         init::run(&plan, birth, theirs);
     }
@@ -112,25 +98,6 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
         Err(e) => {
             // While there is a namespace to take them from.
             given.iter_mut().for_each(Given::take_back);
-            put_down(&child);
-            Err(e)
-        }
-    }
-}
-
-/// The end of [`create`] for a process that began in our memory, and has started or failed by now.
-fn finish(plan: &Plan, lent: Lent, meanwhile: impl FnOnce(&Child) -> bool) -> io::Result<Created> {
-    let Lent { child, socket, told } = lent;
-    meanwhile(&child);
-    match told.and_then(|told| ready(plan, &child, &socket, told)) {
-        Ok((console, notes)) => Ok(Created {
-            child,
-            gate: socket,
-            console,
-            notes,
-            started: true,
-        }),
-        Err(e) => {
             put_down(&child);
             Err(e)
         }
@@ -339,7 +306,7 @@ fn settle(
 }
 
 /// Sets the limits of a container; returns what was done differently than asked.
-pub(super) fn limit(cgroup: &Cgroup, plan: &Plan) -> io::Result<Vec<String>> {
+fn limit(cgroup: &Cgroup, plan: &Plan) -> io::Result<Vec<String>> {
     match &plan.resources {
         Some(resources) => cgroup.apply_known(resources, false, plan.device_filters.as_deref()),
         None => Ok(Vec::new()),
@@ -380,7 +347,7 @@ fn creating(plan: &Plan, child: &Child) -> serde_json::Value {
 }
 
 /// Sends a message to the child. One that has failed and gone has left its reason in the socket, which is read next.
-pub(super) fn tell(socket: &OwnedFd, message: &ToChild, fds: &[OwnedFd]) -> io::Result<()> {
+fn tell(socket: &OwnedFd, message: &ToChild, fds: &[OwnedFd]) -> io::Result<()> {
     let fds: Vec<_> = fds.iter().map(AsFd::as_fd).collect();
     match wire::send(socket, message, &fds) {
         Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Ok(()),

@@ -329,7 +329,6 @@ fn become_process(
         keep_groups: request.keep_groups,
         creator: socket.as_fd(),
         gate: None,
-        watched: false,
     };
     let program = process::prepare(&request.process, &setting, &mut notes)?;
     wire::send(socket, &FromChild::Ready(notes), &[])?;

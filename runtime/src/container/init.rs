@@ -13,7 +13,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::{FromChild, Join, Plan, Stdio, ToChild, exec, hooks, network, privileges, process, schedule};
 use crate::{
-    cgroup::{self, Cgroup, hierarchy},
+    cgroup::{self, hierarchy},
     error::{Context, Failure, invalid},
     rootfs::{self, Cgroups, Membership, Root},
     supervisor::RootFs,
@@ -25,24 +25,11 @@ use crate::{
 pub(super) struct Birth {
     /// In its cgroup.
     pub in_cgroup: bool,
-    /// Its network namespace.
-    pub network: Network,
-    /// All that it needs has been made before: it moves into its cgroup by itself, and starts without a word.
-    pub prepared: bool,
+    /// The creator makes the network namespace meanwhile, and sends it.
+    pub awaits_network: bool,
 }
 
-/// How a new process comes into its network namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Network {
-    /// As its plan says: born in a new one or in the creator's, or by joining one.
-    AsPlanned,
-    /// The creator makes it meanwhile.
-    Awaited,
-    /// Born in a new one, with its loopback device up.
-    Ready,
-}
-
-/// Runs in the new process and never returns. It may be in its creator's memory ([`skiff_sys::lend`]).
+/// Runs in the new process and never returns.
 pub(super) fn run(plan: &Plan, birth: Birth, socket: OwnedFd) -> ! {
     let guarded = std::panic::AssertUnwindSafe(|| set_up(plan, birth, &socket));
     let error = match std::panic::catch_unwind(guarded) {
@@ -50,7 +37,6 @@ pub(super) fn run(plan: &Plan, birth: Birth, socket: OwnedFd) -> ! {
         Ok(Err(e)) => e,
         Ok(Ok(program)) => {
             // From here on the one to tell is who starts us.
-            let by_creator = plan.gate.is_none() && !birth.prepared;
             let starter = match &plan.gate {
                 None => socket,
                 Some(gate) => {
@@ -65,7 +51,7 @@ pub(super) fn run(plan: &Plan, birth: Birth, socket: OwnedFd) -> ! {
                     }
                 }
             };
-            let error = begin(plan, program, &starter, by_creator);
+            let error = begin(plan, program, &starter);
             let _ = wire::send(&starter, &FromChild::Failed(Failure::from(error)), &[]);
             skiff_sys::process::exit(1)
         }
@@ -98,8 +84,8 @@ fn show_namespaces(to: &OwnedFd) -> io::Result<()> {
 }
 
 /// From the start to the exec; returns what went wrong.
-fn begin(plan: &Plan, program: process::Program, starter: &OwnedFd, by_creator: bool) -> io::Error {
-    if by_creator {
+fn begin(plan: &Plan, program: process::Program, starter: &OwnedFd) -> io::Error {
+    if plan.gate.is_none() {
         match wire::receive::<ToChild>(starter) {
             Ok((ToChild::Start, _)) => (),
             // The creator is gone: nobody will ever start us.
@@ -195,12 +181,12 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
                 .context(|| format!("set the domain name {name:?}"))?;
         }
     }
-    let awaited = birth.network == Network::Awaited;
-    let without_loopback = match birth.network {
-        Network::AsPlanned => plan.new & libc::CLONE_NEWNET as u64 != 0,
+    let awaited = birth.awaits_network;
+    let without_loopback = if awaited {
         // The creator has brought it up, unless it has many directories of v1 to make.
-        Network::Awaited => !birth.in_cgroup,
-        Network::Ready => false,
+        !birth.in_cgroup
+    } else {
+        plan.new & libc::CLONE_NEWNET as u64 != 0
     };
     let enter_network = || {
         if awaited {
@@ -240,13 +226,8 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
     root.show_cgroups(Membership::new(move || {
         // Not before: what the kernel keeps for the mounts made so far would be counted in the new cgroup, which costs it time.
         if !birth.in_cgroup {
-            let doors = if birth.prepared {
-                plan.cgroup.as_ref().map_or(Ok(Vec::new()), Cgroup::doors)?
-            } else {
-                let (ToChild::Go, doors) = wire::receive::<ToChild>(socket)? else {
-                    return Err(invalid("expected Go"));
-                };
-                doors
+            let (ToChild::Go, doors) = wire::receive::<ToChild>(socket)? else {
+                return Err(invalid("expected Go"));
             };
             cgroup::enter(&doors)?;
         }
@@ -294,7 +275,7 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
     root.enter_network()?;
     root.join_cgroup()?;
     let mut limits = Limits {
-        born_inside: birth.in_cgroup && !birth.prepared,
+        born_inside: birth.in_cgroup,
         socket,
         hold: false,
     };
@@ -349,7 +330,6 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
         keep_groups,
         creator: socket.as_fd(),
         gate: plan.gate.as_ref().map(AsFd::as_fd),
-        watched: plan.watched,
     };
     let program = process::prepare(process, &setting, &mut notes)?;
     if plan.shares_mounts() && !plan.die_with_parent {

@@ -3,12 +3,11 @@
 use std::{
     ffi::{CString, OsStr},
     io::{self, Read},
-    os::{fd::AsFd, unix::ffi::OsStrExt},
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
 use rustix::fs::Stat;
-use skiff_sys::process::{Child, pidfd_signal};
 
 /// The file of our own program.
 const OWN: &str = "/proc/self/exe";
@@ -102,31 +101,6 @@ fn leads_to_ourselves(path: &Path) -> bool {
 
 fn is_same(one: &Stat, other: &Stat) -> bool {
     (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino)
-}
-
-/// Looks at what a process has executed that is [watched](super::Plan::watched) and has passed [`executable`]: somebody else may have
-/// exchanged the file since.
-///
-/// # Errors
-/// `PermissionDenied` when it is our own file; the process ends then, and nothing of it has run.
-pub(super) fn watch(child: &Child, args: Option<&Vec<String>>) -> io::Result<()> {
-    // One that has ended says why itself.
-    let Some(_stopped) = skiff_sys::look::executed(child) else {
-        return Ok(());
-    };
-    let found = rustix::fs::stat(format!("/proc/{}/exe", child.pid));
-    match found.and_then(|found| Ok(is_same(&found, &rustix::fs::stat(OWN)?))) {
-        Ok(false) => Ok(()),
-        look => {
-            pidfd_signal(child.pidfd.as_fd(), libc::SIGKILL)?;
-            look?;
-            let name = args.and_then(|args| args.first()).map_or("", |name| name);
-            Err(io::Error::new(
-                io::ErrorKind::PermissionDenied,
-                format!("exec: {name:?}: permission denied: it was exchanged for this runtime itself"),
-            ))
-        }
-    }
 }
 
 /// What a script names in its first line. Source: Linux, fs/binfmt_script.c.

@@ -21,7 +21,6 @@ pub(crate) mod exec;
 pub(crate) mod fork;
 pub(crate) mod hooks;
 mod init;
-pub(crate) mod lent;
 mod lookup;
 pub(crate) mod net_devices;
 mod network;
@@ -90,18 +89,9 @@ pub(crate) struct Plan {
     pub preserve_fds: u32,
     /// Mounts by their place in the mount list that only the creator may be able to make; `None`: it makes them on demand.
     pub prepared_mounts: HashMap<usize, Option<OwnedFd>>,
-    /// It starts as soon as it is ready, and nothing limits its memory: then it may begin in its creator's (an end for want of memory
-    /// would be the end of both).
-    pub at_once: bool,
-    /// Our own program file is within its reach (`cli/own_file.rs`): what it executes is looked at before it runs. Where that can't be done the
-    /// container is refused with [`WITHIN_REACH`], and nothing that others see has happened.
-    pub watched: bool,
     /// Where the process waits for its start; `None`: on the creator's socket.
     pub gate: Option<OwnedFd>,
 }
-
-/// What a container is refused with that has to be watched and can't be.
-pub(crate) const WITHIN_REACH: std::io::ErrorKind = std::io::ErrorKind::ExecutableFileBusy;
 
 /// A namespace to join.
 #[derive(Debug)]

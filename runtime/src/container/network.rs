@@ -21,7 +21,7 @@ pub(super) struct Home(OwnedFd);
 
 /// The calling thread's network namespace is to be a new one, which some other process will be in; with its loopback device up
 /// if asked.
-pub(super) fn make(with_loopback: bool) -> io::Result<()> {
+fn make(with_loopback: bool) -> io::Result<()> {
     nix::sched::unshare(CloneFlags::CLONE_NEWNET).context(|| "make a network namespace".into())?;
     if with_loopback {
         loopback_up()?;
@@ -72,7 +72,7 @@ pub(super) fn enter(namespace: &OwnedFd) -> io::Result<()> {
 }
 
 /// That of the calling thread.
-pub(super) fn current() -> io::Result<OwnedFd> {
+fn current() -> io::Result<OwnedFd> {
     let path = "/proc/thread-self/ns/net";
     rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).context(|| format!("open {path}"))
 }

@@ -151,7 +151,6 @@ pub(super) struct Program {
     args: Vec<CString>,
     env: Vec<CString>,
     seccomp: Option<Filter>,
-    watched: bool,
 }
 
 /// Gives this process a session keyring of its own, named after the container: keys of the host's session stay out.
@@ -181,8 +180,6 @@ pub(super) struct Setting<'a> {
     pub creator: BorrowedFd<'a>,
     /// Where it waits for its start, if not for the creator's word.
     pub gate: Option<BorrowedFd<'a>>,
-    /// The creator looks at what it executes.
-    pub watched: bool,
 }
 
 /// Loads a filter; a listener goes to who is at the other end of `socket`.
@@ -218,15 +215,6 @@ pub(super) fn prepare(
     // is close-on-exec from its birth.
     let keep: Vec<_> = [setting.creator].into_iter().chain(setting.gate).collect();
     skiff_sys::process::close_from(3 + setting.preserve_fds, &keep)?;
-    if setting.watched {
-        // Of who may not trace anybody, what is executed would not get the rights that its file gives it.
-        let may_trace = rustix::thread::capabilities(None)?
-            .effective
-            .contains(CapabilitySet::SYS_PTRACE);
-        if !may_trace || skiff_sys::look::stop_at_exec().is_err() {
-            return Err(super::WITHIN_REACH.into());
-        }
-    }
     privileges::bounding(process.capabilities().as_ref())?;
     privileges::user(user, setting.keep_groups)?;
     // The filter comes last, or it would have to allow what we still do and wait for. Without no_new_privs that takes a right.
@@ -257,7 +245,6 @@ pub(super) fn prepare(
         args: args.iter().map(lookup::c_string).collect::<io::Result<_>>()?,
         env: env.iter().map(lookup::c_string).collect::<io::Result<_>>()?,
         seccomp: setting.seccomp.cloned(),
-        watched: setting.watched,
     })
 }
 
@@ -324,11 +311,7 @@ impl Program {
 
     /// Becomes the program. Returns only when that fails.
     pub fn execute(self) -> io::Error {
-        if self.watched {
-            skiff_sys::process::reset_actions();
-        } else {
-            skiff_sys::process::reset_signals();
-        }
+        skiff_sys::process::reset_signals();
         let Err(errno) = nix::unistd::execve(&self.path, &self.args, &self.env);
         let e = io::Error::from(errno);
         io::Error::new(

@@ -166,16 +166,6 @@ fn list(text: &str) -> Result<Vec<usize>, String> {
     Ok(all)
 }
 
-/// None of the processors that this process may have is idle. Source: proc_loadavg(5).
-pub(super) fn processors_are_busy() -> bool {
-    let running = || {
-        let load = skiff_sys::file::read("/proc/loadavg").ok()?;
-        load.split(' ').nth(3)?.split_once('/')?.0.parse::<u32>().ok()
-    };
-    let ours = rustix::thread::sched_getaffinity(None).map_or(1, |ours| ours.count());
-    running().is_some_and(|running| running >= ours)
-}
-
 /// Lets this process run on all processors of its cgroup, whatever its creator had been confined to.
 pub(super) fn all_processors() -> io::Result<()> {
     let mut set = nix::sched::CpuSet::new();

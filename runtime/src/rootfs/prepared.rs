@@ -108,7 +108,7 @@ pub(crate) fn root(rootfs: &RootFs, at: &Path, users: &OwnedFd, owner: u32) -> i
 }
 
 /// Has a process of its own make a mount: who enters a mount namespace loses its root and its directory.
-fn elsewhere(make: impl FnOnce() -> io::Result<OwnedFd>) -> io::Result<OwnedFd> {
+pub(crate) fn elsewhere(make: impl FnOnce() -> io::Result<OwnedFd>) -> io::Result<OwnedFd> {
     let (ours, theirs) = wire::pair()?;
     let Forked::Parent(helper) = fork().context(|| "fork".into())? else {
         drop(ours);

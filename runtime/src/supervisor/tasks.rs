@@ -28,9 +28,7 @@ use super::{
 };
 use crate::{
     cgroup::Cgroup,
-    container::{
-        self, Agent, Join, Plan, create, exec, fork::fork_after, hooks, lent::limits_memory, schedule::Domain,
-    },
+    container::{self, Agent, Join, Plan, create, exec, fork::fork_after, hooks, schedule::Domain},
     error::{Context, Failure, invalid},
     rootfs::prepared,
     seccomp::Filter,
@@ -242,8 +240,6 @@ impl<'a> Tasks<'a> {
             keyring: true,
             preserve_fds: 0,
             prepared_mounts: Default::default(),
-            at_once: false,
-            watched: false,
             gate: None,
             spec: Arc::new(spec),
         };
@@ -252,11 +248,6 @@ impl<'a> Tasks<'a> {
         let annotations = plan.spec.annotations().clone();
         plan.resources = plan.spec.linux().as_ref().and_then(|l| l.resources().clone());
         plan.cgroup = cgroup.as_deref().map(Cgroup::ours).transpose()?;
-        // Of a supervisor without other containers nothing is lost when it ends with the new one.
-        plan.at_once = at_once
-            && self.tasks.is_empty()
-            && !self.limits_memory()
-            && !limits_memory(plan.resources.as_ref());
         let cgroup = plan.cgroup.clone();
         let spec = Arc::clone(&plan.spec);
         let created = match create::create(plan, |_| at_once) {
@@ -330,12 +321,6 @@ impl<'a> Tasks<'a> {
             // What can't be written now is with the next change.
             let _ = self.save();
         }
-    }
-
-    /// The pod has a limit of memory.
-    fn limits_memory(&self) -> bool {
-        let asked = self.sandbox.resources.as_ref();
-        asked.is_some_and(|asked| !asked["memory"].is_null() || !asked["unified"].is_null())
     }
 
     /// What all pods of the node share: of `<run dir>/pods/<uid>`, `<run dir>`.

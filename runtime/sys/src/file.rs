@@ -12,13 +12,13 @@ use std::{
 
 use rustix::fs::{CWD, Mode, OFlags};
 
-/// Standard input, output and error of this process. (The standard library's own take memory at their first use: [`crate::lend`].)
+/// Standard input, output and error of this process.
 pub fn standard_streams() -> [BorrowedFd<'static>; 3] {
     // SAFETY: the three are open from the start of every program on, since the standard library sees to that, and nobody closes them.
     [0, 1, 2].map(|number| unsafe { BorrowedFd::borrow_raw(number) })
 }
 
-/// The names in a directory. (The standard library's way takes memory within the C library: [`crate::lend`].)
+/// The names in a directory.
 ///
 /// # Errors
 /// The kernel's.

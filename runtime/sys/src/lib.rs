@@ -8,8 +8,6 @@ pub mod device;
 pub mod file;
 pub mod idmap;
 pub mod keyring;
-pub mod lend;
-pub mod look;
 pub mod mount;
 pub mod names;
 pub mod net;

@@ -11,8 +11,6 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use crate::lend;
-
 /// The first descriptor that a program gets beside its standard streams. Source: sd_listen_fds(3), `SD_LISTEN_FDS_START`.
 const FIRST_HANDED: RawFd = 3;
 
@@ -194,7 +192,7 @@ fn clone3_with(
 }
 
 /// What clone3 takes; the new process's descriptor comes into `pidfd`.
-pub(crate) fn clone_arguments(
+fn clone_arguments(
     namespaces: u64,
     cgroup: Option<BorrowedFd<'_>>,
     flags: u64,
@@ -231,7 +229,7 @@ pub(crate) fn clone_arguments(
 ///
 /// # Safety
 /// `pidfd` is open and belongs to nobody.
-pub(crate) unsafe fn made(pid: libc::c_long, pidfd: libc::c_int) -> Child {
+unsafe fn made(pid: libc::c_long, pidfd: libc::c_int) -> Child {
     // SAFETY: the caller's promise.
     let pidfd = unsafe { OwnedFd::from_raw_fd(pidfd) };
     Child {
@@ -352,20 +350,6 @@ fn close_range(first: u32, last: u32) -> io::Result<()> {
 /// Sets every signal with a name to its default action and unblocks all signals, as a program expects to be started. (The
 /// exec does the rest: only an ignored signal stays so, and nobody ignores those that mean nothing by themselves.)
 pub fn reset_signals() {
-    reset_actions();
-    // SAFETY: all-zero is a valid sigset_t, which is live; the old mask is not asked for.
-    unsafe {
-        let mut none: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&raw mut none);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const none, std::ptr::null_mut());
-    }
-}
-
-/// What [`reset_signals`] does, without unblocking any.
-pub fn reset_actions() {
-    if lend::is_borrower() {
-        lend::set_alarm(0);
-    }
     for signal in 1..=31 {
         if signal == libc::SIGKILL || signal == libc::SIGSTOP {
             continue;
@@ -373,6 +357,12 @@ pub fn reset_actions() {
         // SAFETY: SIG_DFL is a valid action for any signal number; errors (numbers the C library keeps for itself)
         // change nothing.
         unsafe { libc::signal(signal, libc::SIG_DFL) };
+    }
+    // SAFETY: all-zero is a valid sigset_t, which is live; the old mask is not asked for.
+    unsafe {
+        let mut none: libc::sigset_t = std::mem::zeroed();
+        libc::sigemptyset(&raw mut none);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const none, std::ptr::null_mut());
     }
 }
 
@@ -434,23 +424,12 @@ pub fn raise_descriptors() -> io::Result<u64> {
     Ok(maximum.unwrap_or(u64::MAX))
 }
 
-/// Gives free heap memory back to the kernel, and what the last child that borrowed ours has used.
+/// Gives free heap memory back to the kernel.
 pub fn trim_heap() {
-    lend::forget_region();
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim takes any padding.
     unsafe {
         libc::malloc_trim(0);
-    }
-}
-
-/// Lets all threads take memory from one heap. For a program whose second thread lives for a moment: a heap of its own costs it
-/// four system calls and some pages.
-pub fn share_heap() {
-    #[cfg(target_env = "gnu")]
-    // SAFETY: takes integers, and changes where later blocks come from.
-    unsafe {
-        libc::mallopt(libc::M_ARENA_MAX, 1);
     }
 }
 

@@ -3,9 +3,10 @@
 
 use std::{
     fs,
+    io::{ErrorKind, Read},
     os::unix::{
         fs::{FileTypeExt, MetadataExt, PermissionsExt, symlink},
-        io::AsRawFd,
+        io::{AsFd, AsRawFd},
         process::CommandExt,
     },
     path::{Path, PathBuf},
@@ -16,11 +17,12 @@ use std::{
 use anyhow::{Context, ensure};
 use rustix::fs::{CWD, RenameFlags};
 use serde_json::{Value, json};
+use skiff_sys::mount::{MOUNT_ATTR_RDONLY, MountAttr, mount_setattr};
 
 use crate::{
     Outcome, Test,
     oci::{bundle, detached, ok, output, state},
-    world::{World, take_terminal},
+    world::{World, eventually, take_terminal},
 };
 
 pub const TESTS: &[Test] = &[
@@ -30,8 +32,8 @@ pub const TESTS: &[Test] = &[
         exchanged_program,
     ),
     (
-        "oci_hostile_program_is_safe_from_containers_nobody_can_watch",
-        unwatched,
+        "oci_hostile_binary_is_read_only_behind_foreground_commands",
+        foreground_binary,
     ),
     ("oci_hostile_waiting_process_shows_nothing", waiting),
     ("oci_hostile_proc_is_real_and_in_its_place", proc_mounts),
@@ -198,46 +200,47 @@ fn exchanged_program(world: &World) -> Outcome {
     ensure!(untouched()?, "written after exec");
     detached(&mut oci(&["delete", "--force", "a"]))?;
 
-    // `run` in the foreground looks at what was executed, and nothing of ours runs in the container. (In a user namespace it is as with `exec`.)
-    for pipe in ["go", "said"] {
-        fs::remove_file(root.join(pipe))?;
-    }
-    fs::write(root.join("go"), "\n")?;
-    let (path, _) = writable(world, &["/busybox", "true"], libraries)?;
-    let met_by_run = until_met(&|| {
-        let done = output(&mut oci(&["run", "--bundle", &path, "b"]))?;
-        let text = String::from_utf8_lossy(&done.stderr);
-        ensure!(
-            done.status.success() || text.contains("permission denied"),
-            "{done:?}"
-        );
-        let has_run = root.join("said").exists();
-        ensure!(!has_run || world.rootless, "the runtime has run in its container");
-        Ok(has_run || text.contains("exchanged"))
-    })?;
-    ensure!(untouched()?, "written after run");
-    Ok((!met_by_exec || !met_by_run).then(|| "never exchanged in the right moment".to_owned()))
+    Ok((!met_by_exec).then(|| "never exchanged in the right moment".to_owned()))
 }
 
-/// A runtime that may not trace, or whose container others can see, runs from where nobody can write it.
-fn unwatched(world: &World) -> Outcome {
-    if world.rootless {
-        return Ok(Some("it does so always".into()));
+/// CVE-2019-5736 without a race: a container's process is forked from the runtime, so both have the same `/proc/self/exe`.
+fn foreground_binary(world: &World) -> Outcome {
+    // A private copy, because the kernel refuses writes to a binary while any process executes it.
+    let runtime = world.dir.path().join("runtime");
+    fs::copy(std::env::current_exe()?, &runtime)?;
+    let path = bundle(world, &["sh", "-c", "echo ready; exec cat"], |_| ())?;
+    let mut running = Vec::new();
+    for args in [
+        &["run", "--bundle", &path, "a"][..],
+        &["exec", "a", "sh", "-c", "echo ready; exec cat"],
+    ] {
+        let mut command = world.oci_from(&runtime, args);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        child.stdout.as_mut().context("stdout")?.read_exact(&mut [0; 6])?;
+        let binary = fs::File::open(format!("/proc/{}/exe", child.id()))?;
+        running.push((args[0], child, binary));
+        eventually("the state is published", || state(world, "a").ok())?;
     }
-    let path = bundle(world, &["echo", "fine"], |_| ())?;
-    let plain = world.oci(&["run", "--bundle", &path, "a"]);
-    let mut without_right = Command::new("setpriv");
-    without_right
-        .arg("--bounding-set=-sys_ptrace")
-        .arg(plain.get_program())
-        .args(plain.get_args())
-        .envs(plain.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    ensure!(ok(&mut without_right)? == "fine\n");
-    let path = bundle(world, &["echo", "fine"], |v| {
-        let namespaces = v["linux"]["namespaces"].as_array_mut().expect("namespaces");
-        namespaces.retain(|namespace| namespace["type"] != "pid");
-    })?;
-    ensure!(ok(&mut world.oci(&["run", "--bundle", &path, "a"]))? == "fine\n");
+    for (name, child, _) in running.iter_mut().rev() {
+        // This closes its stdin first.
+        ensure!(child.wait()?.success(), "{name}");
+    }
+    for (name, _, binary) in running {
+        let reopened = format!("/proc/self/fd/{}", binary.as_raw_fd());
+        let opened = fs::OpenOptions::new().append(true).open(reopened);
+        ensure!(
+            matches!(&opened, Err(e) if e.kind() == ErrorKind::ReadOnlyFilesystem),
+            "{name}: {opened:?}"
+        );
+        let writable = MountAttr {
+            clear: MOUNT_ATTR_RDONLY,
+            ..Default::default()
+        };
+        ensure!(
+            mount_setattr(binary.as_fd(), &writable).is_err(),
+            "{name}: remounted"
+        );
+    }
     Ok(None)
 }
 
