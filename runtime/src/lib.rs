@@ -1,7 +1,7 @@
 //! OCI runtime: from a bundle to namespaces, a cgroup and a process.
 //!
-//! Two users: [`cli`] is `skiff oci`, runc's command line; and the node agent links this library and starts no
-//! program to start a container. For the agent three processes work together:
+//! Two users: [`cli`] is runc's command line, as `skiff oci` and as the binary `skiff-oci`; and the node agent links this library
+//! and starts no program to start a container. For the agent three processes work together:
 //!
 //! ```text
 //! agent ──fork before any thread──► spawner (single-threaded)
