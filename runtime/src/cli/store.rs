@@ -231,17 +231,9 @@ impl Entry {
 
     /// Removes everything that is kept.
     pub fn remove(&self) -> io::Result<()> {
-        // Mostly these are all there are.
-        for name in ["state.json", "config.json"] {
-            let _ = fs::remove_file(self.dir.join(name));
-        }
-        if fs::remove_dir(&self.dir).is_ok() {
-            return Ok(());
-        }
-        match fs::remove_dir_all(&self.dir) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-            done => done.context(|| format!("remove {:?}", self.dir)),
-        }
+        // First, so that the container no longer exists even if the rest cannot be removed.
+        let _ = fs::remove_file(self.dir.join("state.json"));
+        skiff_sys::tree::remove(&self.dir)
     }
 
     /// Where compiled filters of all containers are kept, under a name that no container can have.

@@ -11,6 +11,7 @@ pub(crate) mod mounts;
 pub(crate) mod options;
 pub(crate) mod prepared;
 pub(crate) mod procfs;
+mod propagation;
 
 pub(crate) use self::hide::{check_null, is_null};
 
@@ -144,35 +145,17 @@ impl<'a> Root<'a> {
 
     /// Mounts the root file system. `at` is an existing directory, used as the mount point of an overlay.
     pub fn mount(rootfs: &RootFs, at: &Path, propagation: Option<&str>) -> io::Result<Self> {
-        let first = match propagation {
-            None | Some("") => Propagation {
-                kind: libc::MS_SLAVE,
-                recursive: true,
-            },
-            Some(word) => Propagation::parse(word)
-                .ok_or_else(|| crate::error::invalid(format!("rootfsPropagation {word:?} is not known")))?,
-        };
-        // What is unbindable can't be copied either: the new root is made so when it is in place.
-        let first = if first.kind == libc::MS_UNBINDABLE {
-            Propagation {
-                kind: libc::MS_PRIVATE,
-                ..first
-            }
-        } else {
-            first
-        };
-        rustix::mount::mount_change("/", first.flags()).context(|| "set the propagation of /".into())?;
         let path = match rootfs {
             RootFs::Dir(dir) => dir.clone(),
             RootFs::Overlay { .. } => at.to_owned(),
         };
-        // pivot_root refuses a root whose parent mount is shared, and a mount made below it would show outside.
-        if first.kind == libc::MS_SHARED {
-            private_parent(&path)?;
-        }
+        let apart = propagation::isolate(&path, propagation)?;
         match rootfs {
             RootFs::Dir(dir) => {
                 let tree = open_tree(dir, true).context(|| format!("open the root file system {dir:?}"))?;
+                if !apart {
+                    propagation::isolate_tree(&tree)?;
+                }
                 attach(&tree, &open_path(dir)?).context(|| format!("mount the root file system {dir:?}"))?;
             }
             RootFs::Overlay {
@@ -184,7 +167,6 @@ impl<'a> Root<'a> {
                 mount_overlay(at, lower, upper, work, *userxattr)?;
             }
         }
-        let apart = first.recursive && first.kind != libc::MS_SHARED;
         Ok(Self::at(open_path(&path)?, false, apart))
     }
 
@@ -257,7 +239,10 @@ impl<'a> Root<'a> {
             if !matches!(kind, Some("proc" | "sysfs")) || at.starts_with(&root) {
                 continue;
             }
-            // The host keeps it.
+            // The host keeps it. An unmount propagates through the parent mount.
+            if let (false, Some(parent)) = (self.apart, at.parent()) {
+                propagation::change_containing_mount(parent, MountPropagationFlags::DOWNSTREAM)?;
+            }
             let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
             let taken = rustix::mount::mount_change(&at, slave)
                 .and_then(|()| rustix::mount::unmount(&at, UnmountFlags::DETACH));
@@ -289,6 +274,10 @@ impl<'a> Root<'a> {
             rustix::process::chroot(".").context(|| "chroot".into())?;
         } else if no_pivot {
             // On an initramfs there is nothing that pivot_root could put away.
+            if !self.apart {
+                // Moved onto a shared mount, it would cover the host's root too.
+                propagation::change_containing_mount(Path::new("/"), MountPropagationFlags::DOWNSTREAM)?;
+            }
             rustix::mount::mount_move(".", "/").context(|| "move the root file system to /".into())?;
             rustix::process::chroot(".").context(|| "chroot".into())?;
         } else {
@@ -356,19 +345,6 @@ fn attach(mount: impl AsFd, target: impl AsFd) -> io::Result<()> {
 
 fn is_directory(file: impl AsFd) -> io::Result<bool> {
     Ok(FileType::from_raw_mode(rustix::fs::fstat(file)?.st_mode).is_dir())
-}
-
-/// Makes the mount that `path` lies on private.
-fn private_parent(path: &Path) -> io::Result<()> {
-    let path = path.canonicalize().context(|| format!("resolve {path:?}"))?;
-    for dir in path.ancestors() {
-        match rustix::mount::mount_change(dir, MountPropagationFlags::PRIVATE) {
-            // Not a mount point: its parent may be.
-            Err(rustix::io::Errno::INVAL) => (),
-            done => return done.context(|| format!("make the mount {dir:?} private")),
-        }
-    }
-    Ok(())
 }
 
 fn mount_overlay(at: &Path, lower: &[PathBuf], upper: &Path, work: &Path, userxattr: bool) -> io::Result<()> {

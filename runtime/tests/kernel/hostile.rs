@@ -636,8 +636,8 @@ fn proc_writes(world: &World) -> Outcome {
     ensure!(ok(&mut world.oci(&["run", "--bundle", &path, "a"]))? == "8191\n");
     ensure!(fs::read_to_string(fake.join("msgmax"))? == "fake");
     ensure!(fs::read_to_string(root.join("proc/self/oom_score_adj"))? == "fake");
-    fs::remove_dir_all(root.join("proc/sys"))?;
-    fs::remove_dir_all(root.join("proc/self"))?;
+    skiff_sys::tree::remove(root.join("proc/sys"))?;
+    skiff_sys::tree::remove(root.join("proc/self"))?;
     Ok(None)
 }
 

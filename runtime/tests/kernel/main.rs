@@ -15,6 +15,7 @@ mod oci;
 mod ordinary;
 mod peers;
 mod pods;
+mod propagation;
 mod world;
 
 use std::{
@@ -44,6 +45,7 @@ fn all() -> Vec<Test> {
         fire::TESTS,
         hostile::TESTS,
         peers::TESTS,
+        propagation::TESTS,
     ]
     .concat()
 }

@@ -327,10 +327,6 @@ fn propagation(world: &World) -> Outcome {
         ("private", false),
         ("rslave", false),
     ] {
-        if word == "rshared" && world.rootless {
-            // Mounts of the parent user namespace below the root may not be made shared recursively here.
-            continue;
-        }
         let out = run(world, &of("/"), json!([]), |v| {
             v["linux"]["rootfsPropagation"] = word.into();
         })?;
