@@ -206,7 +206,7 @@ fn bundle(path: PathBuf) -> Result<Source, Missing> {
         return Err(bad(format!("{BUNDLE} wants an absolute path, not {path:?}")));
     }
     let file = path.join("config.json");
-    let spec = oci_spec::runtime::Spec::load(&file).map_err(|error| Missing {
+    let spec = skiff_runtime::cli::read_config(&file).map_err(|error| Missing {
         reason: "ErrImagePull",
         message: format!("{file:?}: {}", chain(&error)),
     })?;
@@ -216,7 +216,7 @@ fn bundle(path: PathBuf) -> Result<Source, Missing> {
         .map_or_else(|| PathBuf::from("rootfs"), |root| root.path().clone());
     Ok(Source::Bundle {
         rootfs: path.join(root),
-        spec: Box::new(spec),
+        spec,
     })
 }
 

@@ -18,9 +18,7 @@ use crate::{
     lsm,
 };
 
-/// Reads and checks a configuration; tells what of it is not taken as it is. It has thousands of bytes, of which each step on the way to
-/// the caller would have its own on the stack.
-#[inline(never)]
+/// Reads and checks a configuration; tells what of it is not taken as it is.
 pub(super) fn load(path: &Path, told: &mut Vec<String>) -> io::Result<Box<Spec>> {
     let text = match fs::read(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
@@ -45,20 +43,19 @@ pub(super) fn load(path: &Path, told: &mut Vec<String>) -> io::Result<Box<Spec>>
     Ok(spec)
 }
 
+/// Reads a bundle's `config.json` as `skiff oci` does, with case-insensitive field names, but does not validate it.
+///
+/// # Errors
+/// The file is unreadable or is not an OCI runtime configuration.
+pub fn read_config(path: &Path) -> io::Result<Box<Spec>> {
+    parse(&fs::read(path)?, &mut Vec::new())
+}
+
 fn parse(text: &[u8], told: &mut Vec<String>) -> io::Result<Box<Spec>> {
-    let first = match serde_json::from_slice(text) {
-        Ok(spec) => return Ok(spec),
-        Err(e) => e,
-    };
-    // What runc takes and our types do not: rare, so only looked for when the straight way has failed.
-    let Ok(mut value) = serde_json::from_slice::<Value>(text) else {
-        return Err(first.into());
-    };
+    let mut value = spelling::parse(text)?;
+    // The rest is input that runc accepts and our types do not.
     if let Some(process) = value.get_mut("process") {
         relax_process(process, told);
-    }
-    if let Some(resources) = value.pointer_mut("/linux/resources") {
-        spelling::correct(resources);
     }
     // No number is no limit, since version 1.3.
     if let Some(resources) = value
@@ -78,7 +75,7 @@ fn parse(text: &[u8], told: &mut Vec<String>) -> io::Result<Box<Spec>> {
             memory_policy(policy)?;
         }
     }
-    serde_json::from_value(value).map_err(|_| first.into())
+    Ok(spelling::typed(value, text)?)
 }
 
 /// Refuses words that our types do not know, as runc does.
@@ -99,12 +96,9 @@ fn memory_policy(policy: &serde_json::Map<String, Value>) -> io::Result<()> {
 /// Reads the process of `exec --process`.
 pub(super) fn read_process(path: &Path, told: &mut Vec<String>) -> io::Result<Process> {
     let text = fs::read(path).context(|| format!("read {path:?}"))?;
-    if let Ok(process) = serde_json::from_slice(&text) {
-        return Ok(process);
-    }
-    let mut value: Value = serde_json::from_slice(&text).context(|| format!("read {path:?}"))?;
+    let mut value = spelling::parse(&text).context(|| format!("read {path:?}"))?;
     relax_process(&mut value, told);
-    serde_json::from_value(value).context(|| format!("read {path:?}"))
+    spelling::typed(value, &text).context(|| format!("read {path:?}"))
 }
 
 /// Gives a process what is missing (user 0, no directory), takes numbers for arguments, leaves out unknown capabilities, and
@@ -670,7 +664,6 @@ mod tests {
         assert!(resources.pids().is_none());
     }
 
-    /// Any JSON, not too deep.
     #[test]
     fn an_empty_path_of_a_namespace_says_nothing() {
         let dir = tempfile::tempdir().unwrap();
@@ -683,6 +676,7 @@ mod tests {
         assert_eq!(namespaces[1].path(), &None);
     }
 
+    /// Any JSON, not too deep.
     fn any_json() -> impl Strategy<Value = Value> {
         let leaf = prop_oneof![
             Just(Value::Null),
@@ -775,6 +769,50 @@ mod tests {
     #[test]
     fn what_the_fuzzer_starts_from_is_read() {
         parse(everything().to_string().as_bytes(), &mut Vec::new()).unwrap();
+    }
+
+    #[test]
+    fn the_case_of_field_names_changes_nothing() {
+        fn recase(value: &Value, change: fn(&str) -> String) -> Value {
+            let map_keys = ["a", "boottime", "eth0", "memory.high", "net.ipv4.ip_forward"];
+            match value {
+                Value::Array(items) => items.iter().map(|item| recase(item, change)).collect(),
+                Value::Object(object) => {
+                    let key = |key: &str| {
+                        if map_keys.contains(&key) {
+                            key.to_owned()
+                        } else {
+                            change(key)
+                        }
+                    };
+                    object
+                        .iter()
+                        .map(|(name, value)| (key(name), recase(value, change)))
+                        .collect()
+                }
+                other => other.clone(),
+            }
+        }
+        let read = |value: Value| parse(value.to_string().as_bytes(), &mut Vec::new()).unwrap();
+        let expected = read(everything());
+        assert_eq!(expected.root().as_ref().unwrap().readonly(), Some(true));
+        assert_eq!(read(recase(&everything(), str::to_uppercase)), expected);
+        assert_eq!(read(recase(&everything(), str::to_lowercase)), expected);
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(
+            &file,
+            recase(&everything()["process"], str::to_uppercase).to_string(),
+        )
+        .unwrap();
+        let process = read_process(file.path(), &mut Vec::new()).unwrap();
+        assert_eq!(&Some(process), expected.process());
+    }
+
+    #[test]
+    fn a_type_error_has_its_position() {
+        let error = parse(b"{\n\"hostname\": 1}", &mut Vec::new()).unwrap_err();
+        assert!(error.to_string().contains("at line 2"), "{error}");
     }
 
     proptest! {

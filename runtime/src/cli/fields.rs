@@ -237,6 +237,28 @@ fn every_field_has_a_row_in_the_documentation() {
 }
 
 #[test]
+fn case_insensitive_matching_knows_every_field_and_map() {
+    use super::spelling::{FIELDS, Shape};
+    let mut names = BTreeSet::new();
+    for path in fields::<Spec>("") {
+        let parts: Vec<_> = path.split('.').map(|part| part.trim_end_matches("[]")).collect();
+        let verbatim = parts.iter().position(|part| Shape::of(part) == Shape::Verbatim);
+        let parts = &parts[..verbatim.map_or(parts.len(), |at| at + 1)];
+        for pair in parts.windows(2) {
+            assert_eq!(
+                Shape::of(pair[0]) == Shape::MapOfStructs,
+                pair[1] == "*",
+                "{path}"
+            );
+        }
+        names.extend(parts.last().map(|name| (*name).to_owned()));
+    }
+    assert_eq!(Vec::from_iter(names), FIELDS);
+    let folded: BTreeSet<_> = FIELDS.iter().map(|field| field.to_lowercase()).collect();
+    assert_eq!(folded.len(), FIELDS.len());
+}
+
+#[test]
 fn every_row_names_tests_that_exist() {
     let runtime = Path::new(env!("CARGO_MANIFEST_DIR"));
     let [kernel, own] = ["tests/kernel", "src"].map(|folder| sources(&runtime.join(folder)));

@@ -28,6 +28,7 @@ mod update;
 
 use std::{ffi::OsString, io, io::Write, path::Path};
 
+pub use self::config::read_config;
 use self::{
     args::{Args, Command},
     options::Stop,

@@ -1,78 +1,325 @@
-//! Names of resources in other letters (`pagesize`, `CPU`), which runc's JSON library takes for the same.
+//! Reads JSON as Go's `encoding/json` does, because configurations are written for runc.
+//!
+//! Field names match case-insensitively; keys of maps do not. Unknown fields are skipped. When a field occurs twice, objects merge and
+//! any other value replaces the earlier one.
 
+use std::fmt;
+
+use serde::{
+    Deserialize,
+    de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor},
+};
 use serde_json::{Map, Value};
 
-/// Names in `linux.resources`, at any depth. Source: config-linux.md, "Control groups".
-const NAMES: &[&str] = &[
+/// Every field name of the configuration for Linux. No two differ only in case, so one list serves all levels.
+/// `cli::fields` compares it with the types.
+pub(super) const FIELDS: &[&str] = &[
     "access",
+    "action",
+    "additionalGids",
     "allow",
+    "ambient",
+    "annotations",
+    "apparmorProfile",
+    "architectures",
+    "args",
     "blockIO",
+    "bounding",
     "burst",
+    "capabilities",
+    "cgroupsPath",
     "checkBeforeUpdate",
+    "class",
     "classID",
+    "closID",
+    "commandLine",
+    "consoleSize",
+    "containerID",
     "cpu",
     "cpus",
+    "createContainer",
+    "createRuntime",
+    "cwd",
+    "deadline",
+    "defaultAction",
+    "defaultErrnoRet",
+    "destination",
     "devices",
     "disableOOMKiller",
+    "domain",
+    "domainname",
+    "effective",
+    "enableCmt",
+    "enableMbm",
+    "enableMonitoring",
+    "env",
+    "errnoRet",
+    "execCPUAffinity",
+    "fileMode",
+    "final",
+    "flags",
+    "gid",
+    "gidMappings",
+    "hard",
+    "hcaHandles",
+    "hcaObjects",
+    "height",
+    "hooks",
+    "hostID",
+    "hostname",
     "hugepageLimits",
     "idle",
+    "index",
+    "inheritable",
+    "initial",
+    "intelRdt",
+    "ioPriority",
     "kernel",
     "kernelTCP",
+    "l3CacheSchema",
     "leafWeight",
     "limit",
+    "linux",
+    "listenerMetadata",
+    "listenerPath",
     "major",
+    "maskedPaths",
+    "memBwSchema",
     "memory",
+    "memoryPolicy",
     "mems",
     "minor",
+    "mode",
+    "mountLabel",
+    "mounts",
     "name",
+    "names",
+    "namespaces",
+    "nanosecs",
+    "netDevices",
     "network",
+    "nice",
+    "noNewPrivileges",
+    "nodes",
+    "ociVersion",
+    "oomScoreAdj",
+    "op",
+    "options",
     "pageSize",
+    "path",
     "period",
+    "permitted",
+    "personality",
     "pids",
+    "policy",
+    "poststart",
+    "poststop",
+    "prestart",
     "priorities",
     "priority",
+    "process",
     "quota",
     "rate",
+    "rdma",
+    "readonly",
+    "readonlyPaths",
     "realtimePeriod",
     "realtimeRuntime",
     "reservation",
+    "resources",
+    "rlimits",
+    "root",
+    "rootfsPropagation",
+    "runtime",
+    "scheduler",
+    "schemata",
+    "seccomp",
+    "secs",
+    "selinuxLabel",
     "shares",
+    "size",
+    "soft",
+    "solaris",
+    "source",
+    "startContainer",
     "swap",
     "swappiness",
+    "syscalls",
+    "sysctl",
+    "terminal",
     "throttleReadBpsDevice",
     "throttleReadIOPSDevice",
     "throttleWriteBpsDevice",
     "throttleWriteIOPSDevice",
+    "timeOffsets",
+    "timeout",
     "type",
+    "uid",
+    "uidMappings",
+    "umask",
+    "unified",
     "useHierarchy",
+    "user",
+    "username",
+    "value",
+    "valueTwo",
+    "vm",
     "weight",
     "weightDevice",
+    "width",
+    "windows",
+    "zos",
 ];
 
-/// Spells the names in `resources` as the specification does, unless that name is there too.
-pub(super) fn correct(resources: &mut Value) {
-    match resources {
-        Value::Array(list) => list.iter_mut().for_each(correct),
-        Value::Object(map) => {
-            let old = std::mem::take(map);
-            let there: Vec<String> = old.keys().cloned().collect();
-            *map = old
-                .into_iter()
-                .map(|(name, mut value)| {
-                    // Below these two the names are files and devices.
-                    if !matches!(name.as_str(), "unified" | "rdma") {
-                        correct(&mut value);
-                    }
-                    let known = NAMES.iter().find(|known| known.eq_ignore_ascii_case(&name));
-                    match known.filter(|known| !there.iter().any(|name| name == *known)) {
-                        Some(known) => ((*known).to_owned(), value),
-                        None => (name, value),
-                    }
-                })
-                .collect::<Map<_, _>>();
+/// Parses a configuration or a part of one. The result spells every field as the specification does and has no null fields.
+pub(super) fn parse(text: &[u8]) -> serde_json::Result<Value> {
+    let mut value = Value::Null;
+    let mut deserializer = serde_json::Deserializer::from_slice(text);
+    Target(&mut value, Shape::Struct).deserialize(&mut deserializer)?;
+    deserializer.end()?;
+    Ok(value)
+}
+
+/// The meaning of an object's keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shape {
+    /// Field names.
+    Struct,
+    /// Data; the values are structs.
+    MapOfStructs,
+    /// Data at every depth.
+    Verbatim,
+}
+
+impl Shape {
+    pub fn of(field: &str) -> Self {
+        match field {
+            "netDevices" | "rdma" | "timeOffsets" => Shape::MapOfStructs,
+            "annotations" | "sysctl" | "unified" => Shape::Verbatim,
+            // Other platforms are refused, whatever their fields.
+            "solaris" | "vm" | "windows" | "zos" => Shape::Verbatim,
+            _ => Shape::Struct,
         }
-        _ => (),
     }
+}
+
+fn find_field(key: &str) -> Option<&'static str> {
+    if !key.is_ascii() {
+        // Go uses Unicode simple case folding, which maps the Kelvin sign and the long s to ASCII.
+        let folded = key.replace('\u{212a}', "k").replace('\u{17f}', "s");
+        return folded.is_ascii().then(|| find_field(&folded))?;
+    }
+    FIELDS
+        .iter()
+        .copied()
+        .find(|field| field.eq_ignore_ascii_case(key))
+}
+
+/// A value to decode into, which may hold an earlier occurrence of the same field.
+struct Target<'a>(&'a mut Value, Shape);
+
+impl Target<'_> {
+    fn set<E>(self, value: impl Into<Value>) -> Result<(), E> {
+        *self.0 = value.into();
+        Ok(())
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Target<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Target<'_> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<(), E> {
+        self.set(Value::Null)
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<(), E> {
+        self.set(value)
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<(), E> {
+        self.set(value)
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<(), E> {
+        self.set(value)
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<(), E> {
+        self.set(value)
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<(), E> {
+        self.set(value)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
+        let (mut items, mut item) = (Vec::new(), Value::Null);
+        while seq.next_element_seed(Target(&mut item, self.1))?.is_some() {
+            items.push(item.take());
+        }
+        self.set(items)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        let mut object = match self.0.take() {
+            Value::Object(earlier) => earlier,
+            _ => Map::new(),
+        };
+        while let Some(key) = map.next_key::<String>()? {
+            match self.1 {
+                Shape::Struct => read_field(&mut map, &key, &mut object)?,
+                Shape::MapOfStructs => {
+                    let mut value = Value::Null;
+                    map.next_value_seed(Target(&mut value, Shape::Struct))?;
+                    object.insert(key, value);
+                }
+                Shape::Verbatim => drop(object.insert(key, map.next_value()?)),
+            }
+        }
+        self.set(object)
+    }
+}
+
+fn read_field<'de, A: MapAccess<'de>>(
+    map: &mut A,
+    key: &str,
+    object: &mut Map<String, Value>,
+) -> Result<(), A::Error> {
+    let Some(field) = find_field(key) else {
+        return map.next_value::<IgnoredAny>().map(drop);
+    };
+    let mut value = object.remove(field).unwrap_or_default();
+    // In Go, null clears pointers, maps and slices, and leaves scalars and the embedded `user` struct alone.
+    let survives_null = field == "user" || !(value.is_object() || value.is_array());
+    let earlier = survives_null.then(|| value.clone());
+    map.next_value_seed(Target(&mut value, Shape::of(field)))?;
+    if value.is_null() {
+        value = earlier.unwrap_or_default();
+    }
+    if !value.is_null() {
+        object.insert(field.to_owned(), value);
+    }
+    Ok(())
+}
+
+/// Converts the result of [`parse`]. An error gets its line and column if reading `text` directly fails in the same way.
+pub(super) fn typed<T: for<'de> Deserialize<'de>>(value: Value, text: &[u8]) -> serde_json::Result<T> {
+    serde_json::from_value(value).map_err(|error| match serde_json::from_slice::<T>(text) {
+        Err(located) if located.to_string().starts_with(&error.to_string()) => located,
+        _ => error,
+    })
 }
 
 #[cfg(test)]
@@ -81,15 +328,63 @@ mod tests {
 
     use super::*;
 
+    fn read(text: &str) -> Value {
+        parse(text.as_bytes()).unwrap()
+    }
+
     #[test]
-    fn letters_do_not_matter_but_in_files_and_devices() {
-        let mut value = json!({"CPU": {"Cpus": "0", "cpus": "1"}, "hugepageLimits": [{"pagesize": "2MB", "LIMIT": 1}],
-            "unified": {"CPU": "x"}, "other": 1});
-        correct(&mut value);
-        assert_eq!(
-            value,
-            json!({"cpu": {"Cpus": "0", "cpus": "1"}, "hugepageLimits": [{"pageSize": "2MB", "limit": 1}],
-                "unified": {"CPU": "x"}, "other": 1})
-        );
+    fn field_names_ignore_case_and_map_keys_do_not() {
+        let text = r#"{"Annotations": {"Path": "a", "path": "b"}, "unknown": {"path": 1e999},
+            "LINUX": {"Sysctl": {"CPU": "1"}, "netdevices": {"Name": {"NAME": "eth0"}}, "ma\u017f\u212aedPaths": [],
+                "resources": {"Unified": {"CPU": "x"}, "hugepagelimits": [{"pagesize": "2MB"}]}}}"#;
+        let expected = json!({"annotations": {"Path": "a", "path": "b"},
+            "linux": {"sysctl": {"CPU": "1"}, "netDevices": {"Name": {"name": "eth0"}}, "maskedPaths": [],
+                "resources": {"unified": {"CPU": "x"}, "hugepageLimits": [{"pageSize": "2MB"}]}}});
+        assert_eq!(read(text), expected);
+    }
+
+    #[test]
+    fn the_last_duplicate_wins_and_objects_merge() {
+        for (text, expected) in [
+            (
+                r#"{"readonly": false, "readOnly": true}"#,
+                json!({"readonly": true}),
+            ),
+            (
+                r#"{"readOnly": true, "readonly": false}"#,
+                json!({"readonly": false}),
+            ),
+            (
+                r#"{"readonly": false, "readonly": true}"#,
+                json!({"readonly": true}),
+            ),
+            (r#"{"args": ["a", "b"], "Args": ["c"]}"#, json!({"args": ["c"]})),
+            (
+                r#"{"root": {"path": "a"}, "Root": {"readonly": true}}"#,
+                json!({"root": {"path": "a", "readonly": true}}),
+            ),
+            (
+                r#"{"sysctl": {"a": "1"}, "Sysctl": {"b": "2"}}"#,
+                json!({"sysctl": {"a": "1", "b": "2"}}),
+            ),
+            (
+                r#"{"rdma": {"a": {"hcaHandles": 1}, "a": {}}}"#,
+                json!({"rdma": {"a": {}}}),
+            ),
+            (
+                r#"{"readonly": true, "Readonly": null}"#,
+                json!({"readonly": true}),
+            ),
+            (
+                r#"{"user": {"uid": 1}, "User": null}"#,
+                json!({"user": {"uid": 1}}),
+            ),
+            (
+                r#"{"hooks": {}, "Hooks": null, "env": [], "Env": null}"#,
+                json!({}),
+            ),
+        ] {
+            assert_eq!(read(text), expected, "{text}");
+        }
     }
 }

@@ -30,10 +30,10 @@ pub(super) fn update(store: &Store, args: &args::Update, all: &Args) -> io::Resu
         Some(path) if path.as_os_str() == "-" => {
             let mut text = Vec::new();
             io::stdin().read_to_end(&mut text)?;
-            parse(&text).context(|| "read the resources from stdin".into())?
+            spelling::parse(&text).context(|| "read the resources from stdin".into())?
         }
         Some(path) => fs::read(path)
-            .and_then(|text| parse(&text))
+            .and_then(|text| Ok(spelling::parse(&text)?))
             .context(|| format!("read {path:?}"))?,
         None => from_flags(args)?,
     };
@@ -51,12 +51,6 @@ pub(super) fn update(store: &Store, args: &args::Update, all: &Args) -> io::Resu
     merge(&mut spec["linux"]["resources"], change);
     entry.save_config(&serde_json::from_value(spec).context(|| "change the configuration".into())?)?;
     Ok(0)
-}
-
-fn parse(text: &[u8]) -> io::Result<Value> {
-    let mut value = serde_json::from_slice(text)?;
-    spelling::correct(&mut value);
-    Ok(value)
 }
 
 fn from_flags(args: &args::Update) -> io::Result<Value> {

@@ -368,11 +368,14 @@ fn hidden(world: &World) -> Outcome {
     let errors = String::from_utf8_lossy(&done.stderr).into_owned();
     ensure!(errors.matches("Read-only file system").count() == 2, "{errors}");
     // And the root itself.
-    let path = bundle(world, &["sh", "-c", "echo x > /x"], |v| {
-        v["root"]["readonly"] = true.into();
-    })?;
-    let done = output(&mut world.oci(&["run", "--bundle", &path, "a"]))?;
-    ensure!(String::from_utf8_lossy(&done.stderr).contains("Read-only file system"));
+    for key in ["readonly", "readOnly"] {
+        let path = bundle(world, &["sh", "-c", "echo x > /x"], |v| {
+            v["root"] = json!({"path": "rootfs", key: true});
+        })?;
+        let done = output(&mut world.oci(&["run", "--bundle", &path, "a"]))?;
+        let errors = String::from_utf8_lossy(&done.stderr);
+        ensure!(errors.contains("Read-only file system"), "{key}: {errors}");
+    }
     Ok(None)
 }
 
