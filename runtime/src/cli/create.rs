@@ -62,6 +62,7 @@ pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
         watch => watch,
     };
     let gate = made.gate.take();
+    super::step(all, || "starting the container".into());
     let relay = match lifecycle::begin(&made.entry, &made.saved, &made.spec, gate, made.started) {
         Ok(relay) => relay,
         Err(e) => {
@@ -80,11 +81,15 @@ pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
         return Ok(0);
     };
     let code = watch.wait(&made.child, made.console.take(), relay);
-    if !args.keep
-        && let Err(e) = lifecycle::clear(&made.entry, &made.saved, Some(&made.spec))
-    {
-        // Callers want to know how the process has ended, which this does not change. As with runc.
-        super::tell(all, "warning", &super::words(&e.to_string()));
+    if let Ok(code) = &code {
+        super::step(all, || format!("init process exited with status {code}"));
+    }
+    if !args.keep {
+        match lifecycle::clear(&made.entry, &made.saved, Some(&made.spec)) {
+            Ok(()) => super::step(all, || "deleted the container".into()),
+            // Callers want to know how the process has ended, which this does not change. As with runc.
+            Err(e) => super::tell(all, "warning", &super::words(&e.to_string())),
+        }
     }
     code
 }
@@ -109,6 +114,7 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
         .context(|| format!("open the bundle {:?}", args.bundle))?;
     let mut told = Vec::new();
     let mut spec = config::load(&bundle.join(&args.config), &mut told)?;
+    super::step(all, || format!("loaded {:?}", bundle.join(&args.config)));
     check_terminal(&spec, args, detached)?;
     if keep.listening > 0 {
         keep.tell(&mut spec);
@@ -123,6 +129,7 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
         done => Some(done?),
     };
     let entry = store.make(&args.id)?;
+    super::step(all, || format!("created state directory {:?}", entry.dir()));
     if let Err(e) = cgroup.as_ref().map_or(Ok(()), check_vacant) {
         entry.remove()?;
         return Err(e);
@@ -144,18 +151,16 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
         started_later,
         // Nothing is to be done before its start then.
         at_once: way == Way::Run
+            // Steps would be logged after the container's own output.
+            && !all.debug
             && spec.hooks().is_none()
             && args.pid_file.is_none()
             && args.pidfd_socket.is_none()
             && Readiness::wanted(entry.dir()).is_none(),
     };
     let mut watch = None;
-    super::step(all, || "nsexec container setup".into());
     let made = making.make(&spec, &mut told, &mut watch);
     super::notes(all, &told);
-    if made.is_ok() {
-        super::step(all, || "init: closing the pipe to signal completion".into());
-    }
     match made {
         Ok((saved, created)) => Ok(Made {
             entry,
@@ -326,7 +331,7 @@ impl Making<'_> {
         }
         let mut draft = None;
         let created = creation::create(plan, |child| {
-            super::step(self.all, || format!("child process in init(): {}", child.pid));
+            super::step(self.all, || format!("forked init process {}", child.pid));
             // Nobody may find it before it is ready, but what is known by now can be written down. If that fails it may be
             // because the new process has failed, which is told next.
             if shared.is_none() {
@@ -340,13 +345,17 @@ impl Making<'_> {
             let _ = shared.as_ref().map(Shared::undo);
         });
         let mut created = created?;
+        super::step(self.all, || "init process is ready to start".into());
         told.append(&mut created.notes);
         let finished = draft
             .map_or_else(|| self.draft(&rootfs, shared.as_ref(), &created.child), Ok)
             .and_then(|(saved, draft)| draft.publish().map(|()| saved))
             .and_then(|saved| self.finish(&created).map(|()| saved));
         match finished {
-            Ok(saved) => Ok((saved, created)),
+            Ok(saved) => {
+                super::step(self.all, || "saved container state".into());
+                Ok((saved, created))
+            }
             Err(e) => {
                 creation::put_down(&created.child);
                 let _ = shared.as_ref().map(Shared::undo);

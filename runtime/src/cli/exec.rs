@@ -74,7 +74,9 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         cgroup = Some(whole.below(path)?);
     }
     let watch = if args.detach { None } else { Some(Watch::new()?) };
-    super::step(all, || "nsexec container setup".into());
+    super::step(all, || {
+        format!("joining the container of init process {}", saved.pid)
+    });
     let mut running = exec::exec(Request {
         target: saved.pid,
         target_started: saved.start_time,
@@ -94,17 +96,19 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
     .context(|| "unable to start container process".into())?;
     told.append(&mut running.notes);
     super::notes(all, &told);
-    super::step(all, || "child process in init()".into());
-    super::step(all, || "setns_init: about to exec".into());
+    let pid = running.child.pid;
     if let Err(e) = announce(args, &running) {
         // Nobody would know of it.
         put_down(&running.child);
         return Err(e);
     }
-    match watch {
-        None => Ok(0),
-        Some(watch) => watch.wait(&running.child, running.console, None),
-    }
+    let Some(watch) = watch else {
+        super::step(all, || format!("process {pid} is detached"));
+        return Ok(0);
+    };
+    let code = watch.wait(&running.child, running.console, None)?;
+    super::step(all, || format!("process {pid} exited with status {code}"));
+    Ok(code)
 }
 
 /// Tells who has asked for it of the new process.

@@ -177,7 +177,7 @@ fn notes(args: &Args, notes: &[String]) {
     }
 }
 
-/// Tells a step with `--debug`, in the words by which runc's are known.
+/// Logs a step with `--debug`.
 fn step(args: &Args, text: impl FnOnce() -> String) {
     if args.debug {
         tell(args, "debug", &text());

@@ -342,36 +342,59 @@ fn delete_after_kill(world: &World) -> Outcome {
     Ok(None)
 }
 
+/// Checks that the lines of `text` contain `parts`, one each and in order.
+fn has_lines(text: &str, parts: &[&str]) -> bool {
+    text.lines().count() == parts.len() && text.lines().zip(parts).all(|(line, part)| line.contains(part))
+}
+
 fn debug(world: &World) -> Outcome {
-    let path = bundle(world, &["true"], |v| {
+    let path = bundle(world, &["sh", "-c", "echo output >&2"], |v| {
         v["linux"]["seccomp"] = json!({"defaultAction": "SCMP_ACT_ALLOW", "flags": ["SECCOMP_FILTER_FLAG_LOG"],
             "syscalls": [{"names": ["mkdir"], "action": "SCMP_ACT_ERRNO"}]});
     })?;
-    let steps = [
-        "nsexec container setup",
+    let before = [
+        "level=debug msg=\"loaded ",
+        "created state directory",
         "\"seccomp filter flags: 2\"",
-        "child process in init()",
-        "init: closing the pipe to signal completion",
+        "forked init process",
+        "ready to start",
+        "saved container state",
+        "starting the container",
     ];
-    let told = |text: &str| steps.iter().all(|step| text.contains(step)) && text.contains("level=debug");
+    let after = ["exited with status 0", "deleted the container"];
+    let steps = |text: &str| {
+        let lines: Vec<_> = text
+            .lines()
+            .filter(|line| !line.contains("level=warning"))
+            .collect();
+        lines.join("\n")
+    };
     let done = output(&mut world.oci(&["--debug", "run", "--bundle", &path, "a"]))?;
-    let text = String::from_utf8_lossy(&done.stderr).into_owned();
-    ensure!(done.status.success() && told(&text), "{text}");
+    let text = steps(&String::from_utf8_lossy(&done.stderr));
+    ensure!(
+        has_lines(&text, &[&before[..], &["output"], &after].concat()),
+        "{text}"
+    );
     // In the log, if there is one, and nowhere else.
     let log = world.dir.path().join("log");
     let mut command = world.oci(&["--debug", "--log"]);
     let done = output(command.arg(&log).args(["run", "--bundle", &path, "a"]))?;
     let text = fs::read_to_string(&log)?;
     ensure!(
-        done.status.success() && done.stderr.is_empty() && told(&text),
+        done.status.success()
+            && done.stderr == b"output\n"
+            && has_lines(&steps(&text), &[&before[..], &after].concat()),
         "{done:?} {text}"
     );
     let path = bundle(world, &["sleep", "1000"], |_| ())?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "b"]))?;
-    let done = output(&mut world.oci(&["--debug", "exec", "b", "true"]))?;
-    let text = String::from_utf8_lossy(&done.stderr).into_owned();
+    let done = output(&mut world.oci(&["--debug", "exec", "b", "sh", "-c", "echo output >&2"]))?;
+    let text = steps(&String::from_utf8_lossy(&done.stderr));
     ensure!(
-        text.contains("level=debug msg=\"setns_init: about to exec\""),
+        has_lines(
+            &text,
+            &["joining the container", "output", "exited with status 0"]
+        ),
         "{text}"
     );
     detached(&mut world.oci(&["delete", "-f", "b"]))?;
