@@ -172,6 +172,7 @@ def compare(args, programs, scratch):
     with concurrent.futures.ThreadPoolExecutor(max_workers=2 * len(runtimes)) as pool:
         jobs = {(p, r.name): pool.submit(run, args.view, r, p) for p in programs for r in runtimes}
     listed = expected_failures()
+    compared = 0
     worse, output = [], {}
     print(f"{'program':30}{'crun: passed':>14}{'skiff: passed':>15}{'of':>5}{'seconds':>18}")
     for program in sorted(programs):
@@ -179,6 +180,7 @@ def compare(args, programs, scratch):
         skiff, printed, skiff_seconds = jobs[program, "skiff"].result()
         passed = [sum(v == "passed" for v in o.values()) for o in (crun, skiff)]
         print(f"{program:30}{passed[0]:14}{passed[1]:15}{len(crun):5}{crun_seconds:9.1f}{skiff_seconds:9.1f}")
+        compared += passed[0]
         for test, outcome in crun.items():
             name = f"{program}/{test}"
             if outcome == "passed" and skiff.get(test) != "passed":
@@ -194,6 +196,9 @@ def compare(args, programs, scratch):
                     print(f"    {test}: skiff passes, crun: {outcome}")
     for program, printed in output.items():
         print(f"\n--- {program}\n{printed}")
+    if not compared:
+        print("crun passed no test, so nothing was compared")
+        return 1
     if worse:
         print("crun passes and skiff does not:", *worse, sep="\n    ")
         return 1

@@ -442,15 +442,24 @@ mod tests {
         assert_eq!(more, everything);
     }
 
+    /// Reports a skip unless this process may load BPF programs and create cgroups.
+    fn require_root() -> bool {
+        let is_root = rustix::process::geteuid().is_root() && skiff_sys::idmap::in_first_namespace();
+        if !is_root {
+            skiff_test_skip::unmet("loading a device filter needs root");
+        }
+        is_root
+    }
+
     #[test]
     fn a_filter_that_is_in_use_is_not_loaded_again() {
+        if !require_root() {
+            return;
+        }
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("devices");
         let one = program(&[rule(true, LinuxDeviceType::C, Some((10, 1)), "rw")]);
-        let Ok(first) = shared(&one, &file) else {
-            eprintln!("skipped: no right to load a filter");
-            return;
-        };
+        let first = shared(&one, &file).unwrap();
         let id = |filter: &OwnedFd| device_filter_id(filter.as_fd()).unwrap();
         assert_eq!(id(&shared(&one, &file).unwrap()), id(&first));
         // Another program under that number, as after a collision, is not taken for it.
@@ -473,15 +482,18 @@ mod tests {
 
     #[test]
     fn the_kernel_takes_the_program_and_keeps_to_it() {
+        if !require_root() {
+            return;
+        }
         let top = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"]
             .map(Path::new)
             .into_iter()
             .find(|top| top.join("cgroup.controllers").exists());
         let rules = [rule(false, LinuxDeviceType::A, None, "rwm")];
-        let (Some(top), Ok(filter)) = (top, load_device_filter(&program(&rules))) else {
-            eprintln!("skipped: no cgroup v2, or no right to load a filter");
-            return;
+        let Some(top) = top else {
+            return skiff_test_skip::unavailable("cgroup v2 is not mounted");
         };
+        let filter = load_device_filter(&program(&rules)).unwrap();
         let own = Own(top.join(format!("skiff-devices-{}", std::process::id())));
         fs::create_dir(&own.0).unwrap();
         let dir = fs::File::open(&own.0).unwrap();
@@ -496,13 +508,11 @@ mod tests {
         // First one that allows everything, whose place the second takes.
         let open = load_device_filter(&program(&[rule(true, LinuxDeviceType::A, None, "rwm")])).unwrap();
         replace_device_filter(dir.as_fd(), open.as_fd()).unwrap();
-        let other = "/dev/fuse";
-        let has_other = may_open(other);
+        // Every kernel has it, and it is not among the default devices.
+        let other = "/dev/kmsg";
+        assert!(may_open(other));
         replace_device_filter(dir.as_fd(), filter.as_fd()).unwrap();
         assert!(may_open("/dev/null"));
         assert!(!may_open(other));
-        if !has_other {
-            eprintln!("skipped: no {other} to be denied");
-        }
     }
 }

@@ -75,7 +75,7 @@ fn run(args: &[OsString]) -> ExitCode {
     let program = std::env::current_exe().expect("our own path");
     let root = nix::unistd::geteuid().is_root();
     // Where everything ought to be there, an unmet need is a failure.
-    let in_ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
+    let in_ci = skiff_test_skip::is_ci();
     let mut runs: Vec<(&str, PathBuf)> = Vec::new();
     if !root {
         runs.push(("rootless", program.clone()));
@@ -106,7 +106,7 @@ fn run(args: &[OsString]) -> ExitCode {
             Some(String::new())
         }) else {
             let unmet = "there is no ordinary user with a range in /etc/subuid, and none could be made";
-            println!("skipped all rootless tests: {unmet}");
+            skiff_test_skip::report("kernel (all rootless tests)", unmet);
             if in_ci {
                 failed.push(format!("rootless tests: {unmet}"));
             }
@@ -156,7 +156,7 @@ fn run(args: &[OsString]) -> ExitCode {
                 }
                 Some(77) => {
                     skipped += 1;
-                    println!("test {mode}: {name} ... skipped: {}", text.trim());
+                    skiff_test_skip::report(&format!("kernel {mode}: {name}"), text.trim());
                 }
                 _ => {
                     failed.push(format!("{mode}: {name}"));
