@@ -309,6 +309,26 @@ mod tests {
         assert!(Arc::ptr_eq(&first.bpf, &second.bpf));
     }
 
+    #[test]
+    fn the_cache_of_0_1_0_is_read_and_other_formats_are_recompiled() {
+        let golden = include_bytes!("../../tests/golden/v1/seccomp-cache.bpf");
+        let asked = profile(
+            r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdir"],"action":"SCMP_ACT_ERRNO"}]}"#,
+        );
+        let text = text(&asked).unwrap();
+        let cache = tempfile::tempdir().unwrap();
+        let path = cache.path().join(name(&text));
+        fs::write(&path, golden).unwrap();
+        let instructions = &golden[golden.len() - 10 * size_of::<libc::sock_filter>()..];
+        assert_eq!(kept(&path, &text).unwrap(), instructions);
+        fs::write(&path, &golden[..golden.len() - 1]).unwrap();
+        assert_eq!(kept(&path, &text), None);
+        fs::write(&path, [b"5", &golden[1..]].concat()).unwrap();
+        assert_eq!(kept(&path, &text), None);
+        let filter = Filter::compile(&asked, Some(cache.path())).unwrap();
+        assert_eq!(kept(&path, &text).unwrap(), *filter.bpf);
+    }
+
     pub fn profile(text: &str) -> LinuxSeccomp {
         serde_json::from_str(text).unwrap()
     }
