@@ -16,7 +16,7 @@ use super::{
     config, console, foreground, lifecycle,
     readiness::Readiness,
     shared_mounts::Shared,
-    store::{Entry, Saved, Store},
+    store::{self, Entry, Saved, Store},
 };
 use crate::{
     cgroup::Cgroup,
@@ -382,6 +382,7 @@ impl Making<'_> {
     /// The container's state.
     fn draft(&self, rootfs: &Path, shared: Option<&Shared>, child: &Child) -> io::Result<(Saved, Draft)> {
         let saved = Saved {
+            version: store::VERSION,
             oci_version: crate::OCI_VERSION.to_owned(),
             id: self.entry.id.clone(),
             pid: child.pid,

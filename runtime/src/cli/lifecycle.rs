@@ -169,7 +169,9 @@ pub(super) fn delete(store: &Store, args: &Delete, by_systemd: bool) -> io::Resu
     if !args.regex {
         match store.get(&args.id) {
             // Never created, or its state is lost: what is left of it goes.
-            Err(_) if args.force => recover(store, &args.id, by_systemd)?,
+            Err(e) if args.force && e.kind() != io::ErrorKind::Unsupported => {
+                recover(store, &args.id, by_systemd)?
+            }
             found => {
                 let (entry, saved) = found?;
                 delete_one(&entry, &saved, args.force)?;
@@ -248,7 +250,7 @@ fn ended_within(pidfd: &OwnedFd, limit: Duration) -> io::Result<bool> {
 /// was written and not published may be that of a process which runs.
 fn recover(store: &Store, id: &str, by_systemd: bool) -> io::Result<()> {
     let entry = store.entry(id)?;
-    if let Some(saved) = entry.unpublished() {
+    if let Some(saved) = entry.unpublished()? {
         return delete_one(&entry, &saved, true);
     }
     if let Some(shared) = entry.shared() {

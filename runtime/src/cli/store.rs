@@ -34,6 +34,9 @@ pub(super) struct Store {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Saved {
+    /// Format of the file. 0.1.0 wrote none.
+    #[serde(default = "first_version")]
+    pub version: u32,
     pub oci_version: String,
     pub id: String,
     pub pid: u32,
@@ -48,6 +51,44 @@ pub(super) struct Saved {
     /// The mount below which all of its mounts lie, when it has no mount namespace of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_mount: Option<u64>,
+}
+
+/// The format of `state.json`, which also covers the other files of a container. A new field that older binaries may ignore does not change it.
+pub(super) const VERSION: u32 = 1;
+
+fn first_version() -> u32 {
+    1
+}
+
+impl Saved {
+    /// Parses the file at `path`. `Unsupported` means an unknown version, whose container must be left alone; `InvalidData` means corrupt.
+    fn parse(text: &[u8], path: &Path) -> io::Result<Self> {
+        #[derive(Deserialize)]
+        struct Header {
+            version: Option<serde_json::Value>,
+        }
+        // The version comes first, because another format may lack any other field.
+        if let Ok(Header {
+            version: Some(version),
+        }) = serde_json::from_slice(text)
+            && version != VERSION
+        {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!(
+                    "{path:?} has format version {version}, and this binary supports {VERSION}; \
+                     manage the container with the skiff release that created it"
+                ),
+            ));
+        }
+        serde_json::from_slice(text).map_err(|e| {
+            let remedy = "remove the container with `delete --force`";
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{path:?} is corrupt ({e}); {remedy}"),
+            )
+        })
+    }
 }
 
 /// One container's directory.
@@ -145,22 +186,28 @@ impl Store {
             }
             done => done.context(|| format!("read {path:?}"))?,
         };
-        Ok((
-            entry,
-            serde_json::from_slice(&text).context(|| format!("read {path:?}"))?,
-        ))
+        Ok((entry, Saved::parse(&text, &path)?))
     }
 
     /// All containers, by id. Where they are kept by default there need not have been any yet.
+    /// A corrupt or newer state file is reported on stderr, as with runc.
     pub fn all(&self) -> io::Result<Vec<(Entry, Saved)>> {
         let entries = match fs::read_dir(&self.root) {
             Err(e) if e.kind() == io::ErrorKind::NotFound && !self.elsewhere => return Ok(Vec::new()),
             done => done.context(|| format!("read {:?}", self.root))?,
         };
-        let mut all: Vec<_> = entries
-            .flatten()
-            .filter_map(|e| self.get(&e.file_name().to_string_lossy()).ok())
-            .collect();
+        let mut all = Vec::new();
+        for name in entries.flatten().map(|entry| entry.file_name()) {
+            let id = name.to_string_lossy();
+            match self.get(&id) {
+                Ok(found) => all.push(found),
+                Err(e) if matches!(e.kind(), io::ErrorKind::Unsupported | io::ErrorKind::InvalidData) => {
+                    eprintln!("load container {id}: {e}");
+                }
+                // Not a container, or one that is being created or deleted.
+                Err(_) => (),
+            }
+        }
         all.sort_by(|a, b| a.0.id.cmp(&b.0.id));
         Ok(all)
     }
@@ -196,11 +243,16 @@ impl Entry {
     }
 
     /// A state that was written and not published, whose writer was killed in between.
-    pub fn unpublished(&self) -> Option<Saved> {
-        let drafts = Draft::left_for(&self.dir.join("state.json"));
-        drafts
-            .into_iter()
-            .find_map(|path| serde_json::from_slice(&fs::read(path).ok()?).ok())
+    pub fn unpublished(&self) -> io::Result<Option<Saved>> {
+        for path in Draft::left_for(&self.dir.join("state.json")) {
+            match fs::read(&path).and_then(|text| Saved::parse(&text, &path)) {
+                Ok(saved) => return Ok(Some(saved)),
+                Err(e) if e.kind() == io::ErrorKind::Unsupported => return Err(e),
+                // Torn: its process has not been started.
+                Err(_) => (),
+            }
+        }
+        Ok(None)
     }
 
     /// Keeps others from removing the container `saved`, while the descriptor is open, and so from making another one of this id;
@@ -217,7 +269,7 @@ impl Entry {
         let text = skiff_sys::file::read_at(&dir, "state.json").unwrap_or_default();
         let found = serde_json::from_str::<Saved>(&text)
             .ok()
-            .or_else(|| self.unpublished());
+            .or_else(|| self.unpublished().ok()?);
         let is_it = found.is_some_and(|found| (found.pid, found.start_time) == (saved.pid, saved.start_time));
         Ok(is_it.then_some(dir))
     }
@@ -317,7 +369,55 @@ fn socket() -> io::Result<OwnedFd> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+
+    fn golden(name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/v1/oci")
+            .join(name)
+    }
+
+    fn json(path: &Path) -> Value {
+        serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn the_files_of_0_1_0_are_read_whole_and_written_as_it_reads_them() {
+        for (name, has_host_mounts) in [("cgroup-v1", false), ("cgroup-v2-host-mounts", true)] {
+            let store = Store::new(Some(&golden(name))).unwrap();
+            let [(entry, saved)] = &store.all().unwrap()[..] else {
+                panic!("{name}: not one container");
+            };
+            let mut expected = json(&entry.dir.join("state.json"));
+            expected["version"] = 1.into();
+            assert_eq!(json!(saved), expected);
+            // Capability sets have no order, so the JSON may differ in that.
+            let mut written = [json!(entry.spec().unwrap()), json(&entry.dir.join("config.json"))];
+            for config in &mut written {
+                for set in config["process"]["capabilities"]
+                    .as_object_mut()
+                    .unwrap()
+                    .values_mut()
+                {
+                    set.as_array_mut().unwrap().sort_by_key(Value::to_string);
+                }
+            }
+            assert_eq!(written[0], written[1]);
+            let shared = has_host_mounts.then(|| json(&entry.shared_path()));
+            assert_eq!(json!(entry.shared()), json!(shared));
+        }
+    }
+
+    #[test]
+    fn the_format_of_a_systemd_unit_is_stable() {
+        let mut state = json(&golden("cgroup-v2-host-mounts/example/state.json"));
+        state["cgroup"]["unit"] = json!({"slice": "system.slice", "name": "a.scope", "system": true,
+            "asked": [["A", {"Flag": true}], ["B", {"Number": 1}], ["C", {"Signed": -1}], ["D", {"Text": "d"}], ["E", {"Texts": ["e"]}]]});
+        let saved = Saved::parse(state.to_string().as_bytes(), Path::new("state.json")).unwrap();
+        assert_eq!(json!(saved)["cgroup"], state["cgroup"]);
+    }
 
     #[test]
     fn an_id_cannot_lead_out_of_the_root() {

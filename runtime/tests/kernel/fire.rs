@@ -24,6 +24,8 @@ pub const TESTS: &[Test] = &[
     ),
     ("oci_concurrent_creates_of_one_id_yield_one_container", concurrent),
     ("oci_damaged_state_is_removed_by_force", damaged),
+    ("oci_state_of_an_unknown_version_is_left_alone", newer_state),
+    ("oci_container_of_0_1_0_is_listed_killed_and_deleted", older_state),
     ("oci_another_process_with_the_same_id_is_left_alone", reused_pid),
     ("oci_successor_of_the_same_id_is_left_alone", successor),
 ];
@@ -237,6 +239,59 @@ fn damaged(world: &World) -> Outcome {
     fs::write(dir.join("config.json"), "{")?;
     detached(&mut world.oci(&["delete", "--force", "torn"]))?;
     nothing_left(world, "torn", group.as_deref())?;
+    Ok(None)
+}
+
+fn newer_state(world: &World) -> Outcome {
+    let path = bundle(world, &["sleep", "1000"], |_| ())?;
+    detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "newer"]))?;
+    let file = world.dir.path().join("state/newer/state.json");
+    let draft = file.with_file_name("state.json.1.new");
+    let current = fs::read(&file)?;
+    let newer = r#"{"version":2}"#;
+    let complains = |args: &[&str], succeeds: bool| {
+        let done = output(&mut world.oci(args))?;
+        let text = String::from_utf8_lossy(&done.stderr);
+        let is_clear = text.contains("newer/state.json") && text.contains("format version 2");
+        ensure!(
+            is_clear && done.status.success() == succeeds,
+            "{args:?}: {done:?}"
+        );
+        Ok(())
+    };
+    fs::write(&file, newer)?;
+    complains(&["state", "newer"], false)?;
+    complains(&["kill", "newer", "KILL"], false)?;
+    complains(&["delete", "--force", "newer"], false)?;
+    complains(&["list"], true)?;
+    fs::rename(&file, &draft)?;
+    complains(&["delete", "--force", "newer"], false)?;
+    ensure!(fs::read_to_string(&draft)? == newer);
+    fs::write(&file, current)?;
+    ensure!(state(world, "newer")?["status"] == "running");
+    detached(&mut world.oci(&["delete", "--force", "newer"]))?;
+    Ok(None)
+}
+
+fn older_state(world: &World) -> Outcome {
+    let path = bundle(world, &["sleep", "1000"], |_| ())?;
+    detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "older"]))?;
+    let (before, group) = (state(world, "older")?, group_of(world, "older")?);
+    // The fields of 0.1.0 with the values of this container.
+    let golden: Value = serde_json::from_str(include_str!("../golden/v1/oci/cgroup-v1/example/state.json"))?;
+    let file = world.dir.path().join("state/older/state.json");
+    let mut saved: serde_json::Map<_, _> = serde_json::from_slice(&fs::read(&file)?)?;
+    saved.retain(|field, _| golden.get(field).is_some());
+    fs::write(&file, serde_json::to_vec(&saved)?)?;
+    ensure!(state(world, "older")? == before && before.get("version").is_none());
+    ensure!(ok(&mut world.oci(&["list", "-q"]))? == "older\n");
+    ok(&mut world.oci(&["exec", "older", "true"]))?;
+    ok(&mut world.oci(&["kill", "older", "KILL"]))?;
+    eventually("it stops", || {
+        (state(world, "older").ok()?["status"] == "stopped").then_some(())
+    })?;
+    ok(&mut world.oci(&["delete", "older"]))?;
+    nothing_left(world, "older", group.as_deref())?;
     Ok(None)
 }
 
