@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     cgroup::Cgroup,
-    container::{Join, Plan, Stdio, UNEXECUTED, create as creation, exec},
+    container::{Join, Plan, Stdio, UNEXECUTED, create as creation, exec, keyring},
     error::{Context, invalid},
     rootfs::mounts,
     seccomp::Filter,
@@ -128,6 +128,7 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
         }
         done => Some(done?),
     };
+    let keyring = keyring::unique_name(&args.id)?;
     let entry = store.make(&args.id)?;
     super::step(all, || format!("created state directory {:?}", entry.dir()));
     if let Err(e) = cgroup.as_ref().map_or(Ok(()), check_vacant) {
@@ -145,6 +146,7 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
         entry: &entry,
         bundle: &bundle,
         cgroup,
+        keyring,
         args,
         all,
         preserve_fds: keep.count,
@@ -263,6 +265,7 @@ struct Making<'a> {
     entry: &'a Entry,
     bundle: &'a Path,
     cgroup: Option<Cgroup>,
+    keyring: String,
     args: &'a Create,
     all: &'a Args,
     preserve_fds: u32,
@@ -310,7 +313,7 @@ impl Making<'_> {
             stdio: stdio(spec.process().as_ref()),
             die_with_parent: false,
             no_pivot: self.args.no_pivot,
-            keyring: !self.args.no_new_keyring,
+            keyring: (!self.args.no_new_keyring).then(|| self.keyring.clone()),
             preserve_fds: self.preserve_fds,
             prepared_mounts: Default::default(),
             gate: if self.started_later {
@@ -393,6 +396,7 @@ impl Making<'_> {
             owner: rustix::process::geteuid().as_raw(),
             cgroup: self.cgroup.clone(),
             shared_mount: shared.map_or(Ok(None), Shared::made)?,
+            keyring: Some(self.keyring.clone()),
         };
         let draft = self.entry.draft(&saved)?;
         Ok((saved, draft))

@@ -73,6 +73,8 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         let whole = cgroup.ok_or_else(|| invalid("--cgroup: the container has no cgroup"))?;
         cgroup = Some(whole.below(path)?);
     }
+    let keyring = saved.keyring.clone();
+    let keyring = keyring.unwrap_or_else(|| container::keyring::legacy_name(&saved.id));
     let watch = if args.detach { None } else { Some(Watch::new()?) };
     super::step(all, || {
         format!("joining the container of init process {}", saved.pid)
@@ -88,7 +90,7 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         domain: Domain::of(&spec),
         seccomp,
         die_with_parent: false,
-        keyring: Some(saved.id.clone()),
+        keyring: Some(keyring),
         preserve_fds,
         keep_groups: container::keeps_groups(spec.annotations()),
         agent: Agent::of(&spec, state),

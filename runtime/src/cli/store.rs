@@ -51,6 +51,9 @@ pub(super) struct Saved {
     /// The mount below which all of its mounts lie, when it has no mount namespace of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_mount: Option<u64>,
+    /// Name of the session keyring that `exec` joins. 0.1.0 wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyring: Option<String>,
 }
 
 /// The format of `state.json`, which also covers the other files of a container. A new field that older binaries may ignore does not change it.

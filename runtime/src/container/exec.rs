@@ -17,7 +17,7 @@ use super::{
     Agent, FromChild, Stdio, ToChild,
     create::put_down,
     fork::fork_after,
-    init, process,
+    init, keyring, process,
     schedule::{self, When},
 };
 use crate::{
@@ -307,7 +307,7 @@ fn become_process(
     }
     let _ = rustix::process::setsid();
     if let Some(name) = &request.keyring {
-        process::keyring(name, &mut notes)?;
+        keyring::join(name, &mut notes)?;
     }
     let console = match &request.stdio {
         Stdio::Terminal { size } => {

@@ -11,7 +11,9 @@ use nix::sched::CloneFlags;
 use oci_spec::runtime::{Capability, Linux, LinuxNamespaceType, User};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
-use super::{FromChild, Join, Plan, Stdio, ToChild, exec, hooks, network, privileges, process, schedule};
+use super::{
+    FromChild, Join, Plan, Stdio, ToChild, exec, hooks, keyring, network, privileges, process, schedule,
+};
 use crate::{
     cgroup::{self, hierarchy},
     error::{Context, Failure, invalid},
@@ -168,8 +170,8 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
         become_root(Some(process.user()), keep_groups)?;
     }
     let _ = rustix::process::setsid();
-    if plan.keyring {
-        process::keyring(&plan.id, &mut notes)?;
+    if let Some(name) = &plan.keyring {
+        keyring::join(name, &mut notes)?;
     }
 
     if plan.owns_uts() {

@@ -21,6 +21,7 @@ pub(crate) mod exec;
 pub(crate) mod fork;
 pub(crate) mod hooks;
 mod init;
+pub(crate) mod keyring;
 mod lookup;
 pub(crate) mod net_devices;
 mod network;
@@ -83,8 +84,8 @@ pub(crate) struct Plan {
     pub die_with_parent: bool,
     /// Move the root instead of pivoting.
     pub no_pivot: bool,
-    /// Give the process a session keyring of its own.
-    pub keyring: bool,
+    /// Name of its session keyring, from [`keyring::unique_name`]; `None`: it keeps the creator's.
+    pub keyring: Option<String>,
     /// How many descriptors of the creator, from 3 on, the process keeps.
     pub preserve_fds: u32,
     /// Mounts by their place in the mount list that only the creator may be able to make; `None`: it makes them on demand.

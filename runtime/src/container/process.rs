@@ -153,18 +153,6 @@ pub(super) struct Program {
     seccomp: Option<Filter>,
 }
 
-/// Gives this process a session keyring of its own, named after the container: keys of the host's session stay out.
-pub(super) fn keyring(id: &str, notes: &mut Vec<String>) -> io::Result<()> {
-    match skiff_sys::keyring::join_session(&lookup::c_string(format!("_ses.{id}"))?) {
-        // No keyrings in this kernel, or the user has too many: the session's is kept.
-        Err(e) if matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EDQUOT)) => {
-            notes.push(format!("the process has no session keyring of its own: {e}"));
-            Ok(())
-        }
-        done => done.context(|| "unable to join session keyring".into()),
-    }
-}
-
 /// What [`prepare`] needs beside the process itself.
 #[derive(Debug)]
 pub(super) struct Setting<'a> {

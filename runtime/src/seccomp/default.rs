@@ -519,6 +519,21 @@ pub fn default_seccomp_for(capabilities: &Capabilities) -> LinuxSeccomp {
         .expect("all fields are set")
 }
 
+/// A profile under which the kernel seems to have no keyrings.
+pub(crate) fn without_keyrings() -> LinuxSeccomp {
+    let deny = LinuxSyscallBuilder::default()
+        .names(["add_key", "keyctl", "request_key"].map(str::to_owned))
+        .action(LinuxSeccompAction::ScmpActErrno)
+        .errno_ret(libc::ENOSYS as u32)
+        .build();
+    LinuxSeccompBuilder::default()
+        .default_action(LinuxSeccompAction::ScmpActAllow)
+        .architectures(architectures())
+        .syscalls([deny.expect("all fields are set")])
+        .build()
+        .expect("all fields are set")
+}
+
 fn architectures() -> Vec<Arch> {
     if cfg!(target_arch = "x86_64") {
         vec![Arch::ScmpArchX86_64, Arch::ScmpArchX86, Arch::ScmpArchX32]

@@ -19,6 +19,7 @@ use oci_spec::runtime::{
     Arch, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompFilterFlag, LinuxSeccompOperator,
 };
 
+pub(crate) use self::default::without_keyrings;
 pub use self::default::{default_seccomp, default_seccomp_for};
 use self::program::Instruction;
 use crate::error::{Context, invalid};

@@ -39,6 +39,8 @@ pub(super) struct Task {
     pub seccomp: Option<Filter>,
     /// Who is told of its first process's system calls, when that is started.
     pub agent: Option<Agent>,
+    /// Name of its session keyring, for exec.
+    pub keyring: String,
     /// For exec.
     pub domain: Domain,
     /// For hooks and for exec.

@@ -216,6 +216,7 @@ impl<'a> Tasks<'a> {
             .transpose()?;
         let seccomp = self.filter(&spec)?;
         let domain = Domain::of(&spec);
+        let keyring = container::keyring::unique_name(&id)?;
         let (stdio, ours) = streams(terminal, stdin, process.console_size(), self.sandbox.users)?;
         let mountpoint = self.sandbox.dir.join(MOUNTPOINT);
         let prepared_root = match (&self.users, self.sandbox.users) {
@@ -237,7 +238,7 @@ impl<'a> Tasks<'a> {
             stdio,
             die_with_parent: true,
             no_pivot: false,
-            keyring: true,
+            keyring: Some(keyring.clone()),
             preserve_fds: 0,
             prepared_mounts: Default::default(),
             gate: None,
@@ -280,6 +281,7 @@ impl<'a> Tasks<'a> {
                 let pid = Some(state.pid);
                 hooks::state(&id, "created", pid, &self.sandbox.dir, &annotations)
             }),
+            keyring,
             domain,
             spec_hooks,
             annotations,
@@ -535,7 +537,7 @@ impl<'a> Tasks<'a> {
             seccomp: task.seccomp.clone(),
             stdio,
             die_with_parent: true,
-            keyring: Some(container.clone()),
+            keyring: Some(task.keyring.clone()),
             preserve_fds: 0,
             keep_groups: container::keeps_groups(&task.annotations),
             agent: None,

@@ -15,6 +15,7 @@ pub mod path;
 pub mod pattern;
 pub mod process;
 pub mod pty;
+pub mod random;
 pub mod schedule;
 pub mod seccomp;
 pub mod tree;

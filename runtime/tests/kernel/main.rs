@@ -9,6 +9,7 @@ mod attributes;
 mod commands;
 mod fire;
 mod hostile;
+mod keyrings;
 mod mounts;
 mod oci;
 #[path = "../../../tests/src/user/ordinary.rs"]
@@ -44,6 +45,7 @@ fn all() -> Vec<Test> {
         mounts::TESTS,
         fire::TESTS,
         hostile::TESTS,
+        keyrings::TESTS,
         peers::TESTS,
         propagation::TESTS,
     ]
