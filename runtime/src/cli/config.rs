@@ -531,6 +531,7 @@ mod tests {
                 namespaces.retain(|n| n["type"] != "mount");
                 v["linux"]["maskedPaths"] = json!(["/proc/keys"]);
             }),
+            ("null", |v| v["process"]["user"]["uid"] = Value::Null),
             ("commandLine", |v| v["process"]["commandLine"] = "dir".into()),
             ("twice", |v| {
                 let limit = json!({"type": "RLIMIT_NOFILE", "soft": 1, "hard": 1});

@@ -171,7 +171,7 @@ pub(super) const FIELDS: &[&str] = &[
     "zos",
 ];
 
-/// Parses a configuration or a part of one. The result spells every field as the specification does and has no null fields.
+/// Parses a configuration or a part of one. The result spells every field as the specification does.
 pub(super) fn parse(text: &[u8]) -> serde_json::Result<Value> {
     let mut value = Value::Null;
     let mut deserializer = serde_json::Deserializer::from_slice(text);
@@ -308,9 +308,8 @@ fn read_field<'de, A: MapAccess<'de>>(
     if value.is_null() {
         value = earlier.unwrap_or_default();
     }
-    if !value.is_null() {
-        object.insert(field.to_owned(), value);
-    }
+    // A null stays, so that the types refuse `"uid": null` where Go would read it as root.
+    object.insert(field.to_owned(), value);
     Ok(())
 }
 
@@ -381,7 +380,7 @@ mod tests {
             ),
             (
                 r#"{"hooks": {}, "Hooks": null, "env": [], "Env": null}"#,
-                json!({}),
+                json!({"hooks": null, "env": null}),
             ),
         ] {
             assert_eq!(read(text), expected, "{text}");
