@@ -20,9 +20,11 @@ pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
     };
     paths.create()?;
     let name = cluster::node_name(args.node.node_name.as_deref(), paths)?;
-    if let (Some(server), Some(token)) = (&args.join, &args.token) {
+    if let Some(server) = &args.join {
+        // Joining writes the file, so an unreadable one must be refused first.
+        Fixed::read(&paths.data)?;
         // Joining needs threads, and the agent must start without any: a child does it.
-        let asked = in_child(|| join::join(paths, server, token, &name, args.node.node_ip));
+        let asked = in_child(|| join::join(paths, server, &args.token.read()?, &name, args.node.node_ip));
         // A node that is one goes on without that server, and with a token that is not valid any more.
         match asked {
             Err(error) if join::Joined::load(paths).is_ok_and(|joined| joined.is_some()) => {
@@ -32,10 +34,10 @@ pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
         }
     }
     let joined = join::Joined::load(paths)?.context(
-        "this node has not joined a cluster: give --join https://SERVER:6443 --token TOKEN (`skiff token` on the server \
-         prints it)",
+        "this node has not joined a cluster: give --join https://SERVER:6443 --token-file FILE (`skiff token` on the \
+         server prints the token)",
     )?;
-    let fixed = Fixed::recorded(&paths.data);
+    let fixed = Fixed::read(&paths.data)?.unwrap_or_default();
     fixed.agree(args)?;
     let mut config = cluster::agent_config(paths, &args.node, &fixed);
     config.key = joined.key;

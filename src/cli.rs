@@ -6,6 +6,8 @@ use clap::{Args, FromArgMatches as _, Parser, Subcommand};
 use skiff_control::{DualRange, Pool};
 use skiff_node_agent::EgressWay;
 
+use crate::token::JoinTokenArgs;
+
 /// Port that API servers listen on unless told otherwise.
 pub const API_PORT: u16 = 6443;
 
@@ -137,12 +139,11 @@ pub struct ServerCommand {
     pub action: Option<ServerAction>,
     #[command(flatten)]
     pub server: ServerArgs,
-    /// Server to join as a further member, https://host:port (6443 if none is given; with --token); not needed again after the first start
-    #[arg(long, value_name = "URL", requires = "token")]
+    /// Server to join as a further member, https://host:port (6443 if none is given; with --token-file); not needed again after the first start
+    #[arg(long, value_name = "URL", requires = "join_token")]
     pub join: Option<String>,
-    /// Token printed by `skiff token --server` on any member
-    #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true)]
-    pub token: Option<String>,
+    #[command(flatten)]
+    pub token: JoinTokenArgs,
     /// Go on without the others when most of them are lost for good: shows what this server has, asks, and makes it the
     /// only member
     #[arg(long, conflicts_with = "join")]
@@ -368,12 +369,11 @@ pub struct NodeArgs {
 
 #[derive(Args, Clone)]
 pub struct AgentArgs {
-    /// API server to join, https://host:port (6443 if none is given; with --token); not needed again after the first start
-    #[arg(long, value_name = "URL", requires = "token")]
+    /// API server to join, https://host:port (6443 if none is given; with --token-file); not needed again after the first start
+    #[arg(long, value_name = "URL", requires = "join_token")]
     pub join: Option<String>,
-    /// Token printed by `skiff token` on the server
-    #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true)]
-    pub token: Option<String>,
+    #[command(flatten)]
+    pub token: JoinTokenArgs,
     #[command(flatten)]
     pub node: NodeArgs,
     /// Addresses of pods [default: what the server says; anything else is refused]

@@ -8,7 +8,10 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
-use skiff_control::{DualRange, Pool};
+use skiff_control::{
+    DualRange, Pool,
+    versioned::{Format, FormatError},
+};
 
 use crate::{
     cli::{AgentArgs, NodeArgs, ServerArgs},
@@ -29,11 +32,16 @@ pub struct Fixed {
 
 /// Where they are kept, in the data directory.
 const FILE: &str = "cluster.json";
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "copy it from another machine of this cluster or from a backup. Or delete it and start a server with the cluster's \
+             original --cluster-cidr, --service-cidr and --cluster-domain, or an agent with --join",
+};
 
 impl Fixed {
     /// Compares the settings with those of the first start, or records them at the first.
     pub fn check(args: &ServerArgs, data: &Path) -> Result<Self> {
-        let first = Self::read(data);
+        let first = Self::read(data)?;
         let known = first.clone().unwrap_or_default();
         let now = Self {
             cluster_cidr: args.cluster_cidr.map_or(known.cluster_cidr, |cidr| cidr.trunc()),
@@ -108,24 +116,13 @@ impl Fixed {
     /// Writes the settings down, for later starts to be compared with.
     pub fn record(&self, data: &Path) -> Result<()> {
         let path = data.join(FILE);
-        skiff_control::pki::write_private(&path, &serde_json::to_string(self)?)?;
+        skiff_control::pki::write_private(&path, &FORMAT.encode(self))?;
         Ok(())
     }
 
-    /// The settings of the first start, or those the server told when this node joined, or the defaults.
-    pub fn recorded(data: &Path) -> Self {
-        Self::read(data).unwrap_or_default()
-    }
-
-    /// Whether there was a first start.
-    pub fn is_recorded(data: &Path) -> bool {
-        Self::read(data).is_some()
-    }
-
-    fn read(data: &Path) -> Option<Self> {
-        // A file cut short by a crash at the very first start is as good as none.
-        let bytes = std::fs::read(data.join(FILE)).ok()?;
-        serde_json::from_slice(&bytes).ok()
+    /// The settings of the first start, or those that the server sent when this node joined. `None` before either.
+    pub fn read(data: &Path) -> Result<Option<Self>, FormatError> {
+        FORMAT.read(&data.join(FILE))
     }
 
     /// Compares with what an agent was started with: it can't have other settings than its server.

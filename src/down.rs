@@ -28,7 +28,8 @@ pub fn run(paths: &Paths, args: &DownArgs) -> Result<()> {
         }
     }
     let _alone = alone(paths, Duration::from_secs(1))?;
-    let fixed = Fixed::recorded(&paths.data);
+    // A corrupt `cluster.json` must not prevent stopping pods; nothing here writes it.
+    let fixed = Fixed::read(&paths.data).ok().flatten().unwrap_or_default();
     let config = cluster::agent_config(paths, &Default::default(), &fixed);
     // Single-threaded still: this enters the agent's namespaces, where files of other ids can be removed.
     skiff_node_agent::clean(&config).context("remove what pods left")?;
@@ -92,18 +93,7 @@ fn remove(dir: &Path, names: &[&str]) -> Result<()> {
         if !is_made {
             continue;
         }
-        let path = entry.path();
-        let removed = if kind.is_dir() {
-            fs::remove_dir_all(&path)
-        } else {
-            fs::remove_file(&path)
-        };
-        match removed {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(error).with_context(|| format!("remove {path:?}"));
-            }
-            _ => {}
-        }
+        skiff_sys::tree::remove(entry.path())?;
     }
     remove_empty(dir).or_else(|error| match error.kind() {
         ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty => Ok(()),

@@ -18,7 +18,8 @@ pub fn run(paths: &Paths, args: &ImageArgs) -> Result<()> {
         insecure_registry: args.insecure_registry.clone(),
         ..Default::default()
     };
-    let config = cluster::agent_config(paths, &node, &Fixed::recorded(&paths.data));
+    // The image store does not depend on the cluster's address ranges.
+    let config = cluster::agent_config(paths, &node, &Fixed::default());
     // Relative paths mean what they meant before the namespaces are entered.
     let command = match &args.command {
         ImageCommand::Import { source, name } => ImageCommand::Import {

@@ -338,6 +338,7 @@ mod tests {
             address: SocketAddr::from(([10, 0, 0, id as u8], 6443)),
             key: String::new(),
             removing: false,
+            version: Default::default(),
         }
     }
 

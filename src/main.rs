@@ -20,6 +20,7 @@ mod server;
 mod services;
 mod snapshot;
 mod status;
+mod token;
 mod up;
 
 use std::process::ExitCode;
@@ -41,6 +42,13 @@ fn main() -> ExitCode {
         Ok(paths) => paths,
         Err(error) => return failed(&error),
     };
+    if matches!(
+        cli.command,
+        Command::Up(_) | Command::Down(_) | Command::Status(_) | Command::Server(_) | Command::Agent(_)
+    ) && let Err(error) = process::check_records(&paths.run)
+    {
+        return failed(&error);
+    }
     let result = match cli.command {
         Command::Up(args) => up::run(&paths, &args),
         Command::Down(args) => down::run(&paths, &args),

@@ -7,7 +7,7 @@ use hyper::Request;
 use kube::Client;
 use serde_json::{Value, json};
 use skiff_control::{
-    members::{JoinAnswer, JoinRequest, identity::Identity},
+    members::{JoinAnswer, JoinRequest, identity::Identity, record::Applicant, version::Version},
     pki,
 };
 
@@ -35,9 +35,12 @@ pub fn join(
     let unfinished = paths.data.join("pki.joining");
     let request = JoinRequest {
         token: token.to_owned(),
-        name: cluster::host_name()?,
-        address: advertise,
-        key: pki::prepare_member_key(&unfinished)?,
+        applicant: Applicant {
+            name: cluster::host_name()?,
+            address: advertise,
+            key: pki::prepare_member_key(&unfinished)?,
+            version: Version::current(),
+        },
         fixed: json!({
             "cluster_cidr": args.cluster_cidr.map(|cidr| cidr.trunc()),
             "service_cidr": args.service_cidr.map(|cidr| cidr.trunc()),
@@ -62,7 +65,7 @@ pub fn join(
     answer.keys.install(&unfinished)?;
     let keys = paths.pki();
     // Without the CA's key it is what an earlier attempt left, or nothing.
-    let _ = std::fs::remove_dir_all(&keys);
+    skiff_sys::tree::remove(&keys)?;
     std::fs::rename(&unfinished, &keys).with_context(|| format!("rename {unfinished:?}"))?;
     tracing::info!(
         member = identity.id,
@@ -80,11 +83,12 @@ pub async fn ask(client: &Client) -> Result<Value> {
 /// Prints a line per member.
 pub fn print(members: &Value) {
     crate::output::say!(
-        "{:<4} {:<20} {:<24} {:<10} STATE",
+        "{:<4} {:<20} {:<24} {:<10} {:<24} VERSION",
         "ID",
         "NAME",
         "ADDRESS",
-        "ROLE"
+        "ROLE",
+        "STATE"
     );
     for member in members.as_array().into_iter().flatten() {
         let text = |field: &str| member[field].as_str().unwrap_or_default().to_owned();
@@ -106,12 +110,14 @@ pub fn print(members: &Value) {
             state.push("being removed".into());
         }
         crate::output::say!(
-            "{:<4} {:<20} {:<24} {:<10} {}",
+            "{:<4} {:<20} {:<24} {:<10} {:<24} {}",
             member["id"].to_string(),
             text("name"),
             text("address"),
             text("role"),
-            state.join(", ")
+            state.join(", "),
+            // A leader of release 0.1.0 reports no versions.
+            member["version"].as_str().unwrap_or("unknown")
         );
     }
 }

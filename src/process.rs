@@ -13,6 +13,12 @@ use nix::{
     sys::signal::Signal,
 };
 use serde::{Deserialize, Serialize};
+use skiff_control::versioned::{Format, FormatError};
+
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "delete it",
+};
 
 /// A process that runs, or did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,17 +127,14 @@ impl Process {
     pub fn save(self, path: &Path) -> Result<()> {
         // Two may write the same at once: a monitor, and the child it speaks of.
         let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-        std::fs::write(&temporary, serde_json::to_vec(&self)?)
-            .with_context(|| format!("write {temporary:?}"))?;
+        std::fs::write(&temporary, FORMAT.encode(&self)).with_context(|| format!("write {temporary:?}"))?;
         std::fs::rename(&temporary, path).with_context(|| format!("write {path:?}"))
     }
 
     /// The remembered process if it is still alive.
     pub fn load(path: &Path) -> Option<Self> {
-        let bytes = std::fs::read(path).ok()?;
-        serde_json::from_slice::<Self>(&bytes)
-            .ok()
-            .filter(|p| p.is_alive())
+        // Records are not fsynced, so a power loss can tear one; its process is then gone. See also `check_records`.
+        FORMAT.read::<Self>(path).ok()?.filter(|p| p.is_alive())
     }
 }
 
@@ -245,6 +248,19 @@ pub fn running(run: &Path, role: &str) -> impl Iterator<Item = Process> {
 /// What may run here.
 pub const ROLES: [&str; 3] = ["monitor", "server", "agent"];
 
+/// Refuses a run directory with records of a newer release, whose processes would otherwise look stopped.
+pub fn check_records(run: &Path) -> Result<()> {
+    for path in ROLES
+        .iter()
+        .flat_map(|role| [file(run, role), foreground_file(run, role)])
+    {
+        if let Err(error @ FormatError::Unsupported { .. }) = FORMAT.read::<Process>(&path) {
+            return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
 /// Whether anything runs here.
 pub fn is_used(run: &Path) -> bool {
     ROLES.iter().any(|role| running(run, role).next().is_some())
@@ -272,6 +288,24 @@ mod tests {
         assert!(is_exiting("7 (a) b) R 1 7 7 0 -1 4194564 1 0"));
         assert!(!is_exiting("7 (a) b) R 1 7 7 0 -1 4194560 1 0"));
         assert!(!Process::current().unwrap().is_dying());
+    }
+
+    #[test]
+    fn a_record_of_release_0_1_0_is_read_and_a_newer_one_refused() {
+        let golden = Path::new(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/golden/v1/process.json"
+        ));
+        let fields: serde_json::Value = serde_json::from_slice(&std::fs::read(golden).unwrap()).unwrap();
+        let process: Process = FORMAT.read(golden).unwrap().unwrap();
+        assert_eq!(serde_json::to_value(process).unwrap(), fields);
+
+        let run = tempfile::tempdir().unwrap();
+        std::fs::write(file(run.path(), "agent"), "").unwrap();
+        check_records(run.path()).unwrap();
+        std::fs::write(file(run.path(), "agent"), r#"{"version":2}"#).unwrap();
+        let refusal = check_records(run.path()).unwrap_err().to_string();
+        assert!(refusal.contains("agent.json\" has format version 2"), "{refusal}");
     }
 
     #[test]

@@ -36,18 +36,22 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     process::register(&paths.run, "server")?;
     let address = listener.local_addr()?;
     let known = Identity::load(&paths.data)?;
+    // Joining and recovery change the data directory, so an unreadable file must be refused first.
+    Fixed::read(&paths.data)?;
     let advertise = advertised(command, known.as_ref())?;
     let advertise = SocketAddr::new(advertise, address.port());
     let has_keys = paths.ca_key().exists();
-    let mut identity = match (known, &command.join, &command.token) {
+    let mut identity = match (known, &command.join) {
         (Some(known), ..) if has_keys => known,
-        (None, Some(url), _) if has_keys => bail!(
+        (None, Some(url)) if has_keys => bail!(
             "{:?} holds a cluster of its own: to make this server a member of the one at {url}, give another --data-dir, or \
              remove that one",
             paths.data
         ),
-        (_, Some(url), Some(token)) => members::join(paths, args, url, token, advertise)?,
-        (Some(known), ..) if known.joined => bail!("joining was not finished: give --join and --token again"),
+        (_, Some(url)) => members::join(paths, args, url, &command.token.read()?, advertise)?,
+        (Some(known), ..) if known.joined => {
+            bail!("joining was not finished: give --join and --token-file again")
+        }
         // A restored snapshot knows the members of the cluster it is of; they are not this one's.
         _ if paths.data.join("store").exists() => Identity::first().alone(),
         _ => Identity::first(),

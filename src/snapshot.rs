@@ -42,6 +42,7 @@ pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
         SnapshotCommand::Inspect { file } => print(&snapshot::inspect(file)?),
         SnapshotCommand::Restore { file } => {
             paths.create()?;
+            let settings = Fixed::read(&paths.data)?;
             let identity = Identity::load(&paths.data)?.unwrap_or_else(Identity::first);
             print(&snapshot::restore(file, &paths.data.join("store"), identity.id)?);
             // It knows the members of its time; they are not this one's.
@@ -50,7 +51,7 @@ pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
                 "restored; secrets in it need the keys of the cluster, {}",
                 paths.pki().display()
             );
-            if !Fixed::is_recorded(&paths.data) {
+            if settings.is_none() {
                 say!(
                     "Its --cluster-cidr, --service-cidr and --cluster-domain are not in it: copy cluster.json of the old data directory to \
                      {}, or give them at the first start, unless they were the defaults",

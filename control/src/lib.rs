@@ -10,6 +10,7 @@ pub mod members;
 pub mod peers;
 pub mod pki;
 mod snapshots;
+pub mod versioned;
 
 pub use skiff_api::{DualRange, audit};
 pub use skiff_controllers::Pool;

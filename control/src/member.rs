@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     controllers::{ControllerApi, stored_kinds},
     join::Signer,
-    members::{Membership, identity::Identity, record},
+    members::{Membership, identity::Identity, record, version::Version},
     peers::Peers,
     pki::{self, MinTls, Pki, Serving, Tls},
 };
@@ -102,6 +102,7 @@ pub async fn start(config: Config) -> Result<Member> {
     let store = Store::open_with(store_config, peers.transport())
         .await
         .with_context(|| format!("open the store in {data_dir:?}"))?;
+    Version::current().check(&store)?;
     peers.serve(store.clone());
     if identity.recovered && store.members().borrow().is_only(id) {
         record::forget_others(&store, id)
@@ -332,9 +333,28 @@ mod tests {
         for _ in 0..2 {
             alone(dir.path()).await.unwrap().stop().await;
         }
-        std::fs::remove_dir_all(dir.path().join("store")).unwrap();
+        std::fs::rename(dir.path().join("store"), dir.path().join("elsewhere")).unwrap();
         let error = alone(dir.path()).await.err().expect("it is refused");
         assert!(format!("{error:#}").contains("is gone"), "{error:#}");
+    }
+
+    #[tokio::test]
+    async fn a_member_does_not_start_on_a_newer_log_format() {
+        let dir = tempfile::tempdir().unwrap();
+        let member = alone(dir.path()).await.unwrap();
+        let newer = skiff_store::Value {
+            bytes: (skiff_store::format::NEWEST + 1).to_string().into(),
+            revision_at: None,
+        };
+        let raise = skiff_store::Txn {
+            compare: Vec::new(),
+            ops: vec![skiff_store::Op::Put(skiff_store::format::KEY.into(), newer)],
+        };
+        member.store.commit(raise).await.unwrap();
+        member.stop().await;
+        drop(member);
+        let error = alone(dir.path()).await.err().expect("it is refused");
+        assert!(error.to_string().contains("upgrade this server"), "{error:#}");
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ mod keys;
 pub mod plan;
 pub mod record;
 mod requests;
+pub mod version;
 
 pub use requests::{JoinAnswer, JoinRequest};
 
@@ -18,7 +19,7 @@ use http::Method;
 use serde_json::Value;
 use skiff_api::{
     Registry, Status,
-    members::{Asker, BoxStream, Certificate, Members, StreamKind},
+    members::{Announcement, Asker, BoxStream, Certificate, Members, StreamKind},
 };
 use skiff_auth::User;
 use skiff_store::Store;
@@ -103,7 +104,7 @@ impl Members for Membership {
         self.revocations.subscribe()
     }
 
-    fn accept(&self, member: u64, kind: StreamKind, announced: Option<&str>, stream: BoxStream) {
+    fn accept(&self, member: u64, kind: StreamKind, announced: &Announcement, stream: BoxStream) {
         self.peers.accept(member, kind, announced, stream);
     }
 

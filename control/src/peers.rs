@@ -9,6 +9,8 @@
 //! addresses come from the replicated records, and, sooner, from what a member announces when it connects.
 
 mod dial;
+#[cfg(test)]
+mod golden;
 mod snapshot;
 mod stream;
 
@@ -23,7 +25,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skiff_api::members::{BoxStream, StreamKind};
+use skiff_api::members::{Announcement, BoxStream, StreamKind};
 use skiff_raft::{
     Transport,
     eraftpb::{Message, MessageType},
@@ -32,7 +34,10 @@ use skiff_store::Store;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::{members::record::Record, pki::Tls};
+use crate::{
+    members::{record::Record, version::Version},
+    pki::Tls,
+};
 
 pub use dial::DialError;
 
@@ -66,6 +71,8 @@ struct Peer {
     heard: Arc<AtomicU64>,
     /// One more reference for each stream of messages from it that is open.
     incoming: Arc<()>,
+    /// The version that it announced with its latest stream.
+    version: Version,
     stop: CancellationToken,
 }
 
@@ -156,6 +163,7 @@ impl Peers {
             snapshots,
             heard: Arc::default(),
             incoming: Arc::default(),
+            version: Version::default(),
             stop,
         }
     }
@@ -183,6 +191,20 @@ impl Peers {
         id == self.me || self.heard(id).is_some_and(|at| at.elapsed() < SILENCE)
     }
 
+    /// Whether a member has a stream of messages open to this one.
+    fn is_connected(&self, id: u64) -> bool {
+        self.book.lock().get(&id).is_some_and(Peer::is_connected)
+    }
+
+    /// The version that a member runs; `None` unless it [is alive](Self::is_alive).
+    pub fn version(&self, id: u64) -> Option<Version> {
+        if id == self.me {
+            return Some(Version::current());
+        }
+        let is_alive = self.is_alive(id);
+        Some(self.book.lock().get(&id).filter(|_| is_alive)?.version.clone())
+    }
+
     /// Whether a member has said something after `moment`, and is still connected.
     pub fn was_heard_since(&self, id: u64, moment: Instant) -> bool {
         id == self.me || self.heard(id).is_some_and(|at| at > moment)
@@ -201,13 +223,18 @@ impl Peers {
 
     /// Takes over a stream that a member has opened. It ends when the member is forgotten, which so finds out: it is refused when
     /// it comes again.
-    pub fn accept(self: &Arc<Self>, member: u64, kind: StreamKind, announced: Option<&str>, io: BoxStream) {
-        let book = self.book.lock();
+    pub fn accept(self: &Arc<Self>, member: u64, kind: StreamKind, announced: &Announcement, io: BoxStream) {
+        let mut book = self.book.lock();
         // One that has just joined, and is not in the book yet, comes again as well.
-        let Some(peer) = book.get(&member) else {
+        let Some(peer) = book.get_mut(&member) else {
             return;
         };
-        if let Some(address) = announced.and_then(|text| text.parse::<SocketAddr>().ok())
+        let version = announced.version.as_deref();
+        peer.version = version.map(Version::from_header).unwrap_or_default();
+        if let Some(address) = announced
+            .address
+            .as_ref()
+            .and_then(|text| text.parse::<SocketAddr>().ok())
             && *peer.address.borrow() != address
         {
             tracing::info!(member, %address, "a member announces another address");
@@ -348,8 +375,10 @@ impl NodePlaces {
     /// A stream to a node that is connected to another member: asks where it was last, then everybody.
     pub(crate) async fn open(&self, peers: &Arc<Peers>, node: &str) -> Option<BoxStream> {
         let known = self.0.lock().get(node).copied();
+        // Followers exchange no messages, so to each other they are connected but never alive.
         let mut candidates: Vec<u64> = peers.others();
-        candidates.retain(|id| Some(*id) != known && peers.is_alive(*id));
+        candidates.retain(|id| Some(*id) != known && peers.is_connected(*id));
+        candidates.sort_by_key(|id| !peers.is_alive(*id));
         for id in known.into_iter().chain(candidates) {
             match peers.open_node(id, node).await {
                 Ok(stream) => {
@@ -388,6 +417,7 @@ mod tests {
             address: nowhere,
             key: "key".into(),
             removing: false,
+            version: Version::default(),
         }]);
         peers
     }
@@ -395,7 +425,7 @@ mod tests {
     /// The other one's end of a stream on which it has said something.
     async fn heard(peers: &Arc<Peers>) -> DuplexStream {
         let (mut theirs, ours) = tokio::io::duplex(1024);
-        peers.accept(OTHER, StreamKind::Raft, None, Box::new(ours));
+        peers.accept(OTHER, StreamKind::Raft, &Announcement::default(), Box::new(ours));
         let message = Message {
             from: OTHER,
             ..Message::default()
@@ -425,8 +455,10 @@ mod tests {
         let stream = heard(&peers).await;
         assert!(peers.was_heard_since(OTHER, before));
         assert!(!peers.was_heard_since(OTHER, Instant::now()));
+        assert_eq!(peers.version(OTHER), Some(Version::default()));
         drop(stream);
         until(|| !peers.is_alive(OTHER)).await;
+        assert_eq!(peers.version(OTHER), None);
     }
 
     #[tokio::test]

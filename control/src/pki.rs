@@ -69,6 +69,9 @@ pub enum PkiError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A JSON file is corrupt, or from a newer release.
+    #[error(transparent)]
+    Format(#[from] crate::versioned::FormatError),
     /// A certificate could not be made.
     #[error("make a certificate for {subject:?}")]
     Certificate {

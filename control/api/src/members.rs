@@ -28,6 +28,17 @@ pub type BoxStream = Box<dyn Duplex>;
 
 /// The header by which a member says where it is reached now.
 pub const ADDRESS_HEADER: &str = "skiff-address";
+/// The header in which a member publishes its release and the newest log format that it supports.
+pub const VERSION_HEADER: &str = "skiff-version";
+
+/// The headers with which a member opens a stream.
+#[derive(Clone, Debug, Default)]
+pub struct Announcement {
+    /// [`ADDRESS_HEADER`].
+    pub address: Option<String>,
+    /// [`VERSION_HEADER`]; release 0.1.0 sends none.
+    pub version: Option<String>,
+}
 
 /// What a member opens a stream for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,8 +108,8 @@ pub trait Members: Send + Sync + 'static {
     /// Changes whenever a certificate may be refused from now on.
     fn revocations(&self) -> tokio::sync::watch::Receiver<u64>;
 
-    /// Takes over a stream that a member has opened; `announced` is the address it says it is reached at.
-    fn accept(&self, member: u64, kind: StreamKind, announced: Option<&str>, stream: BoxStream);
+    /// Takes over a stream that a member has opened.
+    fn accept(&self, member: u64, kind: StreamKind, announced: &Announcement, stream: BoxStream);
 
     /// Answers a request below [`MEMBERS_PATH`] in JSON.
     async fn answer(&self, asker: Asker, method: &Method, path: &str, body: Bytes) -> Result<Value, Status>;
@@ -148,6 +159,7 @@ pub(crate) async fn answer(
 ) -> Result<Response<Body>, Status> {
     let members = app.members.clone().ok_or_else(Status::no_such_path)?;
     if let Some(node) = call.info.path.strip_prefix(NODE_PATH) {
+        expect_protocol(call.request.headers(), NODE_PROTOCOL)?;
         let stream = app.tunnels.open(node).await?;
         let upgraded = hyper::upgrade::on(&mut call.request);
         let stop = app.stop.clone();
@@ -161,12 +173,17 @@ pub(crate) async fn answer(
     let kinds = [StreamKind::Raft, StreamKind::Snapshot];
     if let Some(kind) = kinds.into_iter().find(|kind| kind.path() == call.info.path) {
         let id = member.ok_or_else(Status::unauthorized)?;
-        let announced = call.request.headers().get(ADDRESS_HEADER);
-        let announced = announced.and_then(|v| v.to_str().ok()).map(str::to_owned);
+        let headers = call.request.headers();
+        expect_protocol(headers, kind.protocol())?;
+        let text = |name| Some(headers.get(name)?.to_str().ok()?.to_owned());
+        let announced = Announcement {
+            address: text(ADDRESS_HEADER),
+            version: text(VERSION_HEADER),
+        };
         let upgraded = hyper::upgrade::on(&mut call.request);
         tokio::spawn(async move {
             match upgraded.await {
-                Ok(io) => members.accept(id, kind, announced.as_deref(), Box::new(TokioIo::new(io))),
+                Ok(io) => members.accept(id, kind, &announced, Box::new(TokioIo::new(io))),
                 Err(error) => tracing::debug!(id, %error, "the upgrade of a member's stream failed"),
             }
         });
@@ -183,6 +200,18 @@ pub(crate) async fn answer(
         .answer(asker, &head.method, &call.info.path, bytes)
         .await?;
     Ok(Answer::new(200, value.to_string(), Accepted::default()).into_response(&head.headers, &call.query))
+}
+
+/// Refuses a stream unless the `Upgrade` header offers `protocol`.
+fn expect_protocol(headers: &http::HeaderMap, protocol: &str) -> Result<(), Status> {
+    let offered = headers.get(header::UPGRADE).and_then(|value| value.to_str().ok());
+    let offered = offered.unwrap_or_default();
+    if offered.split(',').any(|offer| offer.trim() == protocol) {
+        return Ok(());
+    }
+    Err(Status::bad_request(format!(
+        "this server speaks {protocol}, not {offered:?}; run compatible skiff releases on all servers"
+    )))
 }
 
 /// The answer to an upgrade.

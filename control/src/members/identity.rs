@@ -5,11 +5,18 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
-use crate::pki::{self, PkiError};
+use crate::{
+    pki::{self, PkiError},
+    versioned::{Format, FormatError},
+};
 
 /// The id of the first member of a cluster.
 pub const FIRST: u64 = 1;
 const FILE: &str = "member.json";
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "restore it from a backup, or remove this server (`skiff server remove`) and join it again with an empty data directory",
+};
 
 /// This member, and whom it knew when it was last written down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,16 +61,8 @@ impl Identity {
     ///
     /// # Errors
     /// When the file can't be read, or is not ours.
-    pub fn load(data: &Path) -> anyhow::Result<Option<Self>> {
-        use anyhow::Context as _;
-        let path = data.join(FILE);
-        match std::fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes)
-                .map(Some)
-                .with_context(|| format!("{path:?} does not say which member this is")),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("read {path:?}")),
-        }
+    pub fn load(data: &Path) -> Result<Option<Self>, FormatError> {
+        FORMAT.read(&data.join(FILE))
     }
 
     /// Writes it down.
@@ -71,7 +70,6 @@ impl Identity {
     /// # Errors
     /// `File`.
     pub fn save(&self, data: &Path) -> Result<(), PkiError> {
-        let text = serde_json::to_string_pretty(self).unwrap_or_default();
-        pki::write_private(&data.join(FILE), &text)
+        pki::write_private(&data.join(FILE), &FORMAT.encode(self))
     }
 }

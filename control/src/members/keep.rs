@@ -12,6 +12,7 @@ use super::{
     identity::{FIRST, Identity},
     plan::{self, Step, View},
     record::{self, Record},
+    version::{self, Version},
 };
 
 /// How often the leader looks: nobody tells it that a member has gone silent.
@@ -92,6 +93,7 @@ impl Membership {
             address: self.peers.advertise(),
             key: key.to_owned(),
             removing: false,
+            version: Version::current(),
         };
         match record::get(&self.store, self.me()) {
             Some(stored) => {
@@ -146,6 +148,10 @@ impl Membership {
                 && let Err(error) = self.take(&step, &records).await
             {
                 tracing::warn!(?step, %error, "changing the members failed, trying again");
+            }
+            match version::reconcile(&self.store, |id| self.peers.version(id)).await {
+                Ok(()) | Err(Error::Conflict { .. }) => {}
+                Err(error) => tracing::warn!(%error, "failed to record the members' versions; will retry"),
             }
             is_settled &= self.publish(&records, &mut published).await;
         }

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_api::{AUTHORITY, Registry, Status};
-use skiff_store::{Compare, Error, Op, Txn};
+use skiff_store::{Error, Op, Txn};
 
 use super::{Membership, record};
 use crate::pki::Keys;
@@ -156,10 +156,7 @@ impl Membership {
     /// Writes the keys, and what becomes of that of the file, at once.
     async fn write_keys(&self, keys: &Keys, of_file: Op) -> Result<Value, Status> {
         let name = Bytes::from_static(RECORD.as_bytes());
-        let compare = match self.store.get(&name) {
-            Some(entry) => Compare::At(name.clone(), entry.mod_revision),
-            None => Compare::Absent(name.clone()),
-        };
+        let compare = record::unchanged(&self.store, RECORD);
         let plain = serde_json::to_vec(keys).map_err(Status::internal)?;
         let sealed = self.registry().await?.seal_for_members(&name, &plain)?;
         let value = skiff_store::Value {

@@ -151,6 +151,7 @@ mod tests {
             address: "127.0.0.1:1".parse().unwrap(),
             key: format!("key-{id}"),
             removing,
+            version: Default::default(),
         }
     }
 

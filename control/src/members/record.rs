@@ -6,12 +6,14 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use skiff_store::{Compare, Entry, Error, Op, Range, Revision, Store, Txn, Value};
+use skiff_store::{Compare, Entry, Error, Op, Range, Revision, Store, Txn, Value, format};
+
+use super::version::{TooOld, Version};
 
 /// Everything about members is below.
 pub const PREFIX: &[u8] = b"/skiff/";
 const RECORDS: &str = "/skiff/members/";
-const NEXT: &str = "/skiff/next-member";
+pub(super) const NEXT: &str = "/skiff/next-member";
 
 /// A member, or a server that is becoming one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +29,39 @@ pub struct Record {
     /// It is to be taken out of the group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removing: bool,
+    /// The release that it last ran.
+    #[serde(default)]
+    pub version: Version,
+}
+
+/// A server that asks to become a member.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Applicant {
+    /// Its host's name.
+    pub name: String,
+    /// Where it will be reached.
+    pub address: SocketAddr,
+    /// Hex SHA-256 of its member key.
+    pub key: String,
+    /// Its release.
+    #[serde(default)]
+    pub version: Version,
+}
+
+/// Why a server was not added.
+#[derive(Debug, thiserror::Error)]
+pub enum AddError {
+    /// Its key is refused.
+    #[error(
+        "a member with this key was removed; remove the data directory of this server to join as a new one"
+    )]
+    Removed,
+    /// It could not read the log.
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] Error),
 }
 
 /// A record and the revision it was written at.
@@ -38,7 +73,7 @@ pub struct Stored {
     pub revision: Revision,
 }
 
-fn key_of(id: u64) -> Bytes {
+pub(super) fn key_of(id: u64) -> Bytes {
     format!("{RECORDS}{id}").into()
 }
 
@@ -46,11 +81,20 @@ fn removed_key(key: &str) -> Bytes {
     format!("/skiff/removed/{key}").into()
 }
 
-fn value(of: &impl Serialize) -> Value {
+pub(super) fn value(of: &impl Serialize) -> Value {
     Value {
         // Plain structures do not fail to serialise.
         bytes: serde_json::to_vec(of).unwrap_or_default().into(),
         revision_at: None,
+    }
+}
+
+/// The condition that a key still is as it is here now.
+pub(super) fn unchanged(store: &Store, key: &'static str) -> Compare {
+    let key = Bytes::from_static(key.as_bytes());
+    match store.get(&key) {
+        Some(entry) => Compare::At(key, entry.mod_revision),
+        None => Compare::Absent(key),
     }
 }
 
@@ -117,53 +161,54 @@ pub async fn mark(store: &Store, id: u64, removing: bool) -> Result<(), Error> {
     }
 }
 
-/// Adds a record under an id that was never used; the one with this key if there is one. A key that was removed is
-/// not taken again (`Ok(None)`).
-pub async fn add(store: &Store, name: &str, address: SocketAddr, key: &str) -> Result<Option<Record>, Error> {
+/// Adds a record under an id that was never used, or updates the one with the same key.
+///
+/// # Errors
+/// See [`AddError`].
+pub async fn add(store: &Store, applicant: &Applicant) -> Result<Record, AddError> {
+    let record_with = |id, removing| Record {
+        id,
+        name: applicant.name.clone(),
+        address: applicant.address,
+        key: applicant.key.clone(),
+        removing,
+        version: applicant.version.clone(),
+    };
     loop {
         store.read_barrier().await?;
-        if is_removed(store, key) {
-            return Ok(None);
+        // Taken before the reads that they guard.
+        let mut compare = vec![unchanged(store, NEXT), unchanged(store, format::KEY)];
+        if is_removed(store, &applicant.key) {
+            return Err(AddError::Removed);
         }
+        applicant.version.check(store)?;
         let known = all(store);
-        if let Some(stored) = known.iter().find(|stored| stored.record.key == key) {
-            let mut record = stored.record.clone();
-            record.address = address;
-            if record != stored.record {
-                put(store, &record, Some(stored.revision)).await?;
+        let mut ops = Vec::new();
+        let record = match known.iter().find(|stored| stored.record.key == applicant.key) {
+            Some(stored) => {
+                let record = record_with(stored.record.id, stored.record.removing);
+                if record == stored.record {
+                    return Ok(record);
+                }
+                compare.push(Compare::At(key_of(record.id), stored.revision));
+                record
             }
-            return Ok(Some(record));
-        }
-        let next = store.get(NEXT.as_bytes());
-        let from_counter = next
-            .as_ref()
-            .and_then(|entry| serde_json::from_slice::<u64>(&entry.value).ok());
-        let highest = known.iter().map(|stored| stored.record.id).max().unwrap_or(1);
-        let id = from_counter.unwrap_or(2).max(highest + 1);
-        let counter = Bytes::from_static(NEXT.as_bytes());
-        let compare = match &next {
-            Some(entry) => Compare::At(counter.clone(), entry.mod_revision),
-            None => Compare::Absent(counter.clone()),
+            None => {
+                let next = store.get(NEXT.as_bytes());
+                let from_counter = next.and_then(|entry| serde_json::from_slice::<u64>(&entry.value).ok());
+                let highest = known.iter().map(|stored| stored.record.id).max().unwrap_or(1);
+                let id = from_counter.unwrap_or(2).max(highest + 1);
+                compare.push(Compare::Absent(key_of(id)));
+                ops.push(Op::Put(Bytes::from_static(NEXT.as_bytes()), value(&(id + 1))));
+                record_with(id, false)
+            }
         };
-        let record = Record {
-            id,
-            name: name.to_owned(),
-            address,
-            key: key.to_owned(),
-            removing: false,
-        };
-        let txn = Txn {
-            compare: vec![compare, Compare::Absent(key_of(id))],
-            ops: vec![
-                Op::Put(counter, value(&(id + 1))),
-                Op::Put(key_of(id), value(&record)),
-            ],
-        };
-        match store.commit(txn).await {
-            Ok(_) => return Ok(Some(record)),
-            // Another server joins at the same moment.
+        ops.push(Op::Put(key_of(record.id), value(&record)));
+        match store.commit(Txn { compare, ops }).await {
+            Ok(_) => return Ok(record),
+            // Another server joins at the same moment, or the log format was raised.
             Err(Error::Conflict { .. }) => {}
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         }
     }
 }
@@ -215,18 +260,24 @@ mod tests {
     async fn ids_are_never_given_twice_and_removed_keys_never_taken_again() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(skiff_store::Config::new(dir.path())).await.unwrap();
-        let at: SocketAddr = "127.0.0.1:1".parse().unwrap();
-        let two = add(&store, "b", at, "key-b").await.unwrap().unwrap();
+        let join = async |key: &str, port: u16| {
+            let applicant = Applicant {
+                name: "host".into(),
+                address: ([127, 0, 0, 1], port).into(),
+                key: key.into(),
+                version: Version::current(),
+            };
+            add(&store, &applicant).await
+        };
+        let two = join("key-b", 1).await.unwrap();
         assert_eq!(two.id, 2);
         // The same server again, after a crash between asking and writing it down.
-        let again = add(&store, "b", "127.0.0.1:2".parse().unwrap(), "key-b")
-            .await
-            .unwrap();
-        assert_eq!(again.map(|r| (r.id, r.address.port())), Some((2, 2)));
+        let again = join("key-b", 2).await.unwrap();
+        assert_eq!((again.id, again.address.port()), (2, 2));
         forget(&store, &two).await.unwrap();
         assert!(get(&store, 2).is_none());
-        assert_eq!(add(&store, "b", at, "key-b").await.unwrap(), None);
-        let three = add(&store, "c", at, "key-c").await.unwrap().unwrap();
+        assert!(matches!(join("key-b", 1).await, Err(AddError::Removed)));
+        let three = join("key-c", 1).await.unwrap();
         assert_eq!(three.id, 3);
         forget_others(&store, 7).await.unwrap();
         assert!(all(&store).is_empty() && is_removed(&store, "key-c"));

@@ -11,7 +11,11 @@ use skiff_api::{
     members::{Asker, JOIN_PATH, MEMBERS_PATH},
 };
 
-use super::{Membership, keep::POLL, record};
+use super::{
+    Membership,
+    keep::POLL,
+    record::{self, AddError},
+};
 use crate::{peers::DialError, pki::Keys};
 
 /// How long a request waits for the API server's start.
@@ -25,12 +29,9 @@ const REMOVAL: Duration = Duration::from_secs(12);
 pub struct JoinRequest {
     /// As `skiff token --server` prints it.
     pub token: String,
-    /// Its host's name.
-    pub name: String,
-    /// Where it will be reached.
-    pub address: std::net::SocketAddr,
-    /// Hex SHA-256 of its member key.
-    pub key: String,
+    /// The server.
+    #[serde(flatten)]
+    pub applicant: record::Applicant,
     /// Settings it was started with; they must be the cluster's.
     pub fixed: Value,
 }
@@ -112,14 +113,13 @@ impl Membership {
                 )));
             }
         }
-        let added = record::add(&self.store, &request.name, request.address, &request.key).await?;
-        let Some(record) = added else {
-            return Err(Status::new(
-                403,
-                "Forbidden",
-                "a member with this key was removed; remove the data directory of this server to join as a new one",
-            ));
-        };
+        let record = record::add(&self.store, &request.applicant)
+            .await
+            .map_err(|error| match error {
+                AddError::Removed => Status::new(403, "Forbidden", error.to_string()),
+                AddError::TooOld(_) => Status::new(409, "Conflict", error.to_string()),
+                AddError::Store(error) => error.into(),
+            })?;
         // Only now: a rotation is not finished before whoever has a record has the new keys.
         let keys = self.pki.keys().map_err(Status::internal)?;
         tracing::info!(id = record.id, name = record.name, address = %record.address, "a server joins");
@@ -162,6 +162,7 @@ impl Membership {
                 let matched = progress.iter().find(|p| p.member == record.id).map(|p| p.matched);
                 json!({
                     "id": record.id, "name": record.name, "address": record.address.to_string(),
+                    "version": record.version.release, "logFormat": record.version.log_format,
                     "role": role, "removing": record.removing,
                     "leader": leader.leader == Some(record.id),
                     "alive": self.peers.is_alive(record.id),
@@ -169,7 +170,10 @@ impl Membership {
                 })
             })
             .collect();
-        Ok(json!({"members": list, "term": leader.term, "leader": leader.leader, "asked": self.me()}))
+        Ok(json!({
+            "members": list, "term": leader.term, "leader": leader.leader, "asked": self.me(),
+            "logFormat": self.store.log_format(),
+        }))
     }
 
     /// The API server answers a moment before it is there.

@@ -8,11 +8,11 @@ use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
-use skiff_api::members::{ADDRESS_HEADER, BoxStream, NODE_PATH, NODE_PROTOCOL, StreamKind};
+use skiff_api::members::{ADDRESS_HEADER, BoxStream, NODE_PATH, NODE_PROTOCOL, StreamKind, VERSION_HEADER};
 use tokio::net::TcpStream;
 
 use super::Peers;
-use crate::pki::member_name;
+use crate::{members::version::Version, pki::member_name};
 
 /// How long connecting may take, TLS and the answer included.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -119,6 +119,7 @@ impl Peers {
                 .header(header::CONNECTION, "Upgrade")
                 .header(header::UPGRADE, protocol)
                 .header(ADDRESS_HEADER, self.advertise.to_string())
+                .header(VERSION_HEADER, Version::current().to_string())
                 .body(Full::default())?;
             let response = sender.send_request(request).await?;
             if response.status() != StatusCode::SWITCHING_PROTOCOLS {

@@ -179,6 +179,17 @@ pub(super) async fn send(
     }
 }
 
+/// Encodes the start of a snapshot stream.
+pub(super) fn head(message: &Message, length: usize) -> io::Result<Vec<u8>> {
+    let mut header = Vec::new();
+    skiff_raft::encode(message, &mut header).map_err(io::Error::other)?;
+    let mut head = Vec::with_capacity(header.len() + 12);
+    head.put_u32(u32::try_from(header.len()).map_err(io::Error::other)?);
+    head.put_slice(&header);
+    head.put_u64(length as u64);
+    Ok(head)
+}
+
 /// One connection's worth. The error says whether it got further than the one before.
 async fn attempt(
     peers: &Peers,
@@ -194,13 +205,7 @@ async fn attempt(
         .map_err(|error| (error.to_string(), false))?;
     let before = *reached;
     let work = async {
-        let mut header = Vec::new();
-        skiff_raft::encode(message, &mut header).map_err(io::Error::other)?;
-        let mut head = Vec::with_capacity(header.len() + 12);
-        head.put_u32(u32::try_from(header.len()).map_err(io::Error::other)?);
-        head.put_slice(&header);
-        head.put_u64(data.len() as u64);
-        stream.write_all(&head).await?;
+        stream.write_all(&head(message, data.len())?).await?;
         stream.flush().await?;
         let there = in_time(stream.read_u64()).await?;
         let mut at = usize::try_from(there).unwrap_or(0).min(data.len());

@@ -103,7 +103,7 @@ impl Complaint {
 }
 
 /// Writes until the queue ends, or fails.
-async fn write(stream: BoxStream, queue: &mut mpsc::Receiver<Message>) -> io::Result<()> {
+pub(super) async fn write(stream: BoxStream, queue: &mut mpsc::Receiver<Message>) -> io::Result<()> {
     let (mut read, mut write) = tokio::io::split(stream);
     let mut messages = Vec::with_capacity(BATCH);
     let mut buffer = Vec::new();

@@ -16,6 +16,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsage
 use serde::{Deserialize, Serialize};
 
 use super::{CA_LIFETIME, PkiError, files, key_name, name, new_key_pem, validity};
+use crate::versioned::Format;
 
 pub(super) const CA_KEY: &str = "ca.key";
 pub(super) const CA: &str = "ca.crt";
@@ -24,6 +25,10 @@ pub(super) const SERVICE_ACCOUNT_KEY: &str = "service-account.key";
 pub(super) const JOIN_TOKEN: &str = "join-token";
 pub(super) const SERVER_TOKEN: &str = "server-token";
 pub(super) const FORMER: &str = "former.json";
+pub(super) const FORMER_FORMAT: Format = Format {
+    version: 1,
+    remedy: "copy it from another server, or restore it from a backup",
+};
 
 /// The first CA of a cluster; the number is in the name of each later one.
 const FIRST: u64 = 1;
@@ -84,12 +89,7 @@ impl Held {
         let (mut cross, mut former) = (None, None);
         if trusted.len() > 1 {
             cross = read(&dir.join(CROSS))?;
-            let path = dir.join(FORMER);
-            let text = read(&path)?;
-            former = text
-                .map(|text| serde_json::from_str(&text))
-                .transpose()
-                .map_err(|error| unusable(&path, error))?;
+            former = FORMER_FORMAT.read(&dir.join(FORMER))?;
         }
         // What an interrupted change has left is of another key.
         let is_own = |pem: &String| parse(pem).is_ok_and(|cas| cas[0].key == own);

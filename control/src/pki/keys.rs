@@ -233,7 +233,7 @@ impl Keys {
         let former = self
             .former
             .as_ref()
-            .map(|former| serde_json::to_string(former).unwrap_or_default());
+            .map(|former| held::FORMER_FORMAT.encode(former));
         for (name, text) in [
             (held::SERVICE_ACCOUNT_KEY, Some(&self.service_account_key)),
             (held::JOIN_TOKEN, Some(&self.join_token)),

@@ -8,8 +8,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::{Compare, Entry, Event, Op, Txn, Value};
 
-/// Format of transactions in the log.
-const TXN_FORMAT: u8 = 1;
+/// Format of transactions in the log. A later one may be written only while [`crate::Store::log_format`] is at least its number.
+const TXN_FORMAT: u8 = crate::format::FIRST;
 
 /// Bytes that do not decode.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

@@ -14,6 +14,7 @@
 mod checkpoint;
 mod codec;
 mod directory;
+pub mod format;
 mod history;
 mod machine;
 mod map;
