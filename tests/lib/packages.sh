@@ -19,6 +19,14 @@ need_packages() {
     apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends "${missing[@]}" >/dev/null
 }
 
+# need_test_packages: everything that the tests of ./test use.
+need_test_packages() {
+    local packages=(gcc libc6-dev libseccomp-dev pkg-config uidmap busybox-static umoci skopeo docker-registry curl
+        ca-certificates iproute2 nftables libfaketime passt python3)
+    command -v kubectl >/dev/null || packages+=(kubernetes-client)
+    need_packages "${packages[@]}"
+}
+
 # need_cargo: a Rust toolchain must be there already.
 need_cargo() {
     command -v cargo >/dev/null && return 0

@@ -42,12 +42,7 @@ pub fn plain(name: &str, test: impl FnOnce() -> Outcome) {
 fn finish(name: &str, outcome: Outcome) {
     let Err(error) = outcome else { return };
     match error.downcast_ref::<Unmet>() {
-        Some(unmet) if !is_ci() => println!("{name}: skipped: {unmet}"),
-        Some(unmet) => panic!("{name}: {unmet}, and with CI=true that must not be"),
+        Some(unmet) => skiff_test_skip::unmet(unmet),
         None => panic!("{name}: {error:#}"),
     }
-}
-
-fn is_ci() -> bool {
-    std::env::var("CI").is_ok_and(|value| value == "true")
 }

@@ -33,6 +33,9 @@ use crate::{
     user::Program,
 };
 
+/// File name of the binary that [`Cluster::install`] puts into a cluster's folder.
+const INSTALLED: &str = "skiff";
+
 /// A cluster in folders of its own and on a port of its own. Dropping it runs `skiff down --purge` and panics when
 /// something of it is left.
 pub struct Cluster {
@@ -153,6 +156,13 @@ impl Cluster {
         Ok(self)
     }
 
+    /// Installs a binary as this cluster's `skiff`. It replaces the previous one at the same path, as a package upgrade does.
+    pub fn install(&self, binary: &Path) -> Result<()> {
+        let (staged, installed) = (self.dir.path().join("skiff.new"), self.dir.path().join(INSTALLED));
+        fs::hard_link(binary, &staged).with_context(|| format!("link {binary:?} to {staged:?}"))?;
+        Ok(fs::rename(staged, installed)?)
+    }
+
     /// What is started from now on lives by this clock.
     pub fn live_by(&self, clock: &Clock) {
         let _ = self.clock.set(clock.clone());
@@ -186,7 +196,13 @@ impl Cluster {
 
     /// [`Self::skiff`] as a command that is not started yet.
     pub fn skiff_command(&self, words: impl Words) -> Result<Command> {
-        let mut command = self.user.command(self.program.path())?;
+        let installed = self.dir.path().join(INSTALLED);
+        let binary = if installed.exists() {
+            &installed
+        } else {
+            self.program.path()
+        };
+        let mut command = self.user.command(binary)?;
         if !self.id_range {
             let hidden = "for file in /etc/subuid /etc/subgid; do mount --bind /dev/null $file || exit 1; done; exec \"$@\"";
             let mut outer = Command::new(need("unshare")?);

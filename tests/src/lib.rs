@@ -41,7 +41,7 @@ pub use netns::Netns;
 pub use objects::{container_status, has_condition, is_ready, pod, shell_pod, web_deployment, web_service};
 pub use process::{Process, Role};
 pub use registry::Registry;
-pub use user::{User, target_dir};
+pub use user::{User, skiff_binary, target_dir};
 
 use std::time::{Duration, Instant};
 

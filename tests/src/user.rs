@@ -94,10 +94,7 @@ pub(crate) struct Program {
 impl Program {
     /// `$SKIFF_BIN` or the debug build; a copy of it when it lies where this user can't look.
     pub fn find(user: User) -> Result<Self> {
-        let path = match std::env::var_os("SKIFF_BIN") {
-            Some(path) => PathBuf::from(path),
-            None => target_dir().join("debug/skiff"),
-        };
+        let path = skiff_binary();
         ensure!(
             path.is_file(),
             "{path:?} is not there: build it with `cargo build --bin skiff`, or set SKIFF_BIN"
@@ -136,6 +133,11 @@ impl Program {
     pub fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// The binary under test: `$SKIFF_BIN`, or the debug build.
+pub fn skiff_binary() -> PathBuf {
+    std::env::var_os("SKIFF_BIN").map_or_else(|| target_dir().join("debug/skiff"), PathBuf::from)
 }
 
 /// Cargo's target folder.

@@ -7,6 +7,7 @@ mod lifecycle;
 mod members;
 mod nodes;
 mod pods;
+mod upgrade;
 
 /// Fails unless the text has all these parts.
 fn has(text: &str, parts: &[&str]) -> anyhow::Result<()> {

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow};
 use serde_json::json;
-use skiff_tests::{Cluster, Unmet, eventually, kubectl_versions, pod};
+use skiff_tests::{Cluster, eventually, kubectl_versions, pod};
 
 use crate::{has, same};
 
@@ -18,8 +18,16 @@ skiff_tests::cases! {
 
 fn every_version_of_kubectl_applies_explains_and_streams(cluster: &Cluster) -> Result<()> {
     let versions = kubectl_versions();
-    if versions.is_empty() && std::env::var_os("CI").is_none() {
-        return Err(Unmet("there is no program named kubectl.1.N".into()).into());
+    // The versions that the README names.
+    for minor in [20].into_iter().chain(27..=33) {
+        if !versions
+            .iter()
+            .any(|(version, _)| *version == format!("1.{minor}"))
+        {
+            skiff_test_skip::unavailable(format!(
+                "kubectl 1.{minor}: no binary named kubectl.1.{minor} in PATH"
+            ));
+        }
     }
     for (version, program) in versions {
         one(cluster, program).map_err(|error| anyhow!("kubectl {version}: {error:#}"))?;

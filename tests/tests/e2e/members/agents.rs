@@ -11,7 +11,8 @@ use crate::has;
 
 skiff_tests::cases! {
     ordinary:
-        nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed;
+        nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed,
+        a_follower_reaches_a_node_that_is_connected_to_another_follower;
 }
 
 /// Three hosts with a member each.
@@ -23,6 +24,19 @@ pub fn members(lan: &Lan, user: User) -> Result<[Host; 3]> {
         host.serve(["--join", &hosts[0].url(), "--token", token.trim()].as_slice())?;
     }
     Ok(hosts)
+}
+
+fn a_follower_reaches_a_node_that_is_connected_to_another_follower(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let [leader, second, third] = members(&lan, user)?;
+    let node = lan.host(user)?;
+    node.join(&second, "")?;
+    leader.wait_nodes_ready(&[&node])?;
+    let health = format!("/api/v1/nodes/{}/proxy/healthz", node.name());
+    eventually("the node's answer", || {
+        third.kubectl(["get", "--raw", &health]).ok()
+    })
+    .map(drop)
 }
 
 fn nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed(user: User) -> Result<()> {

@@ -10,4 +10,4 @@ mod forwarder;
 mod keys;
 mod membership;
 mod quorum;
-mod writers;
+pub mod writers;

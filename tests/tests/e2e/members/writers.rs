@@ -16,8 +16,8 @@ use kube::{
     api::{ListParams, PostParams},
 };
 use serde_json::json;
-use skiff_tests::{DEADLINE, Members, eventually};
-use tokio::task::JoinSet;
+use skiff_tests::{DEADLINE, Host, Members, eventually};
+use tokio::{runtime::Runtime, task::JoinSet};
 
 /// How long a client waits before it asks another member.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -33,9 +33,37 @@ struct Write {
 
 type Acknowledged = Arc<Mutex<Vec<Write>>>;
 
+/// Numbered API servers to write through.
+pub trait Servers {
+    /// A client of one server that does not retry.
+    fn client(&self, number: usize) -> Result<Client>;
+    /// The runtime whose threads can reach the servers.
+    fn runtime(&self) -> &Runtime;
+}
+
+impl Servers for Members {
+    fn client(&self, number: usize) -> Result<Client> {
+        self.block_on(self.connect(number))
+    }
+
+    fn runtime(&self) -> &Runtime {
+        self.runtime()
+    }
+}
+
+impl<const N: usize> Servers for [Host; N] {
+    fn client(&self, number: usize) -> Result<Client> {
+        self[number].client_that_asks_once()
+    }
+
+    fn runtime(&self) -> &Runtime {
+        self[0].runtime()
+    }
+}
+
 /// Running writers.
 pub struct Writers<'a> {
-    members: &'a Members,
+    members: &'a dyn Servers,
     prefix: String,
     tasks: JoinSet<()>,
     stop: Arc<AtomicBool>,
@@ -86,10 +114,8 @@ pub fn takes_writes(members: &Members, number: usize) -> Result<()> {
 
 impl<'a> Writers<'a> {
     /// Starts writing through these members, in turns: after an error or silence, through the next one.
-    pub fn start(members: &'a Members, through: &[usize], prefix: &str) -> Result<Self> {
-        let clients: Result<Vec<Client>> = members.block_on(async {
-            futures::future::try_join_all(through.iter().map(|n| members.connect(*n))).await
-        });
+    pub fn start(members: &'a dyn Servers, through: &[usize], prefix: &str) -> Result<Self> {
+        let clients: Result<Vec<Client>> = through.iter().map(|number| members.client(*number)).collect();
         let clients = clients?;
         let (stop, acknowledged) = (Arc::<AtomicBool>::default(), Acknowledged::default());
         let mut tasks = JoinSet::new();
@@ -136,7 +162,7 @@ impl<'a> Writers<'a> {
     /// that is.
     pub fn finish(mut self, asked: &[usize]) -> Result<usize> {
         self.stop.store(true, Ordering::Relaxed);
-        self.members.block_on(async {
+        self.members.runtime().block_on(async {
             let all = async { while self.tasks.join_next().await.is_some() {} };
             tokio::time::timeout(DEADLINE, all).await
         })?;
@@ -167,13 +193,10 @@ impl<'a> Writers<'a> {
 
     /// Which revision made what, as a member has it.
     fn history(&self, number: usize) -> Result<BTreeMap<String, u64>> {
-        let list = self.members.block_on(async {
-            let list = maps(self.members, number)
-                .await?
-                .list(&ListParams::default())
-                .await?;
-            Ok::<_, anyhow::Error>(list.items)
-        })?;
+        let api: Api<ConfigMap> = Api::namespaced(self.members.client(number)?, "default");
+        let runtime = self.members.runtime();
+        let list =
+            runtime.block_on(runtime.spawn(async move { api.list(&ListParams::default()).await }))??;
         let made = list.into_iter().filter_map(|map| {
             let revision = revision(&map)?;
             let name = map.metadata.name?;

@@ -1,9 +1,8 @@
 //! Limits of an ordinary user's pods. They need cgroup v2 and a systemd that delegates, which the machines that run these tests
 //! often lack: the test asks for a guest that has both.
 //!
-//! `SKIFF_VM_DIR` names a folder with a program `vm-run.sh -e tcg -m MIB -t SECONDS -i IN -o OUT -- COMMAND`: it boots a guest,
-//! runs COMMAND in a copy of IN as an ordinary user, and leaves what that wrote to `out` in OUT. Without it the test is skipped,
-//! also where an unmet need is a failure otherwise: no package has such a program.
+//! Booting one takes minutes, so the test is reported as skipped unless `SKIFF_VM_DIR` names the folder of `vm-run.sh`, normally
+//! `tests/vm`. `tests/vm/all` runs it.
 
 use std::{fs, path::Path, process::Command};
 
@@ -46,16 +45,13 @@ find /sys/fs/cgroup -name 'kubepods*' | sed 's/^/left: /'
 
 fn an_ordinary_user_has_limits_where_systemd_delegates() -> Result<()> {
     let Some(folder) = std::env::var_os("SKIFF_VM_DIR") else {
-        println!(
-            "skipped: SKIFF_VM_DIR names no folder with a vm-run.sh, so there is no guest with cgroup v2 and systemd"
-        );
+        skiff_test_skip::unavailable("needs a guest with cgroup v2 and systemd: run tests/vm/all");
         return Ok(());
     };
     let work = tempfile::tempdir()?;
     let (given, taken) = (work.path().join("in"), work.path().join("out"));
     fs::create_dir(&given)?;
-    let program = std::env::var_os("SKIFF_BIN")
-        .map_or_else(|| skiff_tests::target_dir().join("debug/skiff"), Into::into);
+    let program = skiff_tests::skiff_binary();
     run(Command::new(need("strip")?)
         .arg("-o")
         .arg(given.join("skiff"))

@@ -1,0 +1,73 @@
+//! A cluster's objects, reduced to the parts that an upgrade must not change.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use skiff_tests::Cluster;
+
+/// Objects by `kind/namespace/name`.
+pub struct Inventory(BTreeMap<String, Value>);
+
+impl Inventory {
+    /// Lists every kind that the server serves, except events, which expire.
+    pub fn take(cluster: &Cluster) -> Result<Self> {
+        let kinds = cluster.kubectl("api-resources --verbs=list -o name").ok()?;
+        let kinds: Vec<&str> = kinds.lines().filter(|kind| !kind.starts_with("events")).collect();
+        Self::parse(
+            &cluster
+                .kubectl(["get", &kinds.join(","), "--all-namespaces", "-o=json"])
+                .ok()?,
+        )
+    }
+
+    /// Parses the output of `kubectl get -o json`.
+    pub fn parse(list: &str) -> Result<Self> {
+        let list: Value = serde_json::from_str(list)?;
+        let items = list["items"].as_array().filter(|items| !items.is_empty());
+        let items = items.context("the list has no items")?.iter();
+        Ok(Self(
+            items.map(|object| (key(object), stable_parts(object))).collect(),
+        ))
+    }
+
+    /// Fails unless `later` has every object unchanged, and no other ReplicaSet or pod.
+    pub fn survives_in(&self, later: &Self) -> Result<()> {
+        for (key, before) in &self.0 {
+            let after = later.0.get(key).with_context(|| format!("{key} is gone"))?;
+            ensure!(before == after, "{key} changed from\n{before}\nto\n{after}");
+        }
+        let is_workload = |key: &&String| key.starts_with("Pod/") || key.starts_with("ReplicaSet/");
+        let added: Vec<&String> = later
+            .0
+            .keys()
+            .filter(is_workload)
+            .filter(|key| !self.0.contains_key(*key))
+            .collect();
+        ensure!(added.is_empty(), "a rollout has created {added:?}");
+        Ok(())
+    }
+}
+
+fn key(object: &Value) -> String {
+    let metadata = &object["metadata"];
+    let parts = [&object["kind"], &metadata["namespace"], &metadata["name"]];
+    parts.map(|part| part.as_str().unwrap_or_default()).join("/")
+}
+
+fn stable_parts(object: &Value) -> Value {
+    let metadata = &object["metadata"];
+    // Heartbeats, readiness and a release's own RBAC rules change these.
+    let is_maintained = matches!(
+        object["kind"].as_str(),
+        Some("Lease" | "Node" | "Endpoints" | "EndpointSlice")
+    ) || metadata["labels"]["kubernetes.io/bootstrapping"] == "rbac-defaults";
+    if is_maintained {
+        return metadata["uid"].clone();
+    }
+    let mut object = object.clone();
+    object["status"].take();
+    object["metadata"]["resourceVersion"].take();
+    object["metadata"]["managedFields"].take();
+    object
+}

@@ -1,0 +1,150 @@
+//! Upgrades of running clusters.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
+use serde_json::Value;
+use skiff_tests::{Cluster, Host, Lan, Role, User, eventually, run};
+
+use super::{Releases, golden, inventory::Inventory, workload::Workload};
+use crate::{has, members::writers::Writers, same};
+
+skiff_tests::cases! {
+    own: skiff_up_upgrades_in_place;
+    ordinary: three_servers_and_two_nodes_are_upgraded_one_at_a_time;
+}
+
+fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
+    let releases = Releases::copy()?;
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    host.install(&releases.old)?;
+    host.up(host.node_options()).ok()?;
+    apply_golden_objects(&host)?;
+    let workload = Workload::start(&host, &[host.name()])?;
+    let before = Inventory::take(&host)?;
+    // The oldest of each role: in release 0.1.0 the init process of a shared PID namespace looks like an agent.
+    let oldest = |role| {
+        host.processes_with(role)
+            .into_iter()
+            .min_by_key(|process| process.start_time)
+    };
+    let daemons = [
+        oldest(Role::Server).context("the server")?,
+        oldest(Role::Agent).context("the agent")?,
+    ];
+
+    host.install(&releases.new)?;
+    host.up("").ok()?;
+    ensure!(!daemons.iter().any(|daemon| daemon.is_alive()), "{daemons:?}");
+    workload.check()?;
+    before.survives_in(&Inventory::take(&host)?)?;
+    workload.check_still_managed()
+}
+
+fn three_servers_and_two_nodes_are_upgraded_one_at_a_time(user: User) -> Result<()> {
+    let releases = Releases::copy()?;
+    let lan = Lan::new()?;
+    let servers = [lan.host(user)?, lan.host(user)?, lan.host(user)?];
+    let nodes = [lan.host(user)?, lan.host(User::Root)?];
+    for host in servers.iter().chain(&nodes) {
+        host.install(&releases.old)?;
+    }
+    let first = &servers[0];
+    first.serve("")?;
+    let token = first.skiff("token --server").ok()?;
+    for server in &servers[1..] {
+        server.serve(["--join", &first.url(), "--token", token.trim()])?;
+    }
+    for (node, server) in nodes.iter().zip(&servers) {
+        node.join(server, "")?;
+        first.wait_nodes_ready(&[node])?;
+    }
+    apply_golden_objects(first)?;
+    let workload = Workload::start(first, &[nodes[0].name(), nodes[1].name()])?;
+    let before = Inventory::take(first)?;
+    let snapshot = first.home().join("snapshot").display().to_string();
+    first.skiff(["snapshot", "save", &snapshot]).ok()?;
+
+    // A follower first and then the leader, so that each release leads the other. The nodes go in between, so that each release
+    // of the agent meets both releases of the server and of the agent.
+    let writers = Writers::start(&servers, &[0, 1, 2], "load")?;
+    let steps = [
+        ("server", &servers[1]),
+        ("agent", &nodes[0]),
+        ("server", &servers[0]),
+        ("server", &servers[2]),
+        ("agent", &nodes[1]),
+    ];
+    for (role, host) in steps {
+        writers.more(20)?;
+        upgrade(host, role, first, &releases)?;
+        writers.more(20)?;
+        let checked = workload.check();
+        checked.with_context(|| {
+            format!(
+                "after upgrading the {role} on {}\n{}",
+                host.name(),
+                host.last_words()
+            )
+        })?;
+    }
+    println!(
+        "{} writes were acknowledged and kept",
+        writers.finish(&[0, 1, 2])?
+    );
+
+    for server in &servers {
+        before.survives_in(&Inventory::take(server)?)?;
+    }
+    all_members_publish_the_new_version(first)?;
+    workload.check_still_managed()?;
+    snapshot_restores(&lan.host(user)?, first, &snapshot, &before)
+}
+
+fn apply_golden_objects(cluster: &Cluster) -> Result<()> {
+    cluster
+        .kubectl_with_input("apply -f -", std::fs::read(golden("objects.yaml"))?)
+        .ok()?;
+    eventually("the pods of the Deployment", || {
+        same(
+            cluster
+                .kubectl("get pods -n golden -o name")
+                .ok()?
+                .lines()
+                .count(),
+            2,
+        )
+    })
+}
+
+/// Replaces a host's binary and restarts its server or agent.
+fn upgrade(host: &Host, role: &str, server: &Host, releases: &Releases) -> Result<()> {
+    host.install(&releases.new)?;
+    host.end(role, Signal::TERM)?;
+    match role {
+        "server" => host.serve(""),
+        _ => host.join(server, ""),
+    }
+}
+
+fn all_members_publish_the_new_version(server: &Host) -> Result<()> {
+    let version = server.skiff("--version").ok()?;
+    let version = version.trim().trim_start_matches("skiff ");
+    eventually("the members' versions", || {
+        let members: Vec<Value> = serde_json::from_str(&server.skiff("server list -o json").ok()?)?;
+        let versions: Vec<_> = members.iter().map(|member| member["version"].as_str()).collect();
+        same(versions, vec![Some(version); 3])
+    })?;
+    has(&server.skiff("server list").ok()?, &["VERSION", version])
+}
+
+/// Restores the old release's snapshot on a new machine, with the keys of `source`.
+fn snapshot_restores(fresh: &Host, source: &Host, snapshot: &str, expected: &Inventory) -> Result<()> {
+    fresh.skiff(["snapshot", "restore", snapshot]).ok()?;
+    let kept = ["pki", "cluster.json"].map(|name| source.data_dir().join(name));
+    run(Command::new("cp").arg("-a").args(kept).arg(fresh.data_dir()))?.ok()?;
+    fresh.serve("")?;
+    expected.survives_in(&Inventory::take(fresh)?)
+}
