@@ -8,6 +8,7 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess,
 use serde_json::{Map, Value};
 
 use crate::facts::{Shape, Struct};
+use crate::literal::{Literal, check_key};
 use crate::{PatchError, StrictError, Type, quantity};
 
 /// Kubernetes stops collecting here.
@@ -249,7 +250,7 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
         match self.shape {
-            Some(Shape::Any(_)) => serde::Deserialize::deserialize(source),
+            Some(Shape::Any(_)) => serde::Deserialize::deserialize(source).map(|Literal(value)| value),
             _ => source.deserialize_any(self),
         }
     }
@@ -405,6 +406,7 @@ impl Seed<'_> {
     ) -> Result<Value, A::Error> {
         let mut object = Map::new();
         while let Some(key) = source.next_key::<String>()? {
+            check_key(&key)?;
             if object.contains_key(&key) {
                 self.findings.strict("duplicate", self.path, &key);
             }

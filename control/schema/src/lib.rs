@@ -8,18 +8,24 @@
 //! `k8s-openapi` gives us types for. Custom resources will bring their own schema behind the same [`Type`].
 //!
 //! The way of a write: [`decode`] (or a patch function, then [`prune`]), the caller's defaults and validation, then
-//! [`track`]; for an apply patch [`apply`] does the merge and the tracking.
+//! [`track`]; for an apply patch [`apply`] does the merge and the tracking. [`verify()`] checks the bytes that are stored.
 
 mod apply;
 mod decode;
 mod facts;
+mod literal;
 pub mod openapi;
 mod patch;
 pub mod quantity;
+mod verify;
+#[cfg(test)]
+mod wide_tests;
 
 pub use apply::{apply, track};
 pub use decode::{decode, prune};
+pub use literal::{Literal, parse_json};
 pub use patch::{json_patch, merge_patch, strategic_merge_patch};
+pub use verify::{MAX_DEPTH, verify};
 
 /// The Kubernetes version the types are from; `/version` says so.
 pub const KUBERNETES_MAJOR: &str = "1";
@@ -86,14 +92,15 @@ fn conflict_text(conflicts: &[FieldConflict]) -> String {
             conflict.message, conflict.field
         );
     }
-    let mut owners: Vec<&str> = conflicts.iter().map(|c| c.message.as_str()).collect();
-    owners.sort_unstable();
-    owners.dedup();
+    let mut by_owner: Vec<&FieldConflict> = conflicts.iter().collect();
+    by_owner.sort_by_key(|c| &c.message);
     let mut lines = Vec::new();
-    for owner in owners {
-        lines.push(format!("{}:", owner.replacen("conflict ", "conflicts ", 1)));
-        let owned = conflicts.iter().filter(|c| c.message == owner);
-        lines.extend(owned.map(|c| format!("- {}", c.field)));
+    for owned in by_owner.chunk_by(|a, b| a.message == b.message) {
+        lines.push(format!(
+            "{}:",
+            owned[0].message.replacen("conflict ", "conflicts ", 1)
+        ));
+        lines.extend(owned.iter().map(|c| format!("- {}", c.field)));
     }
     format!(
         "Apply failed with {} conflicts: {}",

@@ -1,5 +1,7 @@
 //! The entries of `metadata.managedFields`: who owns which fields, since when.
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::{Map, Value, json};
 
 use super::set::FieldSet;
@@ -157,27 +159,23 @@ pub(super) fn cap(entries: &mut Vec<Entry>) {
     updates.sort_by(|a, b| {
         (&entries[*a].time, &entries[*a].manager).cmp(&(&entries[*b].time, &entries[*b].manager))
     });
-    let mut firsts: Vec<usize> = Vec::new();
-    let mut folded: Vec<usize> = Vec::new();
+    let mut firsts = HashMap::new();
+    let mut folded = HashSet::new();
     for at in updates {
         if excess == 0 {
             break;
         }
-        let first = firsts
-            .iter()
-            .copied()
-            .find(|first| entries[*first].api_version == entries[at].api_version);
-        let Some(first) = first else {
-            firsts.push(at);
+        let first = *firsts.entry(entries[at].api_version.clone()).or_insert(at);
+        if first == at {
             continue;
-        };
+        }
         let (set, time) = (entries[at].set.clone(), entries[at].time.clone());
         let bucket = &mut entries[first];
         bucket.set.union(&set);
         bucket.time = time;
         bucket.manager = OLD_UPDATES.into();
         bucket.subresource.clear();
-        folded.push(at);
+        folded.insert(at);
         excess -= 1;
     }
     let mut at = 0;

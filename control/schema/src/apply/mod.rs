@@ -23,6 +23,9 @@ const KUBECTL: &str = "kubectl";
 /// Owner of what is there when an object without managed fields is applied to.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
+/// The most conflicts that are reported of one apply.
+const MAX_CONFLICTS: usize = 1000;
+
 /// Fields of `metadata` that nobody owns.
 const UNOWNED_METADATA: &[&str] = &[
     "f:clusterName",
@@ -280,11 +283,15 @@ fn refuse_conflicts(
     let mut contested = FieldSet::default();
     for entry in entries {
         let both = entry.set.intersection(changed);
-        let message = format!("conflict with {}", entry.owner());
-        conflicts.extend(both.paths().into_iter().map(|field| FieldConflict {
-            message: message.clone(),
-            field,
-        }));
+        let message = set::extend_path("conflict with ", &entry.owner());
+        conflicts.extend(
+            both.paths(MAX_CONFLICTS - conflicts.len())
+                .into_iter()
+                .map(|field| FieldConflict {
+                    message: message.clone(),
+                    field,
+                }),
+        );
         contested.union(&both);
     }
     if writer.manager == KUBECTL && !conflicts.is_empty() {
@@ -308,7 +315,7 @@ fn applied_by_client(live: Option<&Value>, shape: Shape, writer: &Writer<'_>) ->
         .get("annotations")?
         .get(LAST_APPLIED)?
         .as_str()?;
-    let applied: Value = serde_json::from_str(annotation).ok()?;
+    let applied = crate::parse_json(annotation.as_bytes()).ok()?;
     if applied.get("apiVersion")?.as_str()? != writer.api_version {
         return None;
     }

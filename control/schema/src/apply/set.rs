@@ -39,6 +39,16 @@ impl FieldSet {
 
     pub(super) fn subtract(&mut self, other: &FieldSet) {
         self.member &= !other.member;
+        // Walk the smaller side: one large set may be subtracted from many small ones.
+        if self.children.len() < other.children.len() {
+            self.children.retain(|edge, mine| {
+                if let Some(child) = other.children.get(edge) {
+                    mine.subtract(child);
+                }
+                !mine.is_empty()
+            });
+            return;
+        }
         for (edge, child) in &other.children {
             if let Some(mine) = self.children.get_mut(edge) {
                 mine.subtract(child);
@@ -96,18 +106,21 @@ impl FieldSet {
         Value::Object(map)
     }
 
-    /// Every path in the set as text, e.g. `.spec.containers[name="a"].image`.
-    pub(super) fn paths(&self) -> Vec<String> {
-        fn walk(set: &FieldSet, at: &str, paths: &mut Vec<String>) {
+    /// The first `most` paths in the set as text, e.g. `.spec.containers[name="a"].image`.
+    pub(super) fn paths(&self, most: usize) -> Vec<String> {
+        fn walk(set: &FieldSet, at: &str, most: usize, paths: &mut Vec<String>) {
+            if paths.len() >= most {
+                return;
+            }
             if set.member {
                 paths.push(at.to_owned());
             }
             for (edge, child) in &set.children {
-                walk(child, &format!("{at}{}", print_edge(edge)), paths);
+                walk(child, &extend_path(at, &print_edge(edge)), most, paths);
             }
         }
         let mut paths = Vec::new();
-        walk(self, "", &mut paths);
+        walk(self, "", most, &mut paths);
         paths
     }
 }
@@ -116,7 +129,7 @@ impl FieldSet {
 fn canonical_edge(edge: &str) -> Option<String> {
     let (kind, rest) = edge.split_once(':')?;
     if (kind == "k" || kind == "v") && rest.contains([' ', '\n', '\t']) {
-        let value: Value = serde_json::from_str(rest).ok()?;
+        let value = crate::parse_json(rest.as_bytes()).ok()?;
         return Some(match value {
             Value::Object(map) => key_edge(map.iter().map(|(name, value)| (name.as_str(), value))),
             value => format!("{kind}:{value}"),
@@ -162,6 +175,13 @@ pub(super) fn push_json(edge: &mut String, value: &Value) {
     }
 }
 
+/// Appends a step to a path for a message. The length is limited, because a path is copied for everything below it.
+pub(super) fn extend_path(path: &str, step: &str) -> String {
+    const LONGEST: usize = 1024;
+    let room = LONGEST.saturating_sub(path.len());
+    [path, &step[..step.floor_char_boundary(room)]].concat()
+}
+
 /// An edge as conflicts print it.
 pub(super) fn print_edge(edge: &str) -> String {
     let (kind, rest) = edge.split_once(':').unwrap_or(("f", edge));
@@ -169,9 +189,11 @@ pub(super) fn print_edge(edge: &str) -> String {
         "f" => format!(".{rest}"),
         "v" => format!("[={rest}]"),
         "k" => {
-            let keys: Map<String, Value> = serde_json::from_str(rest).unwrap_or_default();
+            let keys = crate::parse_json(rest.as_bytes()).unwrap_or_default();
             let keys: Vec<String> = keys
-                .iter()
+                .as_object()
+                .into_iter()
+                .flatten()
                 .map(|(name, value)| format!("{name}={value}"))
                 .collect();
             format!("[{}]", keys.join(","))
@@ -194,7 +216,7 @@ mod tests {
         let set = FieldSet::from_json(&json).unwrap();
         assert_eq!(set.clone().into_json(), json);
         assert_eq!(
-            set.paths(),
+            set.paths(usize::MAX),
             [
                 ".metadata.finalizers[=\"a\"]",
                 ".metadata.labels",

@@ -645,7 +645,7 @@ proptest! {
         let shape = Shape::Object(ty().0);
         let delta = walk::compare(Some(&second), Some(&bare), shape);
         // A sole owner's object is what it applied last, but for empty containers.
-        let leaves = |set: &FieldSet| set.paths().into_iter().filter(|path| !empty_at(path)).collect::<Vec<_>>();
+        let leaves = |set: &FieldSet| set.paths(usize::MAX).into_iter().filter(|path| !empty_at(path)).collect::<Vec<_>>();
         prop_assert_eq!(leaves(&delta.changed), Vec::<String>::new());
         prop_assert_eq!(leaves(&delta.removed), Vec::<String>::new());
     }
@@ -666,7 +666,7 @@ proptest! {
         let mut there = walk::with_named_fields(&walk::field_set(&live, shape), shape);
         there.union(&walk::compare(None, Some(&live), shape).changed);
         held.subtract(&there);
-        let lost: Vec<_> = held.paths().into_iter().filter(|path| !empty_at(path)).collect();
+        let lost: Vec<_> = held.paths(usize::MAX).into_iter().filter(|path| !empty_at(path)).collect();
         prop_assert_eq!(lost, Vec::<String>::new());
     }
 

@@ -8,8 +8,11 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use super::set::{FieldSet, field_edge, key_edge, print_edge, push_json};
+use super::set::{FieldSet, extend_path, field_edge, key_edge, print_edge, push_json};
 use crate::facts::{Field, List, ListKind, REQUIRED, Shape};
+
+/// The most faults that are reported of one configuration.
+const MAX_FAULTS: usize = 100;
 
 /// How a value takes part.
 #[derive(Clone, Copy)]
@@ -91,6 +94,12 @@ fn item_edge(list: &List, item: &Value) -> Result<String, String> {
 /// The edges of all items; `None`: some item has none, so the list is taken as a whole.
 fn item_edges(list: &List, items: &[Value]) -> Option<Vec<String>> {
     items.iter().map(|item| item_edge(list, item).ok()).collect()
+}
+
+/// The first index of each edge.
+fn positions(edges: &[String]) -> HashMap<&str, usize> {
+    let last_first = edges.iter().enumerate().rev();
+    last_first.map(|(at, edge)| (edge.as_str(), at)).collect()
 }
 
 /// Every field and item mentioned in `value`.
@@ -283,27 +292,12 @@ fn compare_items(old: Option<&Value>, new: Option<&Value>, list: &List, delta: &
             delta.removed.push(edge.to_owned(), below.removed);
         }
     };
-    let find = |edges: &[String], at: usize, edge: &String| {
-        // Items mostly keep their place.
-        if edges.get(at) == Some(edge) {
-            Some(at)
-        } else {
-            edges.iter().position(|other| other == edge)
-        }
-    };
-    for (at, edge) in old_edges.iter().enumerate() {
-        if find(&old_edges, 0, edge) == Some(at) {
-            visit(
-                edge,
-                Some(&old[at]),
-                find(&new_edges, at, edge).map(|at| &new[at]),
-            );
-        }
+    let (in_old, in_new) = (positions(&old_edges), positions(&new_edges));
+    for (edge, at) in &in_old {
+        visit(edge, Some(&old[*at]), in_new.get(edge).map(|at| &new[*at]));
     }
-    for (at, edge) in new_edges.iter().enumerate() {
-        if find(&old_edges, at, edge).is_none() && find(&new_edges, 0, edge) == Some(at) {
-            visit(edge, None, Some(&new[at]));
-        }
+    for (edge, at) in in_new.iter().filter(|(edge, _)| !in_old.contains_key(*edge)) {
+        visit(edge, None, Some(&new[*at]));
     }
     true
 }
@@ -349,15 +343,8 @@ fn merge_items(old: &[Value], new: &[Value], list: &List) -> Value {
     let (Some(old_edges), Some(new_edges)) = (item_edges(list, old), item_edges(list, new)) else {
         return Value::Array(new.to_vec());
     };
-    let place = |edges: &'_ [String]| -> HashMap<String, usize> {
-        let mut places = HashMap::new();
-        for (at, edge) in edges.iter().enumerate() {
-            places.entry(edge.clone()).or_insert(at);
-        }
-        places
-    };
-    let (in_old, in_new) = (place(&old_edges), place(&new_edges));
-    let mut shared = new_edges.iter().filter(|edge| in_old.contains_key(*edge));
+    let (in_old, in_new) = (positions(&old_edges), positions(&new_edges));
+    let mut shared = new_edges.iter().filter(|edge| in_old.contains_key(edge.as_str()));
     let mut next_shared = shared.next();
     let mut merged = Vec::with_capacity(old.len().max(new.len()));
     let (mut left, mut right) = (0, 0);
@@ -371,13 +358,13 @@ fn merge_items(old: &[Value], new: &[Value], list: &List) -> Value {
                 next_shared = shared.next();
                 continue;
             }
-            if in_new.contains_key(edge) && next_shared.is_some_and(|next| next != edge) {
+            if in_new.contains_key(edge.as_str()) && next_shared.is_some_and(|next| next != edge) {
                 // Named by `new`, but not next there: it comes with its turn.
                 left += 1;
                 continue;
             }
         }
-        if left < old.len() && !in_new.contains_key(&old_edges[left]) {
+        if left < old.len() && !in_new.contains_key(old_edges[left].as_str()) {
             merged.push(old[left].clone());
             left += 1;
             continue;
@@ -385,7 +372,7 @@ fn merge_items(old: &[Value], new: &[Value], list: &List) -> Value {
         if right < new.len() {
             let edge = &new_edges[right];
             merged.extend(merge(
-                in_old.get(edge).map(|at| &old[*at]),
+                in_old.get(edge.as_str()).map(|at| &old[*at]),
                 Some(&new[right]),
                 list.items,
             ));
@@ -465,17 +452,23 @@ pub(super) fn faults(value: &Value, shape: Shape) -> Vec<String> {
             (_, Value::Null) => {}
             (Node::Object, Value::Object(object)) => {
                 for (name, value) in object {
+                    if faults.len() >= MAX_FAULTS {
+                        return;
+                    }
                     let (below, field) = member(shape, name);
                     if matches!(shape, Shape::Object(_) | Shape::Granular(_)) && field.is_none() {
                         faults.push(format!("{at}.{name}: field not declared in schema"));
                         continue;
                     }
-                    walk(value, below, &format!("{at}.{name}"), faults);
+                    walk(value, below, &extend_path(at, &format!(".{name}")), faults);
                 }
             }
             (Node::Items(list), Value::Array(items)) => {
                 let mut seen = HashMap::new();
                 for (index, item) in items.iter().enumerate() {
+                    if faults.len() >= MAX_FAULTS {
+                        return;
+                    }
                     match item_edge(list, item) {
                         Err(fault) => faults.push(format!("{at}: element {index}: {fault}")),
                         Ok(edge) => {
@@ -484,7 +477,7 @@ pub(super) fn faults(value: &Value, shape: Shape) -> Vec<String> {
                                 faults.push(format!("{at}: duplicate entries for key {printed}"));
                                 continue;
                             }
-                            walk(item, list.items, &format!("{at}{printed}"), faults);
+                            walk(item, list.items, &extend_path(at, &printed), faults);
                         }
                     }
                 }

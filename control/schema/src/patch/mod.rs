@@ -1,10 +1,12 @@
 //! JSON patch, merge patch and strategic merge patch, as the API server applies them.
 
+mod budget;
 mod strategic;
 
 use serde_json::Value;
 
 use crate::PatchError;
+use budget::Budget;
 pub use strategic::strategic_merge_patch;
 
 /// The most operations a JSON patch may have; Kubernetes' limit against floods of `copy`.
@@ -35,6 +37,7 @@ pub fn json_patch(object: &Value, patch: &Value) -> Result<Value, PatchError> {
     }
     let mut object = object.clone();
     let mut copied = 0;
+    let mut budget = Budget::default();
     for operation in operations {
         let mut operation = operation.clone();
         for name in ["path", "from"] {
@@ -50,11 +53,39 @@ pub fn json_patch(object: &Value, patch: &Value) -> Result<Value, PatchError> {
         {
             continue;
         }
+        charge(&object, &parsed, &mut budget)?;
         check_growth(&object, &parsed, &mut copied)?;
-        json_patch::patch(&mut object, std::slice::from_ref(&parsed))
+        // No undo log: the copy is dropped on an error.
+        json_patch::patch_unsafe(&mut object, std::slice::from_ref(&parsed))
             .map_err(|error| refused(&parsed, error))?;
     }
     Ok(object)
+}
+
+/// Charges for the work of an operation that grows with the object rather than with the operation.
+fn charge(
+    object: &Value,
+    operation: &json_patch::PatchOperation,
+    budget: &mut Budget,
+) -> Result<(), PatchError> {
+    use json_patch::PatchOperation as Op;
+    let shifted = |pointer: &str| {
+        let (parent, index) = pointer.rsplit_once('/')?;
+        let list = object.pointer(parent)?.as_array()?;
+        list.len().checked_sub(index.parse().ok()?)
+    };
+    let path = match operation {
+        Op::Add(op) => &op.path,
+        Op::Remove(op) => &op.path,
+        Op::Copy(op) => &op.path,
+        Op::Move(op) => {
+            budget.visit(op.from.resolve(object).unwrap_or(&Value::Null))?;
+            budget.shift(shifted(op.from.as_str()).unwrap_or(0))?;
+            &op.path
+        }
+        Op::Replace(_) | Op::Test(_) => return Ok(()),
+    };
+    budget.shift(shifted(path.as_str()).unwrap_or(0))
 }
 
 /// Refuses what would make the object too large by copies, or too deep. `copied` is what the operations before have copied.

@@ -3,8 +3,11 @@
 //! Source: "Update API Objects in Place Using kubectl patch" and the design proposals "Strategic Merge Patch",
 //! "preserve order in strategic merge patch" of Kubernetes.
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::{Map, Value};
 
+use super::Budget;
 use crate::facts::{Field, MERGE, REPLACE, Shape};
 use crate::{PatchError, Type};
 
@@ -20,12 +23,13 @@ type Object = Map<String, Value>;
 ///
 /// # Errors
 /// `BadRequest` for a malformed patch (directives of the wrong form, list elements without their merge key),
-/// `Invalid` for lists of lists.
+/// `Invalid` for lists of lists, and for a patch that names one large list item very many times.
 pub fn strategic_merge_patch(object: &Value, patch: &Value, ty: Type) -> Result<Value, PatchError> {
     let (Value::Object(original), Value::Object(patch)) = (object, patch) else {
         return Err(PatchError::BadRequest("invalid JSON document".into()));
     };
-    merge_map(original.clone(), patch.clone(), Some(Shape::Object(ty.0))).map(Value::Object)
+    let shape = Some(Shape::Object(ty.0));
+    merge_map(original.clone(), patch.clone(), shape, &mut Budget::default()).map(Value::Object)
 }
 
 /// What the schema says about a member of an object.
@@ -67,7 +71,12 @@ impl Meta {
     }
 }
 
-fn merge_map(mut original: Object, mut patch: Object, shape: Option<Shape>) -> Result<Object, PatchError> {
+fn merge_map(
+    mut original: Object,
+    mut patch: Object,
+    shape: Option<Shape>,
+    budget: &mut Budget,
+) -> Result<Object, PatchError> {
     if let Some(directive) = patch.remove(DIRECTIVE) {
         return match directive.as_str() {
             Some("replace") => Ok(patch),
@@ -76,7 +85,7 @@ fn merge_map(mut original: Object, mut patch: Object, shape: Option<Shape>) -> R
         };
     }
     retain_keys(&mut original, &mut patch)?;
-    merge_ordered_lists(&mut original, &mut patch, shape)?;
+    merge_ordered_lists(&mut original, &mut patch, shape, budget)?;
     for (name, value) in patch {
         if let Some(list) = name.strip_prefix(DELETE_FROM) {
             delete_from_list(&mut original, list, value)?;
@@ -89,10 +98,10 @@ fn merge_map(mut original: Object, mut patch: Object, shape: Option<Shape>) -> R
         let meta = Meta::of(shape, &name);
         let merged = match (original.remove(&name), value) {
             (Some(Value::Object(old)), Value::Object(new)) if !meta.replace => {
-                Value::Object(merge_map(old, new, meta.shape)?)
+                Value::Object(merge_map(old, new, meta.shape, budget)?)
             }
             (Some(Value::Array(old)), Value::Array(new)) if meta.merge => {
-                Value::Array(merge_list(old, new, meta, None)?)
+                Value::Array(merge_list(old, new, meta, None, budget)?)
             }
             (_, value) => without_directives(value),
         };
@@ -108,7 +117,8 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchErr
     };
     let malformed = || PatchError::BadRequest("invalid patch format of retainKeys".into());
     let retained = retained.as_array().ok_or_else(malformed)?;
-    let named = |name: &str| retained.iter().any(|item| item.as_str() == Some(name));
+    let retained: HashSet<&str> = retained.iter().filter_map(Value::as_str).collect();
+    let named = |name: &str| retained.contains(name);
     let directive = |name: &str| name.starts_with(DELETE_FROM) || name.starts_with(SET_ORDER);
     if patch
         .iter()
@@ -125,6 +135,7 @@ fn merge_ordered_lists(
     original: &mut Object,
     patch: &mut Object,
     shape: Option<Shape>,
+    budget: &mut Budget,
 ) -> Result<(), PatchError> {
     let ordered: Vec<String> = patch
         .keys()
@@ -168,7 +179,7 @@ fn merge_ordered_lists(
                     meta.key,
                 )?
             }
-            (Some(old), Some(new)) if meta.merge => merge_list(old, new, meta, Some(&order))?,
+            (Some(old), Some(new)) if meta.merge => merge_list(old, new, meta, Some(&order), budget)?,
             (Some(old), Some(new)) => arrange(new, &order, &old, meta.key)?,
         };
         original.insert(name.to_owned(), Value::Array(merged));
@@ -201,6 +212,7 @@ fn delete_from_list(original: &mut Object, name: &str, doomed: Value) -> Result<
         ));
     };
     if let Some(Value::Array(list)) = original.get_mut(name) {
+        let doomed: HashSet<&Value> = doomed.iter().collect();
         list.retain(|item| !doomed.contains(item));
     }
     Ok(())
@@ -212,18 +224,20 @@ fn merge_list(
     new: Vec<Value>,
     meta: Meta,
     order: Option<&[Value]>,
+    budget: &mut Budget,
 ) -> Result<Vec<Value>, PatchError> {
     if old.iter().chain(&new).any(Value::is_array) {
         return Err(PatchError::Invalid("lists of lists are not supported".into()));
     }
     let objects = old.iter().chain(&new).any(Value::is_object);
     if !objects {
-        let mut merged: Vec<Value> = Vec::with_capacity(old.len() + new.len());
-        for item in old.iter().chain(&new) {
-            if !merged.contains(item) {
-                merged.push(item.clone());
-            }
-        }
+        let mut seen = HashSet::new();
+        let merged = old
+            .iter()
+            .chain(&new)
+            .filter(|item| seen.insert(*item))
+            .cloned()
+            .collect();
         return arrange(merged, order.unwrap_or(&new), &old, "");
     }
     if meta.key.is_empty() {
@@ -232,16 +246,13 @@ fn merge_list(
         ));
     }
     let mut replace = false;
+    let mut doomed = HashSet::new();
     let mut additions = Vec::with_capacity(new.len());
     for item in new {
         match directive_of(&item).map(Value::as_str) {
             None => additions.push(item),
             Some(Some("delete")) => {
-                let doomed = key_of(&item, meta.key)?.clone();
-                for other in &old {
-                    key_of(other, meta.key)?;
-                }
-                old.retain(|other| other.get(meta.key) != Some(&doomed));
+                doomed.insert(key_of(&item, meta.key)?.clone());
             }
             Some(Some("replace")) => replace = true,
             Some(Some("merge")) => {
@@ -255,29 +266,39 @@ fn merge_list(
             }
         }
     }
+    if !doomed.is_empty() {
+        for item in &old {
+            key_of(item, meta.key)?;
+        }
+        old.retain(|item| !doomed.contains(&item[meta.key]));
+    }
     if replace {
         // As they are: among new items alone there may be several with one key, as with the addresses of a Node.
         let new = additions.into_iter().map(without_directives).collect();
         return arrange(new, order.unwrap_or_default(), &[], meta.key);
     }
-    let keys = additions.clone();
     let mut merged = old.clone();
-    for item in additions {
-        let key = key_of(&item, meta.key)?.clone();
-        let at = merged.iter().position(|other| other.get(meta.key) == Some(&key));
-        match (at, item) {
-            (Some(at), Value::Object(patch)) => {
-                let Value::Object(into) = merged[at].take() else {
-                    return Err(PatchError::BadRequest(
-                        "expected objects in a list merged by key".into(),
-                    ));
-                };
-                merged[at] = Value::Object(merge_map(into, patch, meta.items())?);
-            }
-            (_, item) => merged.push(without_directives(item)),
+    let mut places = positions(&old, meta.key);
+    let mut patched = HashSet::new();
+    for item in &additions {
+        let key = key_of(item, meta.key)?;
+        let at = *places.entry(key).or_insert(merged.len());
+        let is_repeated = !patched.insert(at);
+        let (Some(target), Value::Object(patch)) = (merged.get_mut(at), item) else {
+            merged.push(without_directives(item.clone()));
+            continue;
+        };
+        if is_repeated {
+            budget.visit(target)?;
         }
+        let Value::Object(into) = target.take() else {
+            return Err(PatchError::BadRequest(
+                "expected objects in a list merged by key".into(),
+            ));
+        };
+        *target = Value::Object(merge_map(into, patch.clone(), meta.items(), budget)?);
     }
-    arrange(merged, order.unwrap_or(&keys), &old, meta.key)
+    arrange(merged, order.unwrap_or(&additions), &old, meta.key)
 }
 
 /// Orders `merged`: items in `order` come in that order; the others keep the order of `live` and are put before
@@ -288,12 +309,13 @@ fn arrange(merged: Vec<Value>, order: &[Value], live: &[Value], key: &str) -> Re
             key_of(item, key)?;
         }
     }
-    let place = |list: &[Value], item: &Value| list.iter().position(|other| same_item(item, other, key));
+    let (order, live) = (positions(order, key), positions(live, key));
+    let place = |among: &HashMap<&Value, usize>, item: &Value| among.get(identity(item, key)?).copied();
     let (mut ordered, mut others) = (Vec::new(), Vec::new());
     for item in merged {
-        match place(order, &item) {
+        match place(&order, &item) {
             Some(at) => ordered.push((at, item)),
-            None => others.push((place(live, &item).unwrap_or(usize::MAX), item)),
+            None => others.push((place(&live, &item).unwrap_or(usize::MAX), item)),
         }
     }
     ordered.sort_by_key(|(at, _)| *at);
@@ -301,7 +323,7 @@ fn arrange(merged: Vec<Value>, order: &[Value], live: &[Value], key: &str) -> Re
     let mut result = Vec::with_capacity(ordered.len() + others.len());
     let mut others = others.into_iter().peekable();
     for (_, item) in ordered {
-        if let Some(mine) = place(live, &item) {
+        if let Some(mine) = place(&live, &item) {
             while let Some((_, other)) = others.next_if(|(at, _)| *at < mine) {
                 result.push(other);
             }
@@ -312,11 +334,21 @@ fn arrange(merged: Vec<Value>, order: &[Value], live: &[Value], key: &str) -> Re
     Ok(result)
 }
 
+/// The value that identifies an item: its merge key, or itself in a list without one.
+fn identity<'a>(item: &'a Value, key: &str) -> Option<&'a Value> {
+    if key.is_empty() { Some(item) } else { item.get(key) }
+}
+
+/// The first index of each identity in a list.
+fn positions<'a>(list: &'a [Value], key: &str) -> HashMap<&'a Value, usize> {
+    let last_first = list.iter().enumerate().rev();
+    last_first
+        .filter_map(|(at, item)| Some((identity(item, key)?, at)))
+        .collect()
+}
+
 fn same_item(a: &Value, b: &Value, key: &str) -> bool {
-    match key {
-        "" => a == b,
-        key => a.get(key).is_some() && a.get(key) == b.get(key),
-    }
+    identity(a, key).is_some_and(|own| Some(own) == identity(b, key))
 }
 
 fn key_of<'a>(item: &'a Value, key: &str) -> Result<&'a Value, PatchError> {
