@@ -19,6 +19,7 @@ type Check = fn(&Value) -> Option<Violation>;
 /// In the order in which Kubernetes tells them.
 const COMMON: &[Check] = &[
     app_armor,
+    bundles,
     host_namespaces,
     host_ports,
     probed_hosts,
@@ -178,6 +179,24 @@ fn app_armor(pod: &Value) -> Option<Violation> {
             quoted(wrong)
         ),
     ))
+}
+
+/// The node runs `bundle:///path` from a directory of the host, which makes it a hostPath volume.
+fn bundles(pod: &Value) -> Option<Violation> {
+    // `bundle:latest` and `bundle:5000/app` are ordinary image references; none has a slash after the colon.
+    let is_bundle = |image: &str| image.starts_with("bundle:/");
+    let containers = Culprits::among(containers(pod), |c| is_bundle(text(c, "image")));
+    let volumes = Culprits::among(list(pod, "spec.volumes").iter(), |volume| {
+        is_bundle(text(volume, "image.reference"))
+    });
+    let by: Vec<String> = [containers.map(|c| c.containers()), volumes.map(|v| v.volumes())]
+        .into_iter()
+        .flatten()
+        .collect();
+    (!by.is_empty()).then(|| {
+        let detail = format!("{} must not use a bundle:// image", by.join(" and "));
+        violation("hostPath images", detail)
+    })
 }
 
 fn host_namespaces(pod: &Value) -> Option<Violation> {

@@ -197,3 +197,33 @@ fn pods_that_are_there_are_told_by_sorts() {
         ]
     );
 }
+
+#[test]
+fn a_bundle_is_a_host_path() {
+    let with_image = |image: &str| {
+        let mut container = container("a", json!({}));
+        container["image"] = json!(image);
+        container
+    };
+    for list in ["containers", "initContainers", "ephemeralContainers"] {
+        let spec = json!({list: [with_image("bundle:///srv/app")]});
+        assert_eq!(broken(Level::Privileged, spec.clone()), "");
+        for level in [Level::Baseline, Level::Restricted] {
+            assert_eq!(
+                broken(level, spec.clone()),
+                "hostPath images (container \"a\" must not use a bundle:// image)"
+            );
+        }
+    }
+    let volume = json!({"volumes": [{"name": "v", "image": {"reference": "bundle:///srv/app"}}]});
+    assert_eq!(
+        broken(Level::Baseline, volume),
+        "hostPath images (volume \"v\" must not use a bundle:// image)"
+    );
+    for image in ["bundle", "bundle:latest", "bundle:5000/app"] {
+        assert_eq!(
+            broken(Level::Restricted, json!({"containers": [with_image(image)]})),
+            ""
+        );
+    }
+}
