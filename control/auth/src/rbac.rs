@@ -186,11 +186,15 @@ impl Policy {
             .grants(user, namespace)
             .flat_map(|g| g.rules.iter())
             .collect();
-        let is_held = |rule: &Rule| {
+        let mut combinations = 0_usize;
+        let mut is_held = |rule: &Rule| {
             serde_json::from_value::<PolicyRule>(rule.clone()).is_ok_and(|rule| {
-                rule.atoms()
-                    .iter()
-                    .all(|atom| held.iter().any(|h| h.covers(atom)))
+                combinations = combinations.saturating_add(rule.combinations());
+                combinations <= MAX_COMBINATIONS
+                    && rule
+                        .atoms()
+                        .iter()
+                        .all(|atom| held.iter().any(|h| h.covers(atom)))
             })
         };
         wanted.iter().find(|rule| !is_held(rule)).cloned()
@@ -208,7 +212,20 @@ impl Policy {
     }
 }
 
+/// Rules that expand to more single permissions than this count as not held: granting them takes `escalate` or `bind`. A few
+/// kilobytes of rules can expand to billions.
+const MAX_COMBINATIONS: usize = 100_000;
+
 impl PolicyRule {
+    /// An upper bound of the work of [`Self::atoms`], weighted by the length of what each atom copies.
+    fn combinations(&self) -> usize {
+        let weight = |list: &[String]| list.iter().map(|text| 1 + text.len() / 256).sum::<usize>().max(1);
+        let objects = weight(&self.api_groups)
+            .saturating_mul(weight(&self.resources))
+            .saturating_mul(weight(&self.resource_names));
+        weight(&self.verbs).saturating_mul(objects.saturating_add(weight(&self.non_resource_urls) - 1))
+    }
+
     /// What `system:masters` holds.
     fn everything() -> [Self; 2] {
         let all = || vec!["*".to_owned()];

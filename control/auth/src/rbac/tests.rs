@@ -189,3 +189,11 @@ fn a_cycle_of_aggregation_ends() {
     let policy = policy(&[role("a", "is-a", "is-b"), role("b", "is-b", "is-a")]);
     assert_eq!(policy.role_rules("ClusterRole", "", "a"), Some(vec![]));
 }
+
+#[test]
+fn a_rule_with_billions_of_combinations_is_refused_without_expanding_it() {
+    let many = |text: &str| vec![text.to_owned(); 1000];
+    let rule = json!({"apiGroups": many(""), "resources": many("pods"), "verbs": many("get"), "resourceNames": many("p")});
+    let jane = User::authenticated("jane", &[]);
+    assert!(cluster().escalates(&jane, "shop", &[rule]).is_some());
+}

@@ -1,5 +1,7 @@
 //! LimitRange.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::pod::resources;
@@ -70,7 +72,7 @@ fn fill(limit: &mut Value, from: &str, to: &str) {
 
 fn limits(errors: &mut Errors, limits: &[Value]) {
     let path = Path::root("spec.limits");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, limit) in limits.iter().enumerate() {
         let path = path.index(i);
         let kind = text(limit, "type");
@@ -81,10 +83,9 @@ fn limits(errors: &mut Errors, limits: &[Value]) {
                 "must be a standard limit type or fully qualified",
             );
         }
-        if seen.contains(&kind) {
+        if !seen.insert(kind) {
             errors.duplicate(&path.field("type"), kind);
         }
-        seen.push(kind);
         for field in AMOUNTS {
             if let Some(amounts) = get(limit, field) {
                 quantity::amounts(errors, &path.field(field), amounts);

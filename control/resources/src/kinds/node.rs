@@ -1,5 +1,7 @@
 //! Node.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::pod::resources;
@@ -185,7 +187,7 @@ fn roles(object: &Value) -> String {
 fn taints(errors: &mut Errors, taints: &[Value]) {
     // Kubernetes gives them this path, too.
     let path = Path::root("metadata.taints");
-    let mut seen: Vec<(&str, &str)> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, taint) in taints.iter().enumerate() {
         let path = path.index(i);
         let (key, value, effect) = (text(taint, "key"), text(taint, "value"), text(taint, "effect"));
@@ -197,9 +199,8 @@ fn taints(errors: &mut Errors, taints: &[Value]) {
             &["NoSchedule", "PreferNoSchedule", "NoExecute"],
             true,
         );
-        if seen.contains(&(key, effect)) {
+        if !seen.insert((key, effect)) {
             errors.duplicate(&path, taint.clone());
         }
-        seen.push((key, effect));
     }
 }

@@ -118,21 +118,18 @@ fn scopes(errors: &mut Errors, object: &Value) {
         .filter_map(Value::as_str)
         .collect();
     let value = || get(object, "spec.scopes").cloned().unwrap_or_default();
-    for scope in &given {
-        let known = OPPOSITES.as_flattened().contains(scope)
+    let is_known = |scope: &&str| {
+        OPPOSITES.as_flattened().contains(scope)
             || matches!(
                 *scope,
                 "PriorityClass" | "CrossNamespacePodAffinity" | "VolumeAttributesClass"
-            );
-        if !known {
-            errors.invalid(&path, value(), "unsupported scope");
-        }
-        let counts_pods_alone = *scope == "BestEffort";
-        for (name, _) in entries(object, "spec.hard") {
-            if counts_pods_alone && known && name != "pods" {
-                errors.invalid(&path, value(), "unsupported scope applied to resource");
-            }
-        }
+            )
+    };
+    if !given.iter().all(is_known) {
+        errors.invalid(&path, value(), "unsupported scope");
+    }
+    if given.contains(&"BestEffort") && entries(object, "spec.hard").any(|(name, _)| name != "pods") {
+        errors.invalid(&path, value(), "unsupported scope applied to resource");
     }
     if OPPOSITES
         .iter()

@@ -123,7 +123,7 @@ fn json_entry(errors: &mut Errors, object: &Value, key: &str) {
     };
     let parses = STANDARD
         .decode(text)
-        .is_ok_and(|bytes| serde_json::from_slice::<Value>(&bytes).is_ok());
+        .is_ok_and(|bytes| serde_json::from_slice::<&serde_json::value::RawValue>(&bytes).is_ok());
     if !parses {
         // The value is secret: it stays out of the message.
         errors.invalid(

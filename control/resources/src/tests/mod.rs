@@ -5,6 +5,7 @@ mod defaults;
 mod rows;
 mod updates;
 mod validation;
+mod wide;
 
 use serde_json::Value;
 

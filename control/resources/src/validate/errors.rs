@@ -5,6 +5,9 @@ use serde_json::Value;
 use super::Path;
 use crate::FieldError;
 
+/// The most errors that a response lists. One more is kept, to tell that there were others.
+pub const MAX_ERRORS: usize = 100;
+
 /// The errors found so far.
 #[derive(Debug, Default)]
 pub struct Errors(Vec<FieldError>);
@@ -15,12 +18,15 @@ impl Errors {
         Self::default()
     }
 
-    /// All that were found.
+    /// Those that were found, up to one more than [`MAX_ERRORS`].
     pub fn into_vec(self) -> Vec<FieldError> {
         self.0
     }
 
     fn push(&mut self, reason: &'static str, path: &Path<'_>, title: &str, detail: &str) {
+        if self.0.len() > MAX_ERRORS {
+            return;
+        }
         let colon = if detail.is_empty() { "" } else { ": " };
         self.0.push(FieldError {
             reason,

@@ -1,5 +1,7 @@
 //! `metadata`.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::{Errors, Path, labels, names};
@@ -97,7 +99,6 @@ pub fn finalizer(errors: &mut Errors, path: &Path<'_>, name: &str) {
 }
 
 fn owners(errors: &mut Errors, path: &Path<'_>, owners: &[Value]) {
-    let mut controller: Option<&str> = None;
     for owner in owners {
         let api_version = text(owner, "apiVersion");
         let version = api_version.rsplit('/').next().unwrap_or_default();
@@ -120,19 +121,17 @@ fn owners(errors: &mut Errors, path: &Path<'_>, owners: &[Value]) {
                 &format!("{api_version}, Kind=Event is disallowed from being an owner"),
             );
         }
-        if flag(owner, "controller") {
-            let name = text(owner, "name");
-            if let Some(first) = controller {
-                errors.invalid(
-                    path,
-                    owners.to_vec(),
-                    &format!(
-                        "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
-                    ),
-                );
-            }
-            controller = Some(name);
-        }
+    }
+    let mut controllers = owners.iter().filter(|owner| flag(owner, "controller"));
+    if let (Some(first), Some(second)) = (controllers.next(), controllers.next()) {
+        let (first, second) = (text(first, "name"), text(second, "name"));
+        errors.invalid(
+            path,
+            owners.to_vec(),
+            &format!(
+                "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {second}"
+            ),
+        );
     }
 }
 
@@ -159,7 +158,7 @@ pub fn update(errors: &mut Errors, new: &Value, old: &Value) {
         );
     }
     if has(old, "metadata.deletionTimestamp") {
-        let before = list(old, "metadata.finalizers");
+        let before: HashSet<&Value> = list(old, "metadata.finalizers").iter().collect();
         let added: Vec<&str> = list(new, "metadata.finalizers")
             .iter()
             .filter(|f| !before.contains(f))

@@ -9,7 +9,7 @@ pub mod quantity;
 
 use serde_json::Value;
 
-pub use errors::Errors;
+pub use errors::{Errors, MAX_ERRORS};
 pub use path::Path;
 
 use crate::value::{get, int, text};

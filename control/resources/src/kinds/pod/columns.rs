@@ -1,5 +1,7 @@
 //! Printer columns of pods; the status column sums up phase, containers and deletion as kubectl users know it.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use crate::{
@@ -115,11 +117,11 @@ impl Summary {
     /// Goes through the init containers up to the one at work; returns whether there is one.
     fn init_containers(&mut self, pod: &Value) -> bool {
         let specs = list(pod, "spec.initContainers");
-        let is_sidecar = |name: &str| {
-            specs
-                .iter()
-                .any(|c| text(c, "name") == name && text(c, "restartPolicy") == "Always")
-        };
+        let sidecar_names: HashSet<&str> = specs
+            .iter()
+            .filter(|c| text(c, "restartPolicy") == "Always")
+            .map(|c| text(c, "name"))
+            .collect();
         self.total += specs
             .iter()
             .filter(|c| text(c, "restartPolicy") == "Always")
@@ -127,7 +129,7 @@ impl Summary {
         // Once the ordinary containers run, only sidecars count.
         let mut sidecars = Self::default();
         for (i, status) in list(pod, "status.initContainerStatuses").iter().enumerate() {
-            let sidecar = is_sidecar(text(status, "name"));
+            let sidecar = sidecar_names.contains(text(status, "name"));
             self.count_restarts(status);
             if sidecar {
                 sidecars.count_restarts(status);

@@ -150,7 +150,7 @@ fn canonical_resources(resources: &mut Value) {
 /// What has a limit and no request requests its limit.
 fn requests_from_limits(resources: &mut Value) {
     let missing: Vec<(String, Value)> = entries(resources, "limits")
-        .filter(|(name, _)| !entries(resources, "requests").any(|(other, _)| other == *name))
+        .filter(|(name, _)| resources["requests"].get(name).is_none())
         .map(|(name, amount)| (name.to_owned(), amount.clone()))
         .collect();
     add_requests(resources, missing);
@@ -177,7 +177,7 @@ fn pod_level_requests(spec: &mut Value) {
         return;
     }
     let supported = |name: &str| matches!(name, "cpu" | "memory") || name.starts_with("hugepages-");
-    let has_request = |name: &str| entries(spec, "resources.requests").any(|(n, _)| n == name);
+    let has_request = |name: &str| spec["resources"]["requests"].get(name).is_some();
     let from_containers: Vec<(String, Value)> = resources::pod_requests(spec)
         .into_iter()
         .filter(|(name, _)| supported(name) && !has_request(name))

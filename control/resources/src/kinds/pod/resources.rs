@@ -43,14 +43,16 @@ fn total(spec: &Value, field: &str) -> Amounts {
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
     for container in list(spec, "initContainers") {
         let own = of(container, field);
+        // Only the resources that this container names can reach a new peak.
+        let beside = own
+            .keys()
+            .filter_map(|name| Some((name.clone(), *sidecars.get(name)?)));
+        let mut now: Amounts = beside.collect();
+        add(&mut now, &own);
+        raise(&mut peak, &now);
         if text(container, "restartPolicy") == "Always" {
             add(&mut sidecars, &own);
             add(&mut sum, &own);
-            raise(&mut peak, &sidecars);
-        } else {
-            let mut now = sidecars.clone();
-            add(&mut now, &own);
-            raise(&mut peak, &now);
         }
     }
     raise(&mut sum, &peak);

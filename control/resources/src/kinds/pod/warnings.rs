@@ -1,6 +1,6 @@
 //! What is allowed in a pod but hardly meant; clients show it as warnings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use serde_json::Value;
 
@@ -56,7 +56,7 @@ fn spec(found: &mut Vec<String>, path: &Path<'_>, spec: &Value) {
         }
     }
     let secrets = path.field("imagePullSecrets");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, secret) in list(spec, "imagePullSecrets").iter().enumerate() {
         let name = text(secret, "name");
         if name.is_empty() {
@@ -64,13 +64,12 @@ fn spec(found: &mut Vec<String>, path: &Path<'_>, spec: &Value) {
                 "{}: invalid empty name \"\"",
                 secrets.index(i).field("name")
             ));
-        } else if seen.contains(&name) {
+        } else if !seen.insert(name) {
             found.push(format!(
                 "{}: duplicate name {name:?}",
                 secrets.index(i).field("name")
             ));
         }
-        seen.push(name);
     }
     if int(spec, "terminationGracePeriodSeconds").is_some_and(|s| s < 0) {
         found.push(format!(

@@ -2,6 +2,8 @@
 
 mod validate;
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::{Value, json};
 
 use crate::{
@@ -199,12 +201,17 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     }
     if needs_node_ports(new) && needs_node_ports(old) {
         let key = |port: &Value| (text(port, "protocol").to_owned(), int(port, "port"));
-        let taken: Vec<i64> = list(new, "spec.ports")
+        let taken: HashSet<i64> = list(new, "spec.ports")
             .iter()
             .filter_map(|p| int(p, "nodePort"))
             .collect();
+        let former: HashMap<_, _> = list(old, "spec.ports")
+            .iter()
+            .rev()
+            .map(|p| (key(p), p))
+            .collect();
         for port in list_mut(new, "spec.ports") {
-            let before = list(old, "spec.ports").iter().find(|p| key(p) == key(port));
+            let before = former.get(&key(port));
             if let Some(number) = before.and_then(|p| int(p, "nodePort"))
                 && !taken.contains(&number)
             {
@@ -239,8 +246,8 @@ fn drop_outlived(new: &mut Value, old: &Value) {
     }
     if needs_node_ports(old) && !needs_node_ports(new) {
         let number = |port: &Value| int(port, "nodePort").filter(|n| *n != 0);
-        let before: Vec<Option<i64>> = list(old, "spec.ports").iter().map(number).collect();
-        let after: Vec<Option<i64>> = list(new, "spec.ports").iter().map(number).collect();
+        let before: HashSet<Option<i64>> = list(old, "spec.ports").iter().map(number).collect();
+        let after: HashSet<Option<i64>> = list(new, "spec.ports").iter().map(number).collect();
         if before.iter().all(|p| p.is_none() || after.contains(p)) {
             for port in list_mut(new, "spec.ports") {
                 if before.contains(&number(port)) {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::{external, needs_cluster_ip};
@@ -179,8 +181,9 @@ fn addresses(errors: &mut Errors, spec: &Value, kind: &str) {
 fn families(errors: &mut Errors, spec: &Value, addresses: &[Value]) {
     let families = list(spec, "ipFamilies");
     let at = SPEC.field("ipFamilies");
+    let mut seen = HashSet::new();
     for (i, family) in families.iter().enumerate() {
-        let is_first = !families[..i].contains(family);
+        let is_first = seen.insert(family);
         let family = family.as_str().unwrap_or_default();
         errors.one_of(&at.index(i), family, &["IPv4", "IPv6"], true);
         if !is_first {

@@ -1,6 +1,6 @@
 //! Tolerations, affinity, spreading, gates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use serde_json::Value;
 
@@ -190,6 +190,11 @@ fn pod_term(errors: &mut Errors, path: &Path<'_>, term: &Value) {
 
 fn spread(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let constraints = list(spec, "topologySpreadConstraints");
+    let last: HashMap<(&str, &str), usize> = constraints
+        .iter()
+        .enumerate()
+        .map(|(i, c)| ((text(c, "topologyKey"), text(c, "whenUnsatisfiable")), i))
+        .collect();
     for (i, constraint) in constraints.iter().enumerate() {
         let at = path.index(i);
         let skew = int(constraint, "maxSkew").unwrap_or_default();
@@ -209,10 +214,8 @@ fn spread(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                 &["DoNotSchedule", "ScheduleAnyway"],
             );
         }
-        // All but the last of those that say the same: each is compared with what comes after it.
-        let is_same =
-            |later: &Value| text(later, "topologyKey") == key && text(later, "whenUnsatisfiable") == action;
-        if constraints[i + 1..].iter().any(is_same) {
+        // All but the last of those that say the same.
+        if last[&(key, action)] != i {
             errors.duplicate(
                 &at.field("{topologyKey, whenUnsatisfiable}"),
                 format!("{{{key}, {action}}}"),

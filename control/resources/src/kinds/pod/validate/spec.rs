@@ -1,5 +1,7 @@
 //! The pod spec as a whole.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::{containers, scheduling, volumes};
@@ -185,7 +187,7 @@ fn security(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     );
     profile(errors, &at, context);
     let sysctls = at.field("sysctls");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, sysctl) in list(context, "sysctls").iter().enumerate() {
         let name = text(sysctl, "name");
         let at = sysctls.index(i);
@@ -197,10 +199,9 @@ fn security(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                 name,
                 "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$",
             );
-        } else if seen.contains(&name) {
+        } else if !seen.insert(name) {
             errors.duplicate(&at.field("name"), name);
         }
-        seen.push(name);
     }
     if flag(spec, "hostPID") && flag(spec, "shareProcessNamespace") {
         errors.invalid(

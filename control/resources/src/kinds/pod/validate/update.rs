@@ -1,5 +1,7 @@
 //! What may change in a pod that exists.
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::Value;
 
 use super::whole;
@@ -31,6 +33,15 @@ pub(in crate::kinds::pod) fn update(part: Part, new: &Value, old: &Value) -> Err
 
 const SPEC: Path<'static> = Path::root("spec");
 
+/// The first item of each name.
+fn by_name(items: &[Value]) -> HashMap<&str, &Value> {
+    items
+        .iter()
+        .rev()
+        .map(|item| (text(item, "name"), item))
+        .collect()
+}
+
 fn status(errors: &mut Errors, new: &Value, old: &Value) {
     let nominated = text(new, "status.nominatedNodeName");
     if !nominated.is_empty() {
@@ -43,11 +54,9 @@ fn status(errors: &mut Errors, new: &Value, old: &Value) {
     // What has ended for good does not come back.
     if text(old, "spec.restartPolicy") == "Never" {
         let path = Path::root("status.containerStatuses");
+        let statuses = by_name(list(new, "status.containerStatuses"));
         for (i, before) in list(old, "status.containerStatuses").iter().enumerate() {
-            let name = text(before, "name");
-            let after = list(new, "status.containerStatuses")
-                .iter()
-                .find(|s| text(s, "name") == name);
+            let after = statuses.get(text(before, "name"));
             if has(before, "state.terminated") && after.is_some_and(|s| !has(s, "state.terminated")) {
                 errors.forbidden(
                     &path.index(i).field("state"),
@@ -129,7 +138,7 @@ fn munged(new: &Value, old: &Value) -> Value {
 }
 
 fn gates(errors: &mut Errors, new: &Value, old: &Value) {
-    let before = list(old, "spec.schedulingGates");
+    let before: HashSet<&Value> = list(old, "spec.schedulingGates").iter().collect();
     for gate in list(new, "spec.schedulingGates") {
         if !before.contains(gate) {
             errors.forbidden(
@@ -150,7 +159,7 @@ fn tolerations(errors: &mut Errors, new: &Value, old: &Value) {
         remove(&mut plain, "tolerationSeconds");
         plain
     };
-    let after: Vec<Value> = list(new, "spec.tolerations").iter().map(plain).collect();
+    let after: HashSet<Value> = list(new, "spec.tolerations").iter().map(plain).collect();
     let kept = list(old, "spec.tolerations")
         .iter()
         .all(|t| after.contains(&plain(t)));
@@ -164,12 +173,10 @@ fn tolerations(errors: &mut Errors, new: &Value, old: &Value) {
 
 fn ephemeral(errors: &mut Errors, new: &Value, old: &Value) {
     let path = SPEC.field("ephemeralContainers");
+    let containers = by_name(list(new, "spec.ephemeralContainers"));
     for before in list(old, "spec.ephemeralContainers") {
         let name = text(before, "name");
-        let after = list(new, "spec.ephemeralContainers")
-            .iter()
-            .find(|c| text(c, "name") == name);
-        match after {
+        match containers.get(name).copied() {
             None => errors.forbidden(
                 &path,
                 &format!("existing ephemeral containers {name:?} may not be removed\n"),
