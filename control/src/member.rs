@@ -161,6 +161,7 @@ pub async fn start(config: Config) -> Result<Member> {
         ))),
         members: Some(membership.clone()),
         audit,
+        timeouts: skiff_api::Timeouts::default(),
     });
     let server = tokio::select! {
         server = starting => server.context("start the API server")?,

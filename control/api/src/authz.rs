@@ -129,6 +129,13 @@ pub(crate) fn refusal_for(user: &User, what: &Attributes<'_>, why: &str) -> Stat
 
 impl Graph for Registry {
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
+        if resource == "persistentvolumes" {
+            let volume = self.peek("", resource, "", name).unwrap_or_default();
+            let claim = |field| meta::text(&volume, &["spec", "claimRef", field]);
+            let is_claimed = !claim("namespace").is_empty();
+            return is_claimed
+                && self.refers(node, "persistentvolumeclaims", claim("namespace"), claim("name"));
+        }
         self.pods_on(node, namespace)
             .any(|pod| refers(&pod, resource, name))
     }

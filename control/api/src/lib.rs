@@ -16,6 +16,7 @@ pub mod members;
 mod metrics;
 mod openapi;
 mod range;
+mod redact;
 pub mod registry;
 mod request;
 mod review;
@@ -36,7 +37,7 @@ pub use members::Members;
 pub use range::{DualRange, ParseRangeError};
 pub use registry::{FORMER_SECRETS_KEYS, Registry, RequestContext, Target};
 pub use request::query::{FieldValidation, ListOptions, VersionMatch};
-pub use server::{Server, StartError};
+pub use server::{Server, StartError, Timeouts};
 pub use status::Status;
 
 /// How to serve.
@@ -65,6 +66,8 @@ pub struct Config {
     pub members: Option<Arc<dyn Members>>,
     /// What is written down of requests; `None`: nothing.
     pub audit: Option<audit::Config>,
+    /// Timeouts of client connections.
+    pub timeouts: Timeouts,
 }
 
 /// Signs the certificates of nodes that join or renew.

@@ -73,6 +73,20 @@ impl Selector {
         self.labels.is_everything() && self.fields.is_empty()
     }
 
+    /// Whether an object could be selected, of which only namespace and name are known.
+    pub fn may_match(&self, namespace: &str, name: &str) -> bool {
+        self.fields.requirements.iter().all(|r| match r.field.as_str() {
+            "metadata.name" => (r.value == name) == r.equals,
+            "metadata.namespace" => (r.value == namespace) == r.equals,
+            _ => true,
+        })
+    }
+
+    /// Whether namespace and name alone decide.
+    pub fn is_by_name(&self) -> bool {
+        self.labels.is_everything() && self.fields.requirements.iter().all(|r| is_metadata(&r.field))
+    }
+
     /// Whether a stored object is selected. `parsed` gives the whole value where the selector needs it.
     pub fn matches(
         &self,

@@ -1,10 +1,27 @@
 //! Errors as clients see them: Kubernetes' `Status` object. Every failure of this crate becomes a [`Status`] and
 //! every `Status` is rendered here.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skiff_resources::{FieldError, Resource};
+use skiff_resources::{FieldError, Resource, validate::MAX_ERRORS};
 use skiff_schema::PatchError;
+
+/// The longest message in a response, in bytes. Messages quote the request, which must not make the response large.
+const MAX_MESSAGE: usize = 32 << 10;
+/// The same for each text in the details.
+const MAX_DETAIL: usize = 1 << 10;
+
+/// Shortens a text to about `most` bytes. It keeps both ends: the reason usually follows the quoted value.
+pub(crate) fn clip(text: &str, most: usize) -> Cow<'_, str> {
+    if text.len() <= most {
+        return text.into();
+    }
+    let head = &text[..text.floor_char_boundary(most / 2)];
+    let tail = &text[text.ceil_char_boundary(text.len() - most / 2)..];
+    format!("{head}...{tail}").into()
+}
 
 /// A request that failed. Source of reasons and wordings: apimachinery `metav1.Status`.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -163,10 +180,14 @@ impl Status {
 
     /// 422, with the kind by name.
     pub fn invalid_kind(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
-        let texts: Vec<String> = errors
+        let (errors, omitted) = errors.split_at(errors.len().min(MAX_ERRORS));
+        let mut texts: Vec<String> = errors
             .iter()
-            .map(|e| format!("{}: {}", e.field, e.message))
+            .map(|e| format!("{}: {}", clip(&e.field, MAX_DETAIL), clip(&e.message, MAX_DETAIL)))
             .collect();
+        if !omitted.is_empty() {
+            texts.push("and more".into());
+        }
         let text = match texts.as_slice() {
             [one] => one.clone(),
             many => format!("[{}]", many.join(", ")),
@@ -310,7 +331,7 @@ impl Status {
             "apiVersion": "v1",
             "metadata": metadata,
             "status": "Failure",
-            "message": self.message,
+            "message": clip(&self.message, MAX_MESSAGE),
             "code": self.code,
         });
         if !self.reason.is_empty() {
@@ -338,11 +359,11 @@ impl Details {
             ("uid", &self.uid),
         ] {
             if !value.is_empty() {
-                out.insert(key.into(), json!(value));
+                out.insert(key.into(), json!(clip(value, MAX_DETAIL)));
             }
         }
         if !self.causes.is_empty() {
-            let causes = self.causes.iter().map(Cause::to_value).collect();
+            let causes = self.causes.iter().take(MAX_ERRORS).map(Cause::to_value).collect();
             out.insert("causes".into(), Value::Array(causes));
         }
         if self.retry_after_seconds > 0 {
@@ -361,7 +382,7 @@ impl Cause {
             ("field", &self.field),
         ] {
             if !value.is_empty() {
-                out.insert(key.into(), json!(value));
+                out.insert(key.into(), json!(clip(value, MAX_DETAIL)));
             }
         }
         Value::Object(out)

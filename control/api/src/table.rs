@@ -6,6 +6,7 @@ use serde_json::{Value, json, value::RawValue};
 use skiff_resources::Resource;
 
 use crate::{
+    redact,
     registry::{List, Object, Registry, api_version_of, meta},
     request::{accept::Shape, query::Query},
     status::Status,
@@ -42,6 +43,8 @@ impl Include {
 pub(crate) struct View {
     pub(crate) shape: Shape,
     pub(crate) include: Include,
+    /// Pods are reduced to the fields that any node may see.
+    pub(crate) redacted: bool,
 }
 
 #[derive(Deserialize)]
@@ -105,6 +108,20 @@ impl View {
         value: impl FnOnce() -> Value,
         headers: bool,
     ) -> Bytes {
+        if self.redacted {
+            let pod = redact::pod(&value());
+            return self.shaped(resource, &pod.to_string().into(), || pod, headers);
+        }
+        self.shaped(resource, bytes, value, headers)
+    }
+
+    fn shaped(
+        &self,
+        resource: &Resource,
+        bytes: &Bytes,
+        value: impl FnOnce() -> Value,
+        headers: bool,
+    ) -> Bytes {
         match self.shape {
             Shape::Object => bytes.clone(),
             Shape::Metadata { beta } => Bytes::from(partial(bytes, beta)),
@@ -121,7 +138,7 @@ impl View {
 
     /// Objects are shown as they are stored.
     pub(crate) fn is_plain(&self) -> bool {
-        matches!(self.shape, Shape::Object)
+        matches!(self.shape, Shape::Object) && !self.redacted
     }
 
     /// A list in this view.
@@ -129,8 +146,13 @@ impl View {
         &self,
         registry: &Registry,
         resource: &'static Resource,
-        list: &List,
+        mut list: List,
     ) -> Result<Bytes, Status> {
+        if self.redacted {
+            for item in &mut list.items {
+                item.bytes = redact::pod(&*registry.parse(&item.entry)?).to_string().into();
+            }
+        }
         match self.shape {
             Shape::Object => Ok(list.to_bytes(&api_version_of(resource), &resource.kind)),
             Shape::Metadata { beta } => {
@@ -145,7 +167,10 @@ impl View {
             Shape::Table { beta } => {
                 let now = meta::now();
                 let show = |item: &Object| {
-                    let value = registry.parse(&item.entry)?;
+                    let mut value = registry.parse(&item.entry)?;
+                    if self.redacted {
+                        value = redact::pod(&value).into();
+                    }
                     Ok(row(resource, &item.bytes, &value, self.include, beta, now))
                 };
                 let rows: Result<Vec<String>, Status> = list.items.iter().map(show).collect();

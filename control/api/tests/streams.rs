@@ -276,3 +276,119 @@ async fn a_node_without_a_tunnel_is_unavailable() -> anyhow::Result<()> {
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tunnel_of_another_version_is_refused_with_both_versions() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let node = cluster.client(Some(&cluster.identity("system:node:n1", &["system:nodes"])?))?;
+    let headers = [("connection", "Upgrade"), ("upgrade", "skiff-tunnel/2")];
+    let refused = node
+        .send("GET", "/skiff/v1/nodes/n1/tunnel", &headers, "")
+        .await?;
+    assert_eq!(refused.code, 400);
+    assert_eq!(
+        refused.json()["message"],
+        "this path needs an upgrade to skiff-tunnel/1, not skiff-tunnel/2: run the same version of skiff on both ends"
+    );
+    cluster.stop().await;
+    Ok(())
+}
+
+/// Reads yamux frames (version, type, flags, stream, length; big-endian) until they hold the head of an HTTP request.
+/// Returns its stream and its text.
+async fn read_request(tunnel: &mut (impl AsyncReadExt + Unpin)) -> anyhow::Result<(u32, String)> {
+    const DATA: u8 = 0;
+    const SYN: u16 = 1;
+    let (mut opened, mut text) = (None, String::new());
+    while !text.ends_with("\r\n\r\n") {
+        assert_eq!(tunnel.read_u8().await?, 0, "the version of yamux");
+        let (kind, flags) = (tunnel.read_u8().await?, tunnel.read_u16().await?);
+        let (stream, length) = (tunnel.read_u32().await?, tunnel.read_u32().await?);
+        if stream != 0 && flags & SYN != 0 {
+            opened = Some(stream);
+        }
+        if kind == DATA {
+            let mut data = vec![0; length as usize];
+            tunnel.read_exact(&mut data).await?;
+            text += str::from_utf8(&data)?;
+        }
+    }
+    Ok((opened.expect("a new stream"), text))
+}
+
+/// Plays a node byte by byte, without the yamux library, whose next version must not change the protocol unnoticed.
+#[tokio::test(flavor = "multi_thread")]
+async fn version_1_of_the_node_streams_is_http_1_in_yamux() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster_with_pod().await?;
+    let node = |name: &str| cluster.client(Some(&cluster.identity(name, &["system:nodes"])?));
+    let upgrade = |protocol| [("connection", "Upgrade"), ("upgrade", protocol)];
+    let response = node("system:node:n2")?
+        .open("GET", "/skiff/v1/nodes/n2/tunnel", &upgrade("skiff-tunnel/1"), "")
+        .await?;
+    assert_eq!(response.headers()["upgrade"], "skiff-tunnel/1");
+    let mut tunnel = TokioIo::new(hyper::upgrade::on(response).await?);
+    let pod = json!({"metadata": {"name": "q"}, "spec": {"nodeName": "n2", "containers": [{"name": "c", "image": "i"}]}});
+    admin.post(&format!("{DEFAULT}/pods"), &pod).await?;
+    let serve = async {
+        let mut requests = Vec::new();
+        while requests.len() < 2 {
+            let (stream, request) = read_request(&mut tunnel).await?;
+            assert_eq!(stream % 2, 1, "the API server is yamux's client");
+            let response = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 4\r\n\r\nnode";
+            // A data frame with the flag ACK.
+            let (stream, length) = (stream.to_be_bytes(), (response.len() as u32).to_be_bytes());
+            tunnel
+                .write_all(&[&[0, 0, 0, 2], &stream[..], &length, response].concat())
+                .await?;
+            tunnel.flush().await?;
+            if request != "GET /healthz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n" {
+                let mut lines: Vec<_> = request.trim_end().lines().collect();
+                lines[1..].sort_unstable();
+                requests.push(lines.join("|"));
+            }
+        }
+        anyhow::Ok(requests)
+    };
+    let ask = async {
+        // The server adds the tunnel just after its 101.
+        let log = format!("{DEFAULT}/pods/q/log");
+        support::eventually("the node answers", async || {
+            Ok(admin.get(&log).await?.body == "node")
+        })
+        .await?;
+        // The version of packet streams is agreed between the nodes: the refusal of one reaches the other.
+        let packets = node("system:node:n1")?
+            .send(
+                "GET",
+                "/skiff/v1/nodes/n2/packets",
+                &upgrade("skiff-packets/1"),
+                "",
+            )
+            .await?;
+        assert_eq!((packets.code, &packets.body[..]), (400, &b"node"[..]));
+        anyhow::Ok(())
+    };
+    let (requests, ()) = tokio::try_join!(serve, ask)?;
+    assert_eq!(
+        requests,
+        [
+            "GET /containerLogs/default/q/c HTTP/1.1|host: node",
+            "GET /packets/n1 HTTP/1.1|connection: Upgrade|host: node|upgrade: skiff-packets/1",
+        ]
+    );
+    cluster.stop().await;
+    Ok(())
+}
+
+#[test]
+fn the_streams_between_members_keep_their_names() {
+    use skiff_api::members::{NODE_PROTOCOL, StreamKind};
+    assert_eq!(
+        [
+            StreamKind::Raft.protocol(),
+            StreamKind::Snapshot.protocol(),
+            NODE_PROTOCOL
+        ],
+        ["skiff-raft/1", "skiff-snapshot/1", "skiff-node/1"]
+    );
+}

@@ -29,6 +29,7 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
     let allowed = match (what.group, what.resource, what.subresource) {
         ("", "nodes", "") => read || verb == "create" || (write && own),
         ("", "nodes", "status") => write && own,
+        // For network policies. The API server redacts the pods of other nodes.
         ("", "pods", "") => read || verb == "delete",
         ("", "pods", "status") => {
             write
@@ -47,12 +48,13 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
             }
             read
         }
-        ("", "persistentvolumes", "") => verb == "get",
+        ("", "persistentvolumes", "") => verb == "get" && graph.refers(node, what.resource, "", what.name),
         ("", "serviceaccounts", "token") => {
             verb == "create" && graph.runs_as(node, what.namespace, what.name)
         }
         ("", "serviceaccounts", "") => verb == "get" && graph.runs_as(node, what.namespace, what.name),
-        ("", "services" | "endpoints", "") | ("discovery.k8s.io", "endpointslices", "") => read,
+        ("", "endpoints", "") => verb == "get",
+        ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => read,
         ("" | "events.k8s.io", "events", "") => verb == "create" || write,
         ("coordination.k8s.io", "leases", "") => {
             let single = verb == "get" || verb == "delete" || write;

@@ -125,3 +125,12 @@ pub(crate) fn check_delete(
     namespace::check_delete(resource, old)?;
     node::check_delete(ctx, resource, old)
 }
+
+/// Refuses the deletion of an unreadable object. Even a built-in namespace may go: it cannot be repaired otherwise.
+pub(crate) fn check_unreadable_delete(
+    ctx: &RequestContext,
+    resource: &Resource,
+    placeholder: &Value,
+) -> Result<(), Status> {
+    node::check_delete(ctx, resource, placeholder)
+}

@@ -47,7 +47,7 @@ pub(crate) fn guard(
 }
 
 /// Refuses to delete the namespaces the cluster stands on.
-pub(super) fn check_delete(resource: &Resource, object: &Value) -> Result<(), Status> {
+pub(crate) fn check_delete(resource: &Resource, object: &Value) -> Result<(), Status> {
     let name = meta::name(object);
     if is(resource, "", "namespaces") && IMMORTAL.contains(&name) {
         return Err(Status::forbidden(

@@ -1,8 +1,13 @@
 //! A node changes itself and its own pods, nothing else (Kubernetes, `NodeRestriction`).
 
+use std::collections::HashMap;
+
 use serde_json::Value;
 use skiff_auth::node::BALANCER_LEASES;
-use skiff_resources::{Part, Resource};
+use skiff_resources::{
+    Part, Resource,
+    value::{get, list, same, text},
+};
 
 use super::{is, name_or_prefix};
 use crate::{
@@ -30,6 +35,14 @@ const OWN: [&str; 11] = [
 /// All labels under these are a node's own, too.
 const OWN_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
+/// With an owner that does not exist a node would have its Node collected, and could register again without its taints and labels.
+const NODE_FIELDS: [&str; 1] = ["metadata.ownerReferences"];
+/// Fields of a pod's status that say which claims the pod, and so its node, may use.
+const CLAIM_FIELDS: [&str; 2] = [
+    "status.resourceClaimStatuses",
+    "status.extendedResourceClaimStatus",
+];
+
 pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &Value) -> Result<(), Status> {
     let Some(node) = ctx.user.node() else {
         return Ok(());
@@ -45,18 +58,38 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
         if let Some(label) = restricted_labels(object, &Value::Null).first() {
             return refuse(format!("is not allowed to set the following labels: {label}"));
         }
+        if let Some(field) = changed_field(&NODE_FIELDS, object, &Value::Null) {
+            return refuse(format!("node \"{node}\" is not allowed to set {field}"));
+        }
     }
     // Whatever its role says: it could read what a pod of its own making refers to.
     if is(resource, "", "pods") {
         return refuse(format!("node \"{node}\" is not allowed to create pods"));
     }
-    let is_balancer = meta::namespace(object) == "kube-system" && name.starts_with(BALANCER_LEASES);
-    if is(resource, "coordination.k8s.io", "leases") && name != node && !is_balancer {
-        return refuse(format!(
-            "can only access node lease with the same name as the requesting node: {node}"
-        ));
+    check_lease(node, resource, object)
+}
+
+/// A node writes its own lease and those of load balancers.
+fn check_lease(node: &str, resource: &Resource, object: &Value) -> Result<(), Status> {
+    let name = meta::name(object);
+    let is_allowed = match meta::namespace(object) {
+        "kube-node-lease" => name == node,
+        "kube-system" => name.starts_with(BALANCER_LEASES),
+        _ => false,
+    };
+    if is(resource, "coordination.k8s.io", "leases") && !is_allowed {
+        let why = format!("can only access node lease with the same name as the requesting node: {node}");
+        return Err(Status::forbidden(resource, name_or_prefix(object), &why));
     }
     Ok(())
+}
+
+/// The first of some dotted paths whose value differs.
+fn changed_field(fields: &[&'static str], new: &Value, old: &Value) -> Option<&'static str> {
+    fields
+        .iter()
+        .copied()
+        .find(|field| !same(get(new, field), get(old, field)))
 }
 
 /// Which key a node has is for its certificate to say: whoever could name another one would have that refused in place of its own.
@@ -71,13 +104,15 @@ pub(super) fn date_taints(resource: &Resource, new: &mut Value, old: &Value) {
     if !is(resource, "", "nodes") {
         return;
     }
-    let known = old["spec"]["taints"].as_array().cloned().unwrap_or_default();
+    let evicting = list(old, "spec.taints")
+        .iter()
+        .filter(|taint| taint["effect"] == "NoExecute");
+    let added: HashMap<&str, &Value> = evicting
+        .map(|taint| (text(taint, "key"), &taint["timeAdded"]))
+        .collect();
     let taints = new["spec"]["taints"].as_array_mut().into_iter().flatten();
     for taint in taints.filter(|taint| taint["effect"] == "NoExecute" && taint["timeAdded"].is_null()) {
-        let before = known
-            .iter()
-            .find(|known| known["key"] == taint["key"] && known["effect"] == taint["effect"])
-            .map(|known| known["timeAdded"].clone());
+        let before = added.get(text(taint, "key")).copied().cloned();
         taint["timeAdded"] = before
             .filter(|time| !time.is_null())
             .unwrap_or_else(|| meta::rfc3339(meta::now()).into());
@@ -108,19 +143,28 @@ pub(super) fn check_update(
         if let Some(label) = restricted_labels(new, old).first() {
             return refuse(format!("is not allowed to modify labels: {label}"));
         }
+        if let Some(field) = changed_field(&NODE_FIELDS, new, old) {
+            return refuse(format!("node \"{node}\" is not allowed to modify {field}"));
+        }
     }
     if is(resource, "", "pods") {
         let bound = meta::text(old, &["spec", "nodeName"]);
-        if part == Part::Status && bound != node {
+        if part != Part::Status {
+            return refuse(format!("node \"{node}\" can only update the status of pods"));
+        }
+        if bound != node {
             return refuse(format!(
                 "node \"{node}\" can only update pod status for pods with spec.nodeName set to itself"
             ));
         }
-        if part == Part::Status && new["metadata"]["labels"] != old["metadata"]["labels"] {
+        if new["metadata"]["labels"] != old["metadata"]["labels"] {
             return refuse(format!("node \"{node}\" cannot update labels through pod status"));
         }
+        if let Some(field) = changed_field(&CLAIM_FIELDS, new, old) {
+            return refuse(format!("node \"{node}\" cannot update {field}"));
+        }
     }
-    Ok(())
+    check_lease(node, resource, old)
 }
 
 pub(super) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Value) -> Result<(), Status> {
@@ -131,7 +175,11 @@ pub(super) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Valu
         let why = format!("node \"{node}\" can only delete pods with spec.nodeName set to itself");
         return Err(Status::forbidden(resource, meta::name(old), &why));
     }
-    Ok(())
+    if is(resource, "", "nodes") && meta::name(old) != node {
+        let why = format!("node \"{node}\" is not allowed to delete another node");
+        return Err(Status::forbidden(resource, meta::name(old), &why));
+    }
+    check_lease(node, resource, old)
 }
 
 /// Labels that nodes may not give themselves and that differ.

@@ -26,7 +26,7 @@ pub(super) fn check(
     if !pod["spec"].is_object() || is_known {
         return Ok(Vec::new());
     }
-    let Some(namespace) = registry.peek("", "namespaces", "", meta::namespace(new)) else {
+    let Some(namespace) = registry.try_peek("", "namespaces", "", meta::namespace(new))? else {
         return Ok(Vec::new());
     };
     let (policy, _) = Policy::of(&namespace);

@@ -287,9 +287,13 @@ fn value(user: &User) -> Value {
 
 /// JSON and YAML; protobuf is left out, which its media type in the request says.
 fn parse(body: &Bytes) -> Option<Value> {
-    serde_json::from_slice(body)
+    skiff_schema::parse_json(body)
         .ok()
-        .or_else(|| serde_saphyr::from_slice(body).ok())
+        .or_else(|| {
+            serde_saphyr::from_slice(body)
+                .ok()
+                .map(|skiff_schema::Literal(value)| value)
+        })
         .filter(|value: &Value| value.is_object() || value.is_array())
 }
 

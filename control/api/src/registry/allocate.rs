@@ -13,9 +13,9 @@ use ipnet::IpNet;
 use rand::RngExt;
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Resource};
-use skiff_store::{Compare, Op, Txn};
+use skiff_store::{Compare, Op, Range, Txn};
 
-use super::{Registry, meta};
+use super::{Registry, Target, meta};
 use crate::status::Status;
 
 /// What a write takes and gives back.
@@ -246,6 +246,25 @@ impl Registry {
         allocation
             .released
             .extend(ports_of(object).into_iter().map(port_key));
+    }
+
+    /// Notes everything that is recorded as an object's, for the removal of one that cannot be read.
+    pub(super) fn release_by_owner(
+        &self,
+        target: &Target<'_>,
+        allocation: &mut Allocation,
+    ) -> Result<(), Status> {
+        if !is_service(target.resource) {
+            return Ok(());
+        }
+        let owner = format!("{}/{}", target.namespace, target.name);
+        let records = self.store().range(&Range {
+            prefix: Bytes::from_static(b"/allocations/"),
+            ..Range::default()
+        })?;
+        let held = records.entries.into_iter().filter(|record| record.value == owner);
+        allocation.released.extend(held.map(|record| record.key));
+        Ok(())
     }
 
     /// The range of a family's service addresses.

@@ -85,7 +85,10 @@ async fn ensure(registry: &Registry, object: Value, update: bool) -> Result<(), 
             other => other.map(|_| ()),
         };
     };
-    let live = registry.parse(&entry)?;
+    // An unreadable one is logged, and created again at the first start after its deletion.
+    let Ok(live) = registry.parse(&entry) else {
+        return Ok(());
+    };
     if !update || live["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return Ok(());
     }
@@ -215,7 +218,7 @@ impl Registry {
             ..Default::default()
         })?;
         for entry in page.entries.iter().filter(|entry| !wanted.contains(&entry.key)) {
-            let live = self.parse(entry)?;
+            let Ok(live) = self.parse(entry) else { continue };
             if live["metadata"]["labels"]["kubernetes.io/service-name"] != "kubernetes" {
                 continue;
             }
@@ -236,8 +239,12 @@ async fn put(registry: &Registry, target: &Target<'_>, mut object: Value) -> Res
     let live = registry.store().get(&key);
     target.resource.strategy.default(&mut object);
     let compare = match &live {
-        Some(entry) => {
-            let live = registry.parse(entry)?;
+        Some(entry) => Compare::At(key.clone(), entry.mod_revision),
+        None => Compare::Absent(key.clone()),
+    };
+    // An unreadable one is replaced: all of it is derived from the list of members.
+    match live.and_then(|entry| registry.parse(&entry).ok()) {
+        Some(live) => {
             let annotations = &live["metadata"]["annotations"];
             if object["metadata"]["annotations"].is_null() && !annotations.is_null() {
                 meta::metadata(&mut object).insert("annotations".into(), annotations.clone());
@@ -250,15 +257,13 @@ async fn put(registry: &Registry, target: &Target<'_>, mut object: Value) -> Res
                     meta::metadata(&mut object).insert(field.into(), value.clone());
                 }
             }
-            Compare::At(key.clone(), entry.mod_revision)
         }
         None => {
             let metadata = meta::metadata(&mut object);
             metadata.insert("uid".into(), json!(meta::new_uid()));
             metadata.insert("creationTimestamp".into(), json!(meta::rfc3339(meta::now())));
-            Compare::Absent(key.clone())
         }
-    };
+    }
     let value = registry
         .inner
         .parts

@@ -2,19 +2,24 @@
 //!
 //! The layout of stored bytes is fixed: `{"apiVersion":…,"kind":…,"metadata":{"resourceVersion":"<spliced>",…},…}`,
 //! so that the place of the revision is known without searching. Secrets are sealed: see `seal.rs`.
+//!
+//! Every object passes here on its way to and from the store, and [`verify`] is applied in both directions.
 
 use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use serde_json::Value;
-use skiff_resources::Resource;
+use skiff_resources::{FieldError, Resource};
 use skiff_store::{Entry, Revision, Store};
 
 use super::{
+    api_version_of,
     file_key::{FileKeys, KeyError},
     meta,
     parsed::Parsed,
     seal::Seal,
+    unreadable::{self, Location},
+    verified::Verified,
 };
 use crate::status::Status;
 
@@ -22,17 +27,24 @@ use crate::status::Status;
 pub(crate) struct Codec {
     pub(super) seal: Seal,
     parsed: Parsed,
+    verified: Verified,
+    store: Store,
 }
 
 impl Codec {
     pub(crate) fn open(key_file: &Path, store: Store) -> Result<Self, KeyError> {
         Ok(Self {
-            seal: Seal::new(FileKeys::open(key_file)?, store),
+            seal: Seal::new(FileKeys::open(key_file)?, store.clone()),
             parsed: Parsed::default(),
+            verified: Verified::default(),
+            store,
         })
     }
 
     /// The value to store for an object (in the stored shape).
+    ///
+    /// # Errors
+    /// 422 for an object that could not be read back.
     pub(crate) fn encode(
         &self,
         resource: &Resource,
@@ -40,6 +52,14 @@ impl Codec {
         object: &Value,
     ) -> Result<skiff_store::Value, Status> {
         let (bytes, at) = layout(object);
+        verify(key, &bytes).map_err(|why| {
+            let error = FieldError {
+                reason: "FieldValueInvalid",
+                field: "<root>".into(),
+                message: format!("Invalid value: clients could not read it back: {why}"),
+            };
+            Status::invalid(resource, meta::name(object), &[error])
+        })?;
         if !is_secret(resource) {
             return Ok(skiff_store::Value {
                 bytes,
@@ -52,20 +72,57 @@ impl Codec {
         })
     }
 
-    /// The JSON of an entry as stored, with secrets in clear. `revision` is the one it is to show.
+    /// The verified JSON of an entry, with secrets in clear. `revision` is the one it is to show.
+    ///
+    /// # Errors
+    /// 500 with the remedy for an unreadable object, which is logged once.
     pub(super) fn plain(&self, entry: &Entry, revision: Revision) -> Result<Bytes, Status> {
+        let read = self
+            .unseal(entry, revision)
+            .and_then(|json| self.verify_or_repair(&entry.key, revision, json));
+        read.map_err(|why| {
+            let error = unreadable::error(&entry.key, &why);
+            if self.verified.should_log(&entry.key, revision) {
+                tracing::error!(%error, "unreadable object in the store");
+            }
+            error
+        })
+    }
+
+    /// Notes that an entry came from [`Codec::encode`], which has verified it.
+    pub(super) fn trust(&self, entry: &Entry) {
+        self.verified.insert(&entry.key, entry.mod_revision, &self.store);
+    }
+
+    /// An object whose only fault is in its managed fields is served without them: they are bookkeeping, which clients may reset.
+    fn verify_or_repair(&self, key: &[u8], revision: Revision, json: Bytes) -> Result<Bytes, String> {
+        if self.verified.contains(key, revision) {
+            return Ok(json);
+        }
+        let Err(why) = verify(key, &json) else {
+            self.verified.insert(key, revision, &self.store);
+            return Ok(json);
+        };
+        let Some(object) = unreadable::without_managed_fields(&json) else {
+            return Err(why);
+        };
+        let (repaired, at) = layout(&object);
+        verify(key, &repaired)?;
+        if self.verified.should_log(key, revision) {
+            let key = String::from_utf8_lossy(key);
+            tracing::warn!(%key, why, "serving a stored object without its unreadable managedFields");
+        }
+        splice(&repaired, at as usize, revision).ok_or(why)
+    }
+
+    fn unseal(&self, entry: &Entry, revision: Revision) -> Result<Bytes, String> {
         if !Seal::is_sealed(&entry.value) {
             return Ok(entry.value.clone());
         }
-        let broken = || {
-            Status::internal(
-                "the keys of this server can't decrypt this secret: put the key back that it was sealed with, or delete it",
-            )
-        };
-        let (at, plain) = self.seal.open(entry).ok_or_else(broken)?;
-        let (before, after) = plain.split_at_checked(at).ok_or_else(broken)?;
-        let revision = revision.to_string();
-        Ok([before, revision.as_bytes(), after].concat().into())
+        let opened = self.seal.open(entry);
+        opened.and_then(|(at, plain)| splice(&plain, at, revision)).ok_or_else(|| {
+            "the keys of this server can't decrypt it; put back the key that it was sealed with to keep it".into()
+        })
     }
 
     /// The bytes of an entry as they go on the wire for this resource.
@@ -113,6 +170,34 @@ pub(crate) fn wire(resource: &Resource, mut object: Value) -> Bytes {
         resource.strategy.from_storage(&mut object);
     }
     Bytes::from(object.to_string())
+}
+
+fn splice(json: &[u8], at: usize, revision: Revision) -> Option<Bytes> {
+    let (before, after) = json.split_at_checked(at)?;
+    Some([before, revision.to_string().as_bytes(), after].concat().into())
+}
+
+/// Checks that JSON is an object of the kind that is stored under `key`, and that every client can read it. Returns why not.
+fn verify(key: &[u8], json: &[u8]) -> Result<(), String> {
+    let resource = Location::of(key).ok_or("its key names no resource")?.resource;
+    let (api_version, kind) = (api_version_of(resource), &resource.kind);
+    let head = [
+        "{\"apiVersion\":\"",
+        &*api_version,
+        "\",\"kind\":\"",
+        &**kind,
+        "\",\"metadata\":{",
+    ];
+    let mut head = head.into_iter();
+    if head
+        .try_fold(json, |rest, part| rest.strip_prefix(part.as_bytes()))
+        .is_none()
+    {
+        return Err(format!(
+            "it is not a {kind} in a known format; if a newer version of skiff wrote it, upgrade this server to keep it"
+        ));
+    }
+    skiff_schema::verify(json, skiff_schema::lookup(&api_version, kind)).map_err(|error| error.to_string())
 }
 
 fn parse_stored(bytes: &[u8]) -> Result<Value, Status> {

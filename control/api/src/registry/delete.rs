@@ -11,13 +11,14 @@ use skiff_store::{Compare, Entry, Op, Txn};
 use super::{
     Registry, RequestContext, Target,
     allocate::Allocation,
-    codec::is_secret,
     meta,
+    unreadable::{self, Location},
     write::{Outcome, Plan, Preconditions, is_to_be_removed},
 };
 use crate::{
     admission,
     request::query::ListOptions,
+    selector::Selector,
     status::{Status, success},
 };
 
@@ -155,9 +156,11 @@ impl Registry {
                 .inner
                 .parts
                 .codec
-                .bytes(resource, &entry, committed.revision)?,
-            None => super::wire(resource, change.new),
+                .bytes(resource, &entry, committed.revision)
+                .ok(),
+            None => None,
         };
+        let bytes = bytes.unwrap_or_else(|| super::wire(resource, change.new));
         Ok(answer(resource, &change.old, bytes, change.gone))
     }
 
@@ -174,13 +177,18 @@ impl Registry {
             .store()
             .get(&object_key)
             .ok_or_else(|| Status::not_found(resource, target.name))?;
-        let old = match self.parse(&entry) {
-            // Who has lost its key can do nothing else with it. What it said, as of finalizers, nobody knows.
-            Err(_) if is_secret(resource) => Arc::new(json!({
-                "apiVersion": "v1", "kind": "Secret",
-                "metadata": {"name": target.name, "namespace": target.namespace},
-            })),
-            parsed => parsed?,
+        let Ok(old) = self.parse(&entry) else {
+            let (txn, new) = self.plan_unreadable_delete(ctx, target, options, &entry)?;
+            let (old, gone) = (Arc::new(new.clone()), !meta::deleting(&new));
+            if ctx.dry_run {
+                return Ok(Plan::Nothing(answer(
+                    resource,
+                    &old,
+                    super::wire(resource, new),
+                    gone,
+                )));
+            }
+            return Ok(Plan::Write(txn, Change { old, new, gone }));
         };
         options.preconditions.check(target, &old, entry.mod_revision)?;
         admission::check_delete(self, ctx, resource, &old)?;
@@ -215,7 +223,8 @@ impl Registry {
         Ok(Plan::Write(txn, Change { old, new, gone }))
     }
 
-    /// Deletes everything that is selected; returns it, as it was, in a list.
+    /// Deletes everything that is selected; returns it, as it was, in a list, and a warning about unreadable objects
+    /// that were left because the selector needs their content.
     ///
     /// # Errors
     /// The first failure that is not "already gone".
@@ -226,15 +235,25 @@ impl Registry {
         namespace: &str,
         list: &ListOptions,
         options: &DeleteOptions,
-    ) -> Result<Bytes, Status> {
+    ) -> Result<(Bytes, Option<String>), Status> {
         let page = self.list(resource, namespace, list).await?;
-        for some in page.items.chunks(SIDE_BY_SIDE) {
+        let mut doomed: Vec<Entry> = page.items.iter().map(|item| item.entry.clone()).collect();
+        let mut warning = None;
+        if Selector::parse(&list.label_selector, &list.field_selector, resource)?.is_by_name() {
+            doomed.extend(page.unreadable.iter().cloned());
+        } else {
+            warning = unreadable::warning(&page.unreadable);
+        }
+        for some in doomed.chunks(SIDE_BY_SIDE) {
             let deletes = some
                 .iter()
-                .map(|item| self.delete_listed(ctx, resource, &item.entry, options));
+                .map(|entry| self.delete_listed(ctx, resource, entry, options));
             futures::future::try_join_all(deletes).await?;
         }
-        Ok(page.to_bytes(&super::api_version_of(resource), &resource.kind))
+        Ok((
+            page.to_bytes(&super::api_version_of(resource), &resource.kind),
+            warning,
+        ))
     }
 }
 
@@ -246,12 +265,10 @@ impl Registry {
         entry: &Entry,
         options: &DeleteOptions,
     ) -> Result<(), Status> {
-        let value = self.parse(entry)?;
-        let target = Target {
-            resource,
-            namespace: meta::namespace(&value),
-            name: meta::name(&value),
+        let Some(at) = Location::of(&entry.key) else {
+            return Ok(());
         };
+        let target = at.target(resource);
         match self.delete(ctx, &target, options).await {
             Err(status) if status.code != 404 => Err(status),
             _ => Ok(()),
@@ -289,12 +306,18 @@ fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
                     .and_then(Value::as_str)
                     .and_then(|t| t.parse::<jiff::Timestamp>().ok())
                     .map_or(now, |t| t.as_second() - left);
-                metadata.insert("deletionTimestamp".into(), json!(meta::rfc3339(begun + grace)));
+                metadata.insert(
+                    "deletionTimestamp".into(),
+                    json!(meta::rfc3339(begun.saturating_add(grace))),
+                );
             }
         }
         return;
     }
-    metadata.insert("deletionTimestamp".into(), json!(meta::rfc3339(now + grace)));
+    metadata.insert(
+        "deletionTimestamp".into(),
+        json!(meta::rfc3339(now.saturating_add(grace))),
+    );
     metadata.insert("deletionGracePeriodSeconds".into(), json!(grace));
     if generation > 0 {
         metadata.insert("generation".into(), json!(generation + 1));

@@ -251,6 +251,7 @@ mod tests {
         };
         let write = async |ready: &str| {
             let pod = json!({
+                "apiVersion": "v1", "kind": "Pod",
                 "metadata": {"name": "p", "namespace": "default", "uid": "u"},
                 "spec": {"containers": [{"name": "c", "image": "i"}]},
                 "status": {"phase": "Pending", "conditions": [{"type": "Ready", "status": ready}]},

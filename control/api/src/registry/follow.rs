@@ -19,7 +19,7 @@ pub enum Change {
     Listing,
     /// Created or changed, or listed.
     Applied(Bytes),
-    /// Deleted; the last state.
+    /// Deleted, or no longer readable; the last state.
     Deleted(Bytes),
     /// What was not listed does not exist.
     Synced,
@@ -126,7 +126,11 @@ impl Follower {
         if !event.deleted && !is_told(&event.entry) && !event.previous.as_ref().is_some_and(is_told) {
             return None;
         }
-        let json = self.json(&event.entry, event.revision)?;
+        let Some(json) = self.json(&event.entry, event.revision) else {
+            // It has become unreadable, and no listing would have it.
+            let previous = event.previous.as_ref()?;
+            return self.json(previous, previous.mod_revision).map(Change::Deleted);
+        };
         Some(if event.deleted {
             Change::Deleted(json)
         } else {
@@ -136,9 +140,7 @@ impl Follower {
 
     /// The object of an entry; none if it can't be read, which is no reason to miss the others.
     fn json(&self, entry: &Entry, revision: Revision) -> Option<Bytes> {
-        let json = self.registry.inner.parts.codec.plain(entry, revision);
-        json.inspect_err(|error| tracing::error!(%error, "a stored object can't be read"))
-            .ok()
+        self.registry.inner.parts.codec.plain(entry, revision).ok()
     }
 }
 

@@ -1,8 +1,8 @@
 //! The generic registry: every read and write of every kind, for HTTP requests and for controllers in this process.
 //!
 //! The way of a write: `write` (metadata, defaults, admission, strategy, validation, managed fields) → `allocate`
-//! (service addresses and ports) → `codec` (bytes, encryption) → one transaction on the store. Reads copy the
-//! stored bytes.
+//! (service addresses and ports) → `codec` (bytes, verification, encryption) → one transaction on the store. Reads copy the
+//! stored bytes; `unreadable` deals with those that fail verification.
 
 mod allocate;
 mod bind;
@@ -18,6 +18,8 @@ mod patch;
 mod read;
 mod scale;
 mod seal;
+mod unreadable;
+mod verified;
 mod write;
 
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
@@ -209,9 +211,20 @@ impl Registry {
 
     /// The stored object of a core resource, parsed, without a barrier: for admission and the like.
     pub(crate) fn peek(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
-        let row = self.any_version(group, plural)?;
-        let entry = self.store().get(&key(row, namespace, name))?;
-        self.parse(&entry).ok()
+        self.try_peek(group, plural, namespace, name).ok()?
+    }
+
+    /// The same as [`Registry::peek`], for checks that must not take an unreadable object for an absent one.
+    pub(crate) fn try_peek(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Value>>, Status> {
+        let row = self.any_version(group, plural);
+        let entry = row.and_then(|row| self.store().get(&key(row, namespace, name)));
+        entry.map(|entry| self.parse(&entry)).transpose()
     }
 
     /// The stored object parsed, shared between all who ask for the same revision of it.

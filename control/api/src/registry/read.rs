@@ -9,7 +9,10 @@ use serde_json::Value;
 use skiff_resources::Resource;
 use skiff_store::{Entry, Range, Revision};
 
-use super::{Registry, Target, key, prefix};
+use super::{
+    Registry, Target, key, prefix,
+    unreadable::{self, Location},
+};
 use crate::{
     request::query::{ListOptions, VersionMatch},
     selector::Selector,
@@ -35,6 +38,8 @@ pub struct List {
     pub continue_token: Option<String>,
     /// How many more there are, when that is known.
     pub remaining: Option<usize>,
+    /// Unreadable objects that the selector might have matched, and that were left out.
+    pub unreadable: Vec<Entry>,
 }
 
 /// What a continue token says.
@@ -98,6 +103,9 @@ impl Registry {
 
     /// Every object of a resource in a namespace (empty: everywhere), parsed. The read is linearizable.
     ///
+    /// An unreadable object is represented by a placeholder with its type and name, so that callers do not take it for absent
+    /// and can delete it.
+    ///
     /// # Errors
     /// 503 without a quorum.
     pub async fn list_values(
@@ -106,7 +114,16 @@ impl Registry {
         namespace: &str,
     ) -> Result<Vec<Arc<Value>>, Status> {
         self.fresh(None).await?;
-        Ok(self.all(resource, namespace)?.1)
+        let page = self.store().range(&Range {
+            prefix: prefix(resource, namespace),
+            ..Range::default()
+        })?;
+        let read = |entry| {
+            self.parse(entry)
+                .ok()
+                .or_else(|| unreadable::placeholder(entry).map(Arc::new))
+        };
+        Ok(page.entries.iter().filter_map(read).collect())
     }
 
     /// Makes sure that this member has applied what the reader may expect: everything acknowledged (`None`),
@@ -160,7 +177,7 @@ impl Registry {
                 range.revision = options.resource_version.filter(|v| exact && *v > 0);
             }
         }
-        let listed = range.clone();
+        let mut unreadable = Vec::new();
         let mut items = Vec::new();
         let limit = options.limit;
         loop {
@@ -178,12 +195,13 @@ impl Registry {
             let more = page.remaining;
             let total = page.entries.len();
             for (index, entry) in page.entries.into_iter().enumerate() {
-                let bytes = self
-                    .inner
-                    .parts
-                    .codec
-                    .bytes(resource, &entry, entry.mod_revision)
-                    .map_err(|error| self.unreadable(&listed).unwrap_or(error))?;
+                let Ok(bytes) = self.inner.parts.codec.bytes(resource, &entry, entry.mod_revision) else {
+                    range.after = Some(entry.key.clone());
+                    if Location::of(&entry.key).is_some_and(|at| selector.may_match(at.namespace, at.name)) {
+                        unreadable.push(entry);
+                    }
+                    continue;
+                };
                 let parsed = || self.parse(&entry).unwrap_or_default();
                 if !selector.matches(resource, &bytes, parsed) {
                     range.after = Some(entry.key);
@@ -199,6 +217,7 @@ impl Registry {
                         items,
                         remaining: (token.is_some() && selector.is_empty()).then_some(left),
                         continue_token: token,
+                        unreadable,
                     });
                 }
                 range.after = Some(key);
@@ -209,13 +228,14 @@ impl Registry {
                     items,
                     continue_token: None,
                     remaining: None,
+                    unreadable,
                 });
             }
             range.revision = Some(revision);
         }
     }
 
-    /// Every object of a resource as applied here, parsed.
+    /// Every readable object of a resource as applied here, parsed.
     pub(crate) fn all(
         &self,
         resource: &'static Resource,
@@ -225,8 +245,8 @@ impl Registry {
             prefix: prefix(resource, namespace),
             ..Range::default()
         })?;
-        let values: Result<Vec<_>, _> = page.entries.iter().map(|e| self.parse(e)).collect();
-        Ok((page.revision, values?))
+        let values = page.entries.iter().filter_map(|entry| self.parse(entry).ok());
+        Ok((page.revision, values.collect()))
     }
 }
 
@@ -281,6 +301,11 @@ fn expired_page(error: skiff_store::Error, range: &Range, prefix: &[u8], options
 const PIECE: usize = 128 << 10;
 
 impl List {
+    /// The warning about unreadable objects, if any were left out.
+    pub(crate) fn warning(&self) -> Option<String> {
+        unreadable::warning(&self.unreadable)
+    }
+
     /// The body of a list: the items' bytes side by side.
     pub fn to_bytes(&self, api_version: &str, kind: &str) -> Bytes {
         let head = self.head(api_version, kind);
@@ -382,6 +407,7 @@ mod tests {
                 items: (0..count).map(item).collect(),
                 continue_token: None,
                 remaining: None,
+                unreadable: Vec::new(),
             };
             let whole = list.to_bytes("v1", "Pod");
             let (size, pieces) = list.into_pieces("v1", "Pod");

@@ -32,8 +32,6 @@ const NEWEST: &[u8] = b"/skiff/newest-secrets-key";
 const NEXT_FILE: &[u8] = b"/skiff/next-secrets-file";
 /// How often all secrets are gone through: those that were written meanwhile may have the old key.
 const PASSES: usize = 10;
-/// How many secrets an error names.
-const NAMED: usize = 50;
 
 /// Seals and opens.
 pub(crate) struct Seal {
@@ -148,13 +146,6 @@ fn parse(value: &[u8]) -> Option<(u32, &[u8])> {
     }
 }
 
-/// `namespace/name`, as the end of its key.
-fn name_of(entry: &Entry) -> String {
-    let key = String::from_utf8_lossy(&entry.key);
-    let start = key.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at + 1);
-    key[start..].to_owned()
-}
-
 fn key_of(number: u32) -> Bytes {
     format!("{KEYS}{number}").into()
 }
@@ -228,25 +219,6 @@ impl Registry {
             return self.rotate_secrets_key().await.map(drop);
         }
         self.seal_secrets(self.seal().newest()).await.map(drop)
-    }
-
-    /// What is said when not all secrets of a range can be read: which, and what to do. `None` if they can.
-    pub(super) fn unreadable(&self, range: &Range) -> Option<Status> {
-        let is_lost = |entry: &&Entry| Seal::is_sealed(&entry.value) && self.seal().open(entry).is_none();
-        let entries = self.store().range(range).ok()?.entries;
-        let lost: Vec<String> = entries.iter().filter(is_lost).map(name_of).collect();
-        if lost.is_empty() {
-            return None;
-        }
-        let names = lost[..lost.len().min(NAMED)].join(", ");
-        let more = match lost.len().saturating_sub(NAMED) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        Some(Status::internal(format!(
-            "the keys of this server can't decrypt the secrets {names}{more}: put the keys back that they were sealed with, or \
-             delete them"
-        )))
     }
 
     /// Makes a new key for secrets at rest and seals all of them with it. Returns how many. Stopped half-way, the rest has the

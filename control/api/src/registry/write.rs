@@ -1,6 +1,6 @@
 //! Create and update: from a client's object to a transaction.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Part, Resource, names};
@@ -170,6 +170,7 @@ impl Registry {
             let mut copy = object.clone_if(resource);
             let attempt = copy.as_mut().unwrap_or(&mut object);
             self.allocate(resource, None, attempt, &mut allocation)?;
+            let value = self.inner.parts.codec.encode(resource, &object_key, attempt)?;
             if ctx.dry_run {
                 if self.store().get(&object_key).is_some() {
                     return Err(Status::already_exists(resource, &name));
@@ -178,10 +179,7 @@ impl Registry {
             }
             let mut txn = Txn {
                 compare: vec![Compare::Absent(object_key.clone())],
-                ops: vec![Op::Put(
-                    object_key.clone(),
-                    self.inner.parts.codec.encode(resource, &object_key, attempt)?,
-                )],
+                ops: vec![Op::Put(object_key.clone(), value)],
             };
             txn.compare.extend(guard);
             allocation.into_txn(&mut txn);
@@ -366,8 +364,9 @@ impl Registry {
         mut plan: impl FnMut() -> Result<Plan<A, W>, Status>,
     ) -> Result<Outcome<A, W>, Status> {
         let mut is_current = self.store().is_alone();
+        let mut is_too_large = false;
         for _ in 0..RETRIES {
-            let (txn, what) = match plan() {
+            let (mut txn, what) = match plan() {
                 Ok(Plan::Write(txn, what)) => (txn, what),
                 Ok(Plan::Nothing(answer)) if is_current => return Ok(Outcome::Nothing(answer)),
                 Err(status) if is_current => return Err(status),
@@ -377,8 +376,14 @@ impl Registry {
                     continue;
                 }
             };
+            // An object near the size limit leaves no room for its last state: watchers then get the stored one.
+            if is_too_large && let Some(Op::Delete(_, last)) = txn.ops.first_mut() {
+                *last = None;
+            }
+            let has_last_state = matches!(txn.ops.first(), Some(Op::Delete(_, Some(_))));
             match self.store().commit(txn).await {
                 Ok(committed) => return Ok(Outcome::Written(committed, what)),
+                Err(skiff_store::Error::TooLarge { .. }) if has_last_state => is_too_large = true,
                 Err(skiff_store::Error::Conflict { .. }) => continue,
                 Err(error) => return Err(error.into()),
             }
@@ -417,10 +422,10 @@ impl Registry {
                 warnings,
             }));
         }
+        let value = codec.encode(resource, &object_key, &new)?;
         if ctx.dry_run {
             return Ok(Plan::Nothing(Written::dry(resource, &new, false, warnings)));
         }
-        let value = codec.encode(resource, &object_key, &new)?;
         let mut txn = Txn {
             compare: vec![Compare::At(object_key.clone(), entry.mod_revision)],
             ops: Vec::new(),
@@ -503,6 +508,10 @@ impl Registry {
     ) -> Result<Written, Status> {
         let entry = entry.ok_or_else(|| Status::internal("the store returned no entry for a write"))?;
         let codec = &self.inner.parts.codec;
+        // The entry of a removal may hold the bytes that were stored before.
+        if !is_to_be_removed(resource, &object) {
+            codec.trust(&entry);
+        }
         let bytes = codec.bytes(resource, &entry, entry.mod_revision)?;
         // Somebody will fill in its status soon, and what has been changed once is often changed again.
         let is_kept = !created || resource.subresources.iter().any(|part| part.name == "status");
@@ -656,7 +665,7 @@ fn refuse_new_finalizers(target: &Target<'_>, old: &Value, new: &Value) -> Resul
     if !meta::deleting(old) {
         return Ok(());
     }
-    let known = meta::finalizers(old);
+    let known: HashSet<&str> = meta::finalizers(old).into_iter().collect();
     let added: Vec<String> = meta::finalizers(new)
         .into_iter()
         .filter(|f| !known.contains(f))

@@ -1,10 +1,13 @@
 //! Request bodies: read with a limit, parsed once.
 
+use std::time::Duration;
+
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, header};
 use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use serde_json::Value;
-use skiff_schema::PatchError;
+use skiff_schema::{Literal, PatchError};
 
 use super::{protobuf, query::FieldValidation};
 use crate::status::Status;
@@ -12,15 +15,36 @@ use crate::status::Status;
 /// Largest request body in bytes. Kubernetes: 3 MiB.
 pub const LIMIT: usize = 3 << 20;
 
+/// Largest body of a request that needs no identity, in bytes: a token and a certificate request.
+pub const OPEN_LIMIT: usize = 64 << 10;
+
+/// A request body that has not been read yet, with the limits for reading it.
+pub struct RequestBody {
+    /// The body itself. Proxies pass it on without limits.
+    pub incoming: Incoming,
+    /// In bytes.
+    pub limit: usize,
+    /// For all of it.
+    pub timeout: Duration,
+}
+
 /// Reads a whole body.
 ///
 /// # Errors
-/// 413 over [`LIMIT`], 400 when the client stops in the middle.
-pub async fn read<B>(mut body: B) -> Result<Bytes, Status>
-where
-    B: http_body::Body<Data = Bytes> + Unpin,
-    B::Error: std::fmt::Display,
-{
+/// 413 over the limit, 408 after the timeout, 400 when the client disconnects in the middle.
+pub async fn read(body: RequestBody) -> Result<Bytes, Status> {
+    let timeout = body.timeout;
+    let read = tokio::time::timeout(timeout, collect(body.incoming, body.limit)).await;
+    read.map_err(|_| {
+        Status::new(
+            408,
+            "Timeout",
+            format!("the request body did not arrive within {timeout:?}"),
+        )
+    })?
+}
+
+async fn collect(mut body: Incoming, limit: usize) -> Result<Bytes, Status> {
     let mut first: Option<Bytes> = None;
     let mut joined = BytesMut::new();
     let mut size = 0;
@@ -28,11 +52,11 @@ where
         let frame = frame.map_err(|e| Status::bad_request(format!("error reading the request body: {e}")))?;
         let Ok(data) = frame.into_data() else { continue };
         size += data.remaining();
-        if size > LIMIT {
+        if size > limit {
             return Err(Status::new(
                 413,
                 "RequestEntityTooLarge",
-                format!("Request entity too large: limit is {LIMIT}"),
+                format!("Request entity too large: limit is {limit}"),
             ));
         }
         if joined.is_empty() {
@@ -155,6 +179,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Value, Status> {
         std::str::from_utf8(bytes).map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))?;
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
     serde_saphyr::from_str_with_options(text, options)
+        .map(|Literal(value)| value)
         .map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))
 }
 
@@ -163,7 +188,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Value, Status> {
 /// # Errors
 /// 400 when it does not parse.
 pub fn json(bytes: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(bytes).map_err(|e| Status::bad_request(format!("error decoding JSON: {e}")))
+    skiff_schema::parse_json(bytes).map_err(|e| Status::bad_request(format!("error decoding JSON: {e}")))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! TokenReview (is this token good, whose is it) and TokenRequest (`serviceaccounts/{name}/token`).
 
 use serde_json::{Value, json};
-use skiff_auth::{User, token};
-use skiff_resources::FieldError;
+use skiff_auth::{Attributes, User, token};
+use skiff_resources::{FieldError, value::list};
 
 use crate::{
     registry::{Registry, Target, meta},
@@ -109,6 +109,43 @@ pub(crate) fn request(
     Ok(object)
 }
 
+/// A node gets a token only for an audience that the pod projects, or that RBAC grants the node (Kubernetes,
+/// `ServiceAccountNodeAudienceRestriction`).
+fn check_audiences(
+    registry: &Registry,
+    user: &User,
+    target: &Target<'_>,
+    pod: &Value,
+    audiences: &[String],
+) -> Result<(), Status> {
+    let refuse = |why: &str| Err(Status::forbidden(target.resource, target.name, why));
+    let issuer = registry.tokens().issuer();
+    let audience = match audiences {
+        [] => issuer,
+        [one] => one.as_str(),
+        _ => return refuse("node may only request 0 or 1 audiences"),
+    };
+    let sources = list(pod, "spec.volumes")
+        .iter()
+        .flat_map(|volume| list(volume, "projected.sources"));
+    let mut tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
+    let is_projected = tokens.any(|token| match meta::text(token, &["audience"]) {
+        "" => audience == issuer,
+        named => audience == named,
+    });
+    let what = Attributes {
+        verb: "request-serviceaccounts-token-audience",
+        resource: audience,
+        namespace: target.namespace,
+        name: target.name,
+        ..Attributes::default()
+    };
+    if is_projected || registry.authorize(user, &what).is_allowed() {
+        return Ok(());
+    }
+    refuse(&format!("audience {audience:?} not found in pod spec volume"))
+}
+
 /// Binds a token to a pod, secret or node, so that it ends with it.
 fn bind(
     registry: &Registry,
@@ -125,6 +162,9 @@ fn bind(
         && kind != "Pod"
     {
         return Err(refuse(&format!("node {node} requested token not bound to a pod")));
+    }
+    if user.node().is_some() && uid.is_empty() {
+        return Err(refuse("node requested token with a pod binding without a uid"));
     }
     let find = |plural: &str, namespace: &str| {
         let row = registry
@@ -159,6 +199,9 @@ fn bind(
                 return Err(refuse(
                     "node requested token bound to a pod scheduled on a different node",
                 ));
+            }
+            if user.node().is_some() {
+                check_audiences(registry, user, target, &pod, &request.audiences)?;
             }
             request.pod = Some((name.to_owned(), meta::uid(&pod).to_owned()));
             if let Some(found) = registry.peek("", "nodes", "", node) {

@@ -5,6 +5,7 @@ mod resource;
 pub(crate) mod respond;
 mod route;
 mod shards;
+mod timeouts;
 pub(crate) mod unsent;
 
 use std::{
@@ -18,6 +19,8 @@ use std::{
 pub(crate) use route::Call;
 use route::Peer;
 use shards::Shards;
+pub use timeouts::Timeouts;
+use timeouts::{Activity, Hold};
 
 use hyper::service::service_fn;
 use hyper_util::{
@@ -45,8 +48,6 @@ use crate::{
     watch::Shared,
 };
 
-/// How long a client may take for the TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Clients and members that vanish without a word (no power, no network) are found out within a minute and their connections
 /// ended: who only reads would keep one for ever.
 const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
@@ -97,6 +98,7 @@ pub(crate) struct App {
     pub(crate) audit: Option<Arc<audit::Audit>>,
     pub(crate) stop: CancellationToken,
     shards: Shards,
+    timeouts: Timeouts,
     /// The first objects are there.
     pub(crate) ready: tokio::sync::watch::Receiver<bool>,
 }
@@ -155,6 +157,7 @@ impl Server {
                 .map(Arc::new),
             stop: stop.clone(),
             shards: Shards::start(&dropped).map_err(StartError::Threads)?,
+            timeouts: config.timeouts,
             ready: ready.clone(),
         });
         let mut listeners = Vec::new();
@@ -251,7 +254,7 @@ fn is_spare(stream: &std::net::TcpStream) -> bool {
 }
 
 async fn connection(stream: std::net::TcpStream, peer: SocketAddr, acceptor: TlsAcceptor, app: Arc<App>) {
-    let mut tls = match handshake(stream, &acceptor).await {
+    let mut tls = match handshake(stream, &acceptor, app.timeouts.handshake).await {
         Ok(tls) => Box::new(tls),
         Err(error) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
     };
@@ -271,12 +274,16 @@ async fn connection(stream: std::net::TcpStream, peer: SocketAddr, acceptor: Tls
     app.shards.aside(Box::pin(moved)).await;
 }
 
-async fn handshake(stream: std::net::TcpStream, acceptor: &TlsAcceptor) -> io::Result<TlsStream<TcpStream>> {
+async fn handshake(
+    stream: std::net::TcpStream,
+    acceptor: &TlsAcceptor,
+    timeout: Duration,
+) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::from_std(stream)?;
     let _ = stream.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
     let handshake = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(TLS_BUFFER)));
-    tokio::time::timeout(HANDSHAKE, handshake).await?
+    tokio::time::timeout(timeout, handshake).await?
 }
 
 /// Has the caller's runtime poll a socket, instead of the one that did so far.
@@ -290,12 +297,15 @@ async fn serve(tls: Box<TlsStream<TcpStream>>, remote: Arc<Peer>, app: Arc<App>)
     let peer = remote.address;
     let stop = app.stop.clone();
     let (revoking, key) = (app.clone(), remote.clone());
+    let (timeouts, activity) = (app.timeouts, Activity::new());
+    let requests = activity.clone();
     let service = service_fn(move |request| {
         let (app, remote) = (app.clone(), remote.clone());
+        let mut hold = Hold::new(requests.clone());
         async move {
             // On its own: the room for it would stay with the connection, which a watch keeps for hours.
-            let answer = Box::pin(route::handle(app, request, &remote)).await;
-            Ok::<_, std::convert::Infallible>(answer)
+            let answer = Box::pin(route::handle(app, request, &remote, &mut hold)).await;
+            Ok::<_, std::convert::Infallible>(answer.map(|body| hold.until_end_of(body)))
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
@@ -303,7 +313,7 @@ async fn serve(tls: Box<TlsStream<TcpStream>>, remote: Arc<Peer>, app: Arc<App>)
         .http1()
         .timer(TokioTimer::new())
         .max_buf_size(HTTP1_BUFFER)
-        .header_read_timeout(Duration::from_secs(30));
+        .header_read_timeout(timeouts.request_head);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -311,14 +321,26 @@ async fn serve(tls: Box<TlsStream<TcpStream>>, remote: Arc<Peer>, app: Arc<App>)
         .keep_alive_interval(Duration::from_secs(30));
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(tls), service);
     let mut connection = std::pin::pin!(connection);
-    let ended = tokio::select! {
-        ended = &mut connection => ended,
-        // Watches that go on would tell more to whoever may know nothing any more.
-        () = members::refused(&revoking, key.certificate()) => return,
-        () = stop.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+    let mut is_closing = false;
+    let ended = loop {
+        let period = if is_closing {
+            timeouts.linger
+        } else {
+            timeouts.idle
+        };
+        tokio::select! {
+            ended = &mut connection => break ended,
+            // Watches that go on would tell more to whoever may know nothing any more.
+            () = members::refused(&revoking, key.certificate()) => return,
+            () = stop.cancelled(), if !is_closing => {}
+            () = activity.idle_for(period) => {
+                if is_closing {
+                    return tracing::debug!(%peer, "closed an idle connection");
+                }
+            }
         }
+        connection.as_mut().graceful_shutdown();
+        is_closing = true;
     };
     if let Err(error) = ended {
         tracing::trace!(%peer, %error, "connection ended");

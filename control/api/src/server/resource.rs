@@ -14,7 +14,7 @@ use super::{
     route::Call,
 };
 use crate::{
-    audit,
+    audit, redact,
     registry::{
         self, Binding, DeleteOptions, Patch, PatchFormat, RequestContext, Target, Written, api_version_of,
     },
@@ -154,6 +154,7 @@ fn view(call: &Call, resource: &Resource) -> Result<(Accepted, View), Status> {
     let view = View {
         shape: accepted.shape,
         include: Include::from_query(&call.query)?,
+        redacted: false,
     };
     Ok((accepted, view))
 }
@@ -202,10 +203,13 @@ async fn split(call: Call, resource: &Resource) -> Result<(Parts, Bytes), Status
 }
 
 async fn get(app: &App, call: Call, resource: &'static Resource) -> Result<Response<Body>, Status> {
-    let (accepted, view) = view(&call, resource)?;
+    let (accepted, mut view) = view(&call, resource)?;
     let at_least = parse_version(call.query.get("resourceVersion"))?;
     let object = app.registry.get(&target(&call, resource), at_least).await?;
     let value = || (*app.registry.parse(&object.entry).unwrap_or_default()).clone();
+    if let Some(node) = redact::restricted_node(&app.registry, &call, resource) {
+        view.redacted = value()["spec"]["nodeName"] != node;
+    }
     let bytes = view.object(resource, &object.bytes, value, true);
     let mut answer = Answer::new(200, bytes, accepted);
     answer.warnings = stale(app, at_least);
@@ -224,13 +228,15 @@ fn stale(app: &App, at_least: Option<skiff_store::Revision>) -> Vec<String> {
 const PIECES_FROM: usize = 256 << 10;
 
 async fn list(app: &App, call: Call, resource: &'static Resource) -> Result<Response<Body>, Status> {
-    let (accepted, view) = view(&call, resource)?;
+    let (accepted, mut view) = view(&call, resource)?;
     let options = ListOptions::from_query(&call.query, false)?;
+    view.redacted = redact::applies(&app.registry, &call, resource, &options.field_selector);
     let list = app
         .registry
         .list(resource, &call.info.namespace, &options)
         .await?;
-    let warnings = stale(app, options.resource_version);
+    let mut warnings = stale(app, options.resource_version);
+    warnings.extend(list.warning());
     let headers = call.request.headers();
     if list.item_bytes() >= PIECES_FROM
         && accepted.format == Format::Json
@@ -240,14 +246,14 @@ async fn list(app: &App, call: Call, resource: &'static Resource) -> Result<Resp
         let (size, pieces) = list.into_pieces(&api_version_of(resource), &resource.kind);
         return Ok(respond::warned(respond::pieces(size, pieces), &warnings));
     }
-    let bytes = view.list(&app.registry, resource, &list)?;
+    let bytes = view.list(&app.registry, resource, list)?;
     let mut answer = Answer::new(200, bytes, accepted);
     answer.warnings = warnings;
     Ok(answer.into_response(call.request.headers(), &call.query))
 }
 
 async fn watch(app: &App, call: Call, resource: &'static Resource) -> Result<Response<Body>, Status> {
-    let (accepted, view) = view(&call, resource)?;
+    let (accepted, mut view) = view(&call, resource)?;
     if accepted.format == Format::Yaml {
         return Err(Status::not_acceptable());
     }
@@ -256,6 +262,7 @@ async fn watch(app: &App, call: Call, resource: &'static Resource) -> Result<Res
     if !call.info.name.is_empty() {
         options.field_selector = format!("metadata.name={}", call.info.name);
     }
+    view.redacted = redact::applies(&app.registry, &call, resource, &options.field_selector);
     let namespace = if resource.namespaced {
         call.info.namespace.clone()
     } else {
@@ -439,11 +446,13 @@ async fn delete_collection(
     let (parts, bytes) = split(call, resource).await?;
     let (options, dry) = delete_options(&parts, &bytes)?;
     ctx.dry_run |= dry;
-    let bytes = app
+    let (bytes, warning) = app
         .registry
         .delete_collection(&ctx, resource, &namespace, &list, &options)
         .await?;
-    Ok(Answer::new(200, bytes, parts.accepted).into_response(&parts.headers, &parts.query))
+    let mut answer = Answer::new(200, bytes, parts.accepted);
+    answer.warnings.extend(warning);
+    Ok(answer.into_response(&parts.headers, &parts.query))
 }
 
 async fn review_answer(app: &App, call: Call, resource: &'static Resource) -> Result<Response<Body>, Status> {

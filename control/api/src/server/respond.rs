@@ -13,11 +13,15 @@ use crate::{
         protobuf,
         query::Query,
     },
-    status::Status,
+    status::{Status, clip},
 };
 
 /// Bodies from this size on are compressed when the client can read that. Kubernetes: 128 KiB.
 const GZIP_FROM: usize = 128 << 10;
+
+/// Warnings stop after this many bytes or this many headers: clients refuse a response whose head is too large.
+const WARNING_BYTES: usize = 6 << 10;
+const MOST_WARNINGS: usize = 64;
 
 /// An answer before it is written out.
 pub(crate) struct Answer {
@@ -55,9 +59,20 @@ impl Answer {
 
 /// The response with warnings, which clients show to people.
 pub(crate) fn warned(mut response: Response<Body>, warnings: &[String]) -> Response<Body> {
-    for text in warnings {
-        if let Ok(value) = HeaderValue::from_str(&format!("299 - {}", quote(text))) {
+    let mut room = WARNING_BYTES;
+    for (index, text) in warnings.iter().enumerate() {
+        let is_over = room == 0 || index == MOST_WARNINGS;
+        let text = if is_over {
+            format!("{} more warnings are left out", warnings.len() - index).into()
+        } else {
+            clip(text, WARNING_BYTES / 2)
+        };
+        if let Ok(value) = HeaderValue::from_str(&format!("299 - {}", quote(&text))) {
+            room = room.saturating_sub(value.len());
             response.headers_mut().append(header::WARNING, value);
+        }
+        if is_over {
+            break;
         }
     }
     response

@@ -13,12 +13,17 @@ use super::{
     body::Body,
     resource,
     respond::{self, Answer},
+    timeouts::Hold,
 };
 use crate::{
     audit::Trail,
     authn, authz, health, join,
     members::{self, Certificate},
-    request::{RequestInfo, accept, query::Query},
+    request::{
+        RequestInfo, accept,
+        body::{self, RequestBody},
+        query::Query,
+    },
     status::Status,
     stream,
 };
@@ -32,7 +37,7 @@ pub(crate) struct Call {
     pub(crate) user: Arc<User>,
     /// What the user's certificate is known by.
     pub(crate) certificate: Certificate,
-    pub(crate) request: Request<Incoming>,
+    pub(crate) request: Request<RequestBody>,
 }
 
 /// Who is at the other end of a connection.
@@ -81,7 +86,12 @@ impl Peer {
     }
 }
 
-pub(super) async fn handle(app: Arc<App>, request: Request<Incoming>, peer: &Peer) -> Response<Body> {
+pub(super) async fn handle(
+    app: Arc<App>,
+    request: Request<Incoming>,
+    peer: &Peer,
+    hold: &mut Hold,
+) -> Response<Body> {
     let begun = Instant::now();
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let info = Arc::new(RequestInfo::parse(request.method(), request.uri().path(), &query));
@@ -92,7 +102,16 @@ pub(super) async fn handle(app: Arc<App>, request: Request<Incoming>, peer: &Pee
         .audit
         .as_ref()
         .map(|audit| audit.begin(&info, request.uri(), request.headers(), peer.address));
-    let mut response = match answer(&app, request, info.clone(), row, query, peer, trail.as_ref()).await {
+    let admitted = admit(&app, request, info.clone(), row, query, peer, trail.as_ref());
+    let answered = async {
+        let (call, member) = admitted.await?;
+        // Anonymous users reach resources only through a role that an administrator has bound to them.
+        if call.info.is_resource || !call.user.is_in("system:unauthenticated") {
+            hold.engage();
+        }
+        answer(&app, call, member).await
+    };
+    let mut response = match answered.await {
         Ok(response) => response,
         Err(status) => {
             let headers = accept.into_iter().map(|value| (header::ACCEPT, value));
@@ -119,7 +138,8 @@ pub(super) async fn handle(app: Arc<App>, request: Request<Incoming>, peer: &Pee
     response
 }
 
-async fn answer(
+/// Authenticates and authorizes a request. Returns it with the id of its sender, if that is a member.
+async fn admit(
     app: &Arc<App>,
     mut request: Request<Incoming>,
     info: Arc<RequestInfo>,
@@ -127,7 +147,7 @@ async fn answer(
     query: Query,
     peer: &Peer,
     trail: Option<&Trail>,
-) -> Result<Response<Body>, Status> {
+) -> Result<(Call, Option<u64>), Status> {
     if !*app.ready.borrow() {
         learn_roles(app, &info, &query).await?;
     }
@@ -161,9 +181,15 @@ async fn answer(
     };
     let user = acting_as;
     // Joining nodes have no identity yet: the join token in the body is theirs.
-    if !join::is_open(&info) && !members::is_open(&info) {
+    let is_open = join::is_open(&info) || members::is_open(&info);
+    if !is_open {
         authorize(app, &user, &info, member)?;
     }
+    let request = request.map(|incoming| RequestBody {
+        incoming,
+        limit: if is_open { body::OPEN_LIMIT } else { body::LIMIT },
+        timeout: app.timeouts.request_body,
+    });
     let call = Call {
         info,
         row,
@@ -172,6 +198,10 @@ async fn answer(
         certificate,
         request,
     };
+    Ok((call, member))
+}
+
+async fn answer(app: &Arc<App>, call: Call, member: Option<u64>) -> Result<Response<Body>, Status> {
     if members::is_ours(&call.info) {
         return Box::pin(members::answer(app, call, member)).await;
     }

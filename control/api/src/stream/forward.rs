@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
-use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 use crate::{
+    request::body::RequestBody,
     server::{App, body::Body},
     status::Status,
 };
@@ -48,7 +48,7 @@ pub(super) fn unreachable(peer: &str, why: &dyn std::fmt::Display) -> Status {
 pub(super) async fn send(
     app: &Arc<App>,
     node: &str,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
     path: &str,
 ) -> Result<Response<Body>, Status> {
     let stream = super::open(app, node).await?;
@@ -70,7 +70,7 @@ pub(super) async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: &str,
     host: HeaderValue,
-    mut request: Request<Incoming>,
+    mut request: Request<RequestBody>,
     path: &str,
 ) -> Result<Response<Body>, Status> {
     let unreachable = |why: &dyn std::fmt::Display| unreachable(peer, why);
@@ -96,7 +96,7 @@ pub(super) async fn exchange(
     }
     let ours = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
     let (head, body) = request.into_parts();
-    let mut onward = Request::new(Body::Incoming(body));
+    let mut onward = Request::new(Body::Incoming(body.incoming));
     *onward.method_mut() = head.method;
     *onward.uri_mut() = path
         .parse()

@@ -39,6 +39,25 @@ use crate::{
     status::{Status, qualified},
 };
 
+/// Requires a request to ask for an upgrade to `protocol`, in the version that this server speaks.
+///
+/// # Errors
+/// 400, with both versions if the request names another.
+pub(crate) fn require_upgrade(headers: &http::HeaderMap, protocol: &str) -> Result<(), Status> {
+    let needed = || format!("this path needs an upgrade to {protocol}");
+    match headers
+        .get(http::header::UPGRADE)
+        .and_then(|value| value.to_str().ok())
+    {
+        Some(asked) if asked.eq_ignore_ascii_case(protocol) => Ok(()),
+        Some(asked) => Err(Status::bad_request(format!(
+            "{}, not {asked}: run the same version of skiff on both ends",
+            needed()
+        ))),
+        None => Err(Status::bad_request(needed())),
+    }
+}
+
 /// Whether a sub-resource is served by the node.
 pub(crate) fn is_stream(resource: &Resource, subresource: &str) -> bool {
     resource.group.is_empty()

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use http::{Response, header};
+use http::Response;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::{
@@ -162,16 +162,7 @@ pub(crate) fn accept_tunnel(app: &Arc<App>, mut call: Call) -> Result<Response<B
     let node = tunnel_node(&call.info)
         .ok_or_else(Status::no_such_path)?
         .to_owned();
-    let upgrade = call
-        .request
-        .headers()
-        .get(header::UPGRADE)
-        .and_then(|v| v.to_str().ok());
-    if !upgrade.is_some_and(|u| u.eq_ignore_ascii_case(PROTOCOL)) {
-        return Err(Status::bad_request(format!(
-            "this path needs an upgrade to {PROTOCOL}"
-        )));
-    }
+    super::require_upgrade(call.request.headers(), PROTOCOL)?;
     let upgraded = hyper::upgrade::on(&mut call.request);
     let app = app.clone();
     tokio::spawn(async move {

@@ -76,37 +76,35 @@ impl Form {
         }
     }
 
-    /// Appends what is to be seen of a change, if anything.
-    ///
-    /// # Errors
-    /// When a stored object can't be read.
-    pub(super) fn change(&mut self, out: &mut BytesMut, event: &Event) -> Result<(), Status> {
+    /// Appends what is to be seen of a change, if anything. An unreadable object is in no selection.
+    pub(super) fn change(&mut self, out: &mut BytesMut, event: &Event) {
         let codec = &self.registry.inner.parts.codec;
-        let now = codec.bytes(self.resource, &event.entry, event.revision)?;
+        let read = codec.bytes(self.resource, &event.entry, event.revision);
+        let is_readable = read.is_ok();
+        let now = read.unwrap_or_default();
         let parse_now = || codec.value(&event.entry, event.revision).unwrap_or_default();
         let before = event.previous.as_ref();
-        let (is, was) = if self.selector.is_empty() {
+        let (is, was) = if self.selector.is_empty() && is_readable {
             (!event.deleted, before.is_some())
         } else {
-            let is = !event.deleted && self.selector.matches(self.resource, &now, parse_now);
-            let was = match before {
-                Some(entry) => {
-                    let bytes = codec.bytes(self.resource, entry, entry.mod_revision)?;
-                    let parsed = || codec.value(entry, entry.mod_revision).unwrap_or_default();
-                    self.selector.matches(self.resource, &bytes, parsed)
-                }
-                None => false,
-            };
+            let is = is_readable && !event.deleted && self.selector.matches(self.resource, &now, parse_now);
+            let was = before.is_some_and(|entry| {
+                let parsed = || codec.value(entry, entry.mod_revision).unwrap_or_default();
+                let bytes = codec.bytes(self.resource, entry, entry.mod_revision);
+                bytes.is_ok_and(|bytes| self.selector.matches(self.resource, &bytes, parsed))
+            });
             (is, was)
         };
         let (kind, bytes, value): (_, Bytes, Option<Arc<Value>>) = match (is, was) {
             (true, false) => ("ADDED", now, None),
             (true, true) => ("MODIFIED", now, None),
-            (false, true) if event.deleted => ("DELETED", now, None),
+            (false, true) if event.deleted && is_readable => ("DELETED", now, None),
             (false, true) => {
                 // It left the selection: the last state that was in it, at the revision of the change.
-                let Some(entry) = before else { return Ok(()) };
-                let mut value = (*codec.value(entry, entry.mod_revision)?).clone();
+                let Some(Ok(last)) = before.map(|entry| codec.value(entry, entry.mod_revision)) else {
+                    return;
+                };
+                let mut value = (*last).clone();
                 value["metadata"]["resourceVersion"] = event.revision.to_string().into();
                 (
                     "DELETED",
@@ -114,7 +112,7 @@ impl Form {
                     Some(Arc::new(value)),
                 )
             }
-            (false, false) => return Ok(()),
+            (false, false) => return,
         };
         if self.protobuf && self.view.is_plain() && value.is_none() {
             // Feeds with other selectors or prefixes see the same; what left the selection is this feed's alone.
@@ -131,7 +129,7 @@ impl Form {
                 .watches
                 .frame(key, || frame(true, kind, &bytes));
             out.extend_from_slice(&frame);
-            return Ok(());
+            return;
         }
         let parsed = || (*value.unwrap_or_else(parse_now)).clone();
         let object = self
@@ -139,7 +137,6 @@ impl Form {
             .object(self.resource, &bytes, parsed, !self.headers_sent);
         self.headers_sent = true;
         self.frame(out, kind, &object);
-        Ok(())
     }
 
     /// How far this watcher has come.

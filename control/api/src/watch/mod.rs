@@ -278,12 +278,7 @@ impl Running {
             let events = watch.read_until(next.unwrap_or(Revision::MAX), bytes)?;
             let mut out = BytesMut::new();
             for event in &events {
-                if let Err(status) = self.form.change(&mut out, event) {
-                    tracing::error!(%status, "a stored object can't be read");
-                    self.watch = Err(status);
-                    drop(packer);
-                    return Ok(self.own(out.freeze()));
-                }
+                self.form.change(&mut out, event);
             }
             let until = watch.position();
             let frames = match &mut packer {

@@ -18,7 +18,7 @@ use rcgen::{
     KeyUsagePurpose,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-use skiff_api::{ClusterFacts, Config, Join, JoinError, Server};
+use skiff_api::{ClusterFacts, Config, Join, JoinError, Server, Timeouts};
 use skiff_store::Store;
 
 pub struct Identity {
@@ -73,7 +73,12 @@ impl Cluster {
 
     /// With these addresses of services.
     pub async fn start_with_services(service_cidr: &str) -> anyhow::Result<Self> {
-        Self::start_as(service_cidr, |dir| Store::open(skiff_store::Config::new(dir))).await
+        Self::start_as(
+            service_cidr,
+            |dir| Store::open(skiff_store::Config::new(dir)),
+            |_| {},
+        )
+        .await
     }
 
     /// Starts with a store that is configured otherwise.
@@ -83,17 +88,29 @@ impl Cluster {
             configure(&mut config);
             Store::open(config)
         };
-        Self::start_as("10.96.0.0/24", open).await
+        Self::start_as("10.96.0.0/24", open, |_| {}).await
     }
 
     /// Over a store that is open already.
     pub async fn start_over(store: &Store) -> anyhow::Result<Self> {
-        Self::start_as("10.96.0.0/24", |_| async { Ok(store.clone()) }).await
+        Self::start_over_with(store, |_| {}).await
+    }
+
+    /// The same with a server that is configured otherwise.
+    pub async fn start_over_with(store: &Store, configure: impl FnOnce(&mut Config)) -> anyhow::Result<Self> {
+        Self::start_as("10.96.0.0/24", |_| async { Ok(store.clone()) }, configure).await
+    }
+
+    /// With these timeouts.
+    pub async fn start_with_timeouts(timeouts: Timeouts) -> anyhow::Result<Self> {
+        let open = |dir| Store::open(skiff_store::Config::new(dir));
+        Self::start_as("10.96.0.0/24", open, |config| config.timeouts = timeouts).await
     }
 
     async fn start_as<F: Future<Output = Result<Store, skiff_store::OpenError>>>(
         service_cidr: &str,
         open: impl FnOnce(PathBuf) -> F,
+        configure: impl FnOnce(&mut Config),
     ) -> anyhow::Result<Self> {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::tempdir()?;
@@ -123,7 +140,7 @@ impl Cluster {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let store = open(dir.path().join("store")).await?;
-        let server = Server::start(Config {
+        let mut config = Config {
             store: store.clone(),
             listen: vec![listener],
             tls: Arc::new(tls),
@@ -136,8 +153,10 @@ impl Cluster {
             join: Some(Arc::new(Signs)),
             members: None,
             audit: None,
-        })
-        .await?;
+            timeouts: Timeouts::default(),
+        };
+        configure(&mut config);
+        let server = Server::start(config).await?;
         Ok(Self {
             server,
             store,
@@ -213,6 +232,36 @@ impl Cluster {
     }
 }
 
+/// Writes bytes into a store, past all checks.
+pub async fn put_raw(store: &Store, key: &str, bytes: impl Into<Bytes>) -> anyhow::Result<()> {
+    let value = skiff_store::Value {
+        bytes: bytes.into(),
+        revision_at: None,
+    };
+    let txn = skiff_store::Txn {
+        compare: Vec::new(),
+        ops: vec![skiff_store::Op::Put(key.to_owned().into(), value)],
+    };
+    store.commit(txn).await?;
+    Ok(())
+}
+
+/// Waits for a condition; fails after 30 s.
+pub async fn eventually(
+    what: &str,
+    mut holds: impl AsyncFnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
+    while !holds().await? {
+        anyhow::ensure!(
+            tokio::time::Instant::now() < deadline,
+            "timed out waiting until {what}"
+        );
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    Ok(())
+}
+
 /// A plain HTTP/1.1 client: one connection per request.
 #[derive(Clone)]
 pub struct Client {
@@ -227,18 +276,30 @@ pub struct Answer {
 }
 
 impl Answer {
+    /// The text of all warnings.
+    pub fn warnings(&self) -> String {
+        let warnings = self.headers.get_all("warning").iter();
+        warnings
+            .map(|value| String::from_utf8_lossy(value.as_bytes()))
+            .collect()
+    }
+
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("{e}: {:?}", self.body))
     }
 }
 
 impl Client {
-    pub async fn connect(&self) -> anyhow::Result<hyper::client::conn::http1::SendRequest<Full<Bytes>>> {
+    /// A connection on which nothing has been said yet.
+    pub async fn handshake(&self) -> anyhow::Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>> {
         let tcp = tokio::net::TcpStream::connect(("127.0.0.1", self.port)).await?;
         let name = "127.0.0.1".try_into()?;
-        let tls = tokio_rustls::TlsConnector::from(self.tls.clone())
-            .connect(name, tcp)
-            .await?;
+        let connector = tokio_rustls::TlsConnector::from(self.tls.clone());
+        Ok(connector.connect(name, tcp).await?)
+    }
+
+    pub async fn connect(&self) -> anyhow::Result<hyper::client::conn::http1::SendRequest<Full<Bytes>>> {
+        let tls = self.handshake().await?;
         let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
         tokio::spawn(connection.with_upgrades());
         Ok(sender)

@@ -242,10 +242,11 @@ impl Graph {
                     != (entry.deleting, entry.foreground, entry.orphan)
         });
         let mut concerned = Vec::new();
+        let blocked: HashSet<&Uid> = entry.owners.iter().filter(|o| o.blocks).map(|o| &o.uid).collect();
         for owner in old.iter().flat_map(|old| &*old.owners) {
             state.unlink(&owner.uid, &entry.uid);
             // One that has waited for this object, and need not any more, may go now.
-            let still_blocks = entry.owners.iter().any(|o| o.uid == owner.uid && o.blocks);
+            let still_blocks = blocked.contains(&owner.uid);
             if owner.blocks && !still_blocks && state.entries.get(&owner.uid).is_some_and(|o| o.deleting) {
                 concerned.push(owner.uid.clone());
             }

@@ -8,7 +8,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -109,6 +109,7 @@ impl Controller {
             Ok(found) if found["metadata"]["uid"] == owner.uid.as_str() => Ok(OwnerState::There),
             Ok(_) => Ok(OwnerState::Gone),
             Err(error) if error.code == 404 => Ok(OwnerState::Gone),
+            // An unreadable owner too: the dependent stays, and is looked at again with backoff.
             Err(error) => Err(api_error("get", kind.name, namespace, &owner.name)(error)),
         }
     }
@@ -138,7 +139,8 @@ impl Controller {
     async fn drop_owners(&self, entry: &Entry, gone: &[Uid]) -> Outcome {
         self.edit(entry, |metadata| {
             let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
-            let kept = owners.filter(|o| !gone.iter().any(|g| o["uid"] == g.as_str()));
+            let gone: HashSet<&str> = gone.iter().map(Uid::as_str).collect();
+            let kept = owners.filter(|o| !gone.contains(o["uid"].as_str().unwrap_or_default()));
             json!({"ownerReferences": kept.collect::<Vec<_>>()})
         })
         .await

@@ -51,6 +51,11 @@ impl Error {
         self.api().is_some_and(|e| e.code == 404)
     }
 
+    /// The object is stored, but the API cannot read it.
+    pub fn is_unreadable(&self) -> bool {
+        self.api().is_some_and(|e| e.reason == "StorageReadError")
+    }
+
     /// It exists already.
     pub fn is_already_exists(&self) -> bool {
         self.api()

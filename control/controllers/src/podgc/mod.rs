@@ -99,7 +99,11 @@ impl Controller {
             over.map(|(n, _)| n.clone()).collect()
         };
         for node in missing {
-            if self.client.live::<Node>("", &node).await?.is_none() {
+            let is_gone = match self.client.live::<Node>("", &node).await {
+                Err(error) if error.is_unreadable() => false,
+                live => live?.is_none(),
+            };
+            if is_gone {
                 for key in caches.pods.on_node(&node) {
                     if let Some(pod) = caches.pods.get_key(&key) {
                         self.delete(&pod, Reason::NodeGone).await?;

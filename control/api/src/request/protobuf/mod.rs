@@ -309,7 +309,7 @@ fn value(kind: Kind, wire: Wire<'_>) -> Result<Value, Error> {
                 if let (1, Wire::Bytes(raw)) = (number, wire)
                     && !raw.is_empty()
                 {
-                    value = serde_json::from_slice(raw).map_err(|_| Error::Malformed)?;
+                    value = skiff_schema::parse_json(raw).map_err(|_| Error::Malformed)?;
                 }
             }
             value
