@@ -160,7 +160,8 @@ async fn listeners_are_handed_over_with_who_waits_and_closed_for_all_who_have_th
         .set(service(wanted, Protocol::Tcp, ready(&[backend])))
         .await?;
     let (text, socket) = kept(&from).await?;
-    ensure!(text == format!("FDSTORE=1\nFDNAME={name}"), "{text}");
+    let golden = include_str!("../golden/v1/handover-message.txt");
+    ensure!(text == golden.replace("NAMESPACE_INODE", &name), "{text}");
     let hung_up = || -> Result<bool> {
         let mut polled = [PollFd::new(&socket, PollFlags::empty())];
         rustix::event::poll(&mut polled, Some(&rustix::time::Timespec::default()))?;

@@ -396,4 +396,24 @@ mod tests {
         .await;
         assert!(taken.is_empty());
     }
+
+    #[tokio::test]
+    async fn frames_of_0_1_0_are_read_and_written() {
+        const GOLDEN: &[u8] = include_bytes!("../../tests/golden/v1/packet-stream.bin");
+        let packets = [b"first".to_vec(), vec![7; 300]];
+        let link = link();
+        let (_, taken) = run_against(&link, 64, async |mut far| {
+            let stream = link.carriers.present().unwrap();
+            for packet in &packets {
+                stream.try_send(packet.clone()).unwrap();
+            }
+            link.carriers.heard_directly();
+            let mut sent = vec![0; GOLDEN.len()];
+            far.read_exact(&mut sent).await.unwrap();
+            assert_eq!(sent, GOLDEN);
+            far.write_all(GOLDEN).await.unwrap();
+        })
+        .await;
+        assert_eq!(taken, packets);
+    }
 }
