@@ -222,6 +222,8 @@ fn alone(name: &str) -> Result<bool> {
     let said = String::from_utf8_lossy(&outcome.stderr);
     print!("{}{said}", String::from_utf8_lossy(&outcome.stdout));
     ensure!(outcome.status.success(), "{said}");
+    let has_run = String::from_utf8_lossy(&outcome.stdout).contains(" 1 passed");
+    ensure!(has_run, "there is no test named {name}");
     Ok(false)
 }
 

@@ -180,3 +180,27 @@ async fn connections_of_one_client_leave_room_for_others_at_the_name_server() ->
     ensure!(answer.ends_with(&[10, 42, 0, 1]), "{answer:?}");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_client_that_never_completes_its_question_is_disconnected() -> Result<()> {
+    let dns = name_server().await?;
+    let mut clients = Vec::new();
+    for sent in [&[][..], &[0], &[0, 40, 1]] {
+        let mut client = TcpStream::connect(dns.address()).await?;
+        client.write_all(sent).await?;
+        clients.push(client);
+    }
+    // The clock now jumps to the next timer whenever everything waits; ticks keep it from jumping to the limit at once.
+    tokio::time::pause();
+    let mut ticks = tokio::time::interval(Duration::from_millis(100));
+    let start = tokio::time::Instant::now();
+    for client in &mut clients {
+        loop {
+            tokio::select! {
+                read = client.read_u8() => break ensure!(read.is_err(), "an answer"),
+                _ = ticks.tick() => ensure!(start.elapsed() < Duration::from_secs(60), "still connected"),
+            }
+        }
+    }
+    Ok(())
+}

@@ -77,11 +77,11 @@ pub(super) mod tests {
         (one.unwrap(), accepted.unwrap().0)
     }
 
-    /// From now on nothing gets to a socket: BPF_RET with no byte of a packet. False where the kernel lets only root do that.
+    /// From now on nothing gets to a socket: BPF_RET with no byte of a packet. Reports a skip and returns false where the kernel lets only root do that.
     pub(in crate::relay) fn cut_off(socket: &Socket) -> bool {
         match socket.attach_filter(&[SockFilter::new(6, 0, 0, 0)]) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                eprintln!("skipped: only root may give a socket a filter here");
+                skiff_test_skip::unmet("this kernel lets only root attach a filter to a TCP socket");
                 false
             }
             done => {

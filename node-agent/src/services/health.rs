@@ -163,4 +163,25 @@ mod tests {
         tokio::task::yield_now().await;
         assert!(get(port).await.is_err());
     }
+
+    #[tokio::test]
+    async fn a_client_that_never_completes_its_request_is_disconnected() {
+        let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = free.local_addr().unwrap().port();
+        drop(free);
+        let mut healths = Healths::default();
+        healths.set("default/web", Some((port, 1))).await.unwrap();
+        let mut silent = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let mut partial = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        partial.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
+        // Accepted in order: once this one is answered, the timers of the others run.
+        get(port).await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(PATIENCE).await;
+        tokio::time::resume();
+        for client in [&mut silent, &mut partial] {
+            let read = timeout(PATIENCE, client.read(&mut [0])).await.unwrap();
+            assert!(!matches!(read, Ok(1)));
+        }
+    }
 }

@@ -308,10 +308,8 @@ pub async fn as_root_the_kernel_masquerades_and_leaves_the_host_as_it_was() -> R
     ensure!(state()? == (forwarding, interfaces));
     let tables = std::process::Command::new("nft")
         .args(["list", "tables"])
-        .output();
-    if let Ok(tables) = tables {
-        ensure!(!String::from_utf8_lossy(&tables.stdout).contains("skiff"));
-    }
+        .output()?;
+    ensure!(tables.status.success() && !String::from_utf8_lossy(&tables.stdout).contains("skiff"));
     Ok(())
 }
 

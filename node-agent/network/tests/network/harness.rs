@@ -18,6 +18,14 @@ use nix::{
 /// Name of the test a child is to run.
 const CHOSEN: &str = "SKIFF_NETWORK_TEST";
 
+/// Starts the line with which a child tells the harness why it skipped its test.
+const UNAVAILABLE: &str = "unavailable: ";
+
+/// Marks the running test as skipped, in CI too, for a kernel feature that is missing.
+pub fn unavailable(reason: impl std::fmt::Display) {
+    println!("{UNAVAILABLE}{reason}");
+}
+
 /// What a test does.
 pub type Body = fn() -> Pin<Box<dyn Future<Output = anyhow::Result<()>>>>;
 
@@ -30,6 +38,16 @@ pub enum Need {
     Root,
     /// The program pasta, and a TUN device that it can open.
     Pasta,
+    /// The program nft.
+    Nft,
+    /// Root and the program nft.
+    RootAndNft,
+}
+
+impl Need {
+    fn is_root(self) -> bool {
+        matches!(self, Self::Root | Self::RootAndNft)
+    }
 }
 
 /// A test and its needs.
@@ -58,8 +76,16 @@ pub fn run(tests: &[Test]) -> ExitCode {
     for test in selected {
         count += 1;
         if let Some(reason) = unmet(test) {
-            println!("test {} ... skipped: {reason}", test.name);
-            skipped += 1;
+            if skiff_test_skip::is_ci() {
+                println!(
+                    "test {} ... FAILED: cannot skip with CI=true: {reason}",
+                    test.name
+                );
+                failed += 1;
+            } else {
+                skiff_test_skip::report(test.name, reason);
+                skipped += 1;
+            }
             continue;
         }
         let started = Instant::now();
@@ -73,6 +99,16 @@ pub fn run(tests: &[Test]) -> ExitCode {
             .output()
             .unwrap();
         let passed = outcome.status.success();
+        let said = String::from_utf8_lossy(&outcome.stdout);
+        if let Some(reason) = said
+            .lines()
+            .find_map(|line| line.strip_prefix(UNAVAILABLE))
+            .filter(|_| passed)
+        {
+            skiff_test_skip::report(test.name, reason);
+            skipped += 1;
+            continue;
+        }
         println!(
             "test {} ... {} ({:.1?})",
             test.name,
@@ -99,7 +135,10 @@ pub fn run(tests: &[Test]) -> ExitCode {
 /// Why a test cannot run on this machine.
 fn unmet(test: &Test) -> Option<&'static str> {
     match test.need {
-        Need::Root if !getuid().is_root() => return Some("needs root"),
+        need if need.is_root() && !getuid().is_root() => return Some("needs root"),
+        Need::Nft | Need::RootAndNft if Command::new("nft").arg("--version").output().is_err() => {
+            return Some("needs nft (package nftables)");
+        }
         Need::Pasta if Command::new("pasta").arg("--version").output().is_err() => {
             return Some("needs pasta (package passt)");
         }
@@ -115,7 +154,7 @@ fn unmet(test: &Test) -> Option<&'static str> {
         _ => {}
     }
     let allowed = fs::read_to_string("/proc/sys/user/max_user_namespaces").unwrap_or_default();
-    if test.need != Need::Root && allowed.trim() == "0" {
+    if !test.need.is_root() && allowed.trim() == "0" {
         return Some("needs user namespaces (user.max_user_namespaces is 0)");
     }
     None
@@ -123,7 +162,7 @@ fn unmet(test: &Test) -> Option<&'static str> {
 
 fn child(tests: &[Test], chosen: &str) -> ExitCode {
     let test = tests.iter().find(|test| test.name == chosen).expect("known test");
-    isolate(test.need == Need::Root);
+    isolate(test.need.is_root());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

@@ -68,7 +68,7 @@ fn main() -> ExitCode {
             udp_services_answer_from_the_service_address,
             a_service_without_backends_is_refused_at_once;
         translated:
-            the_kernel_carries_what_pods_of_the_node_have_between_them,
+            the_kernel_carries_what_pods_of_the_node_have_between_them needs Nft,
             a_connection_the_kernel_gave_to_the_wrong_backend_gets_another_one,
             services_go_on_until_the_next_agent_knows_them_all,
             backends_that_keep_silent_or_reset_lose_their_turns,
@@ -83,7 +83,7 @@ fn main() -> ExitCode {
             a_flood_of_outbound_datagrams_from_one_pod_leaves_room_for_others,
             connections_of_one_pod_that_nobody_takes_leave_room_for_others,
             pods_are_kept_from_the_hosts_loopback_and_that_of_others,
-            as_root_the_kernel_masquerades_and_leaves_the_host_as_it_was needs Root,
+            as_root_the_kernel_masquerades_and_leaves_the_host_as_it_was needs RootAndNft,
             pasta_carries_what_leaves_and_is_started_again needs Pasta;
         host:
             as_root_processes_of_the_host_reach_pods_and_services needs Root,

@@ -92,7 +92,10 @@ pub async fn segments_are_large_while_all_they_reach_is_this_node() -> Result<()
         .map_while(|word| word.parse().ok())
         .collect();
     if version < vec![6, 3] {
-        println!("Linux {} knows no large segments", release.trim());
+        harness::unavailable(format!(
+            "needs large segments, which Linux {} lacks",
+            release.trim()
+        ));
         return Ok(());
     }
     let (_dir, network) = start().await?;

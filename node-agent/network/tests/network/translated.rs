@@ -53,11 +53,10 @@ pub async fn the_kernel_carries_what_pods_of_the_node_have_between_them() -> Res
             .args(["list", "ruleset"])
             .output()
     });
-    if let Ok(listed) = listed.await? {
-        ensure!(listed.status.success(), "{listed:?}");
-        let text = String::from_utf8_lossy(&listed.stdout);
-        ensure!(text.contains("10.43.0.10 . 8080 : goto turns-"), "{text}");
-    }
+    let listed = listed.await?.context("run nft")?;
+    ensure!(listed.status.success(), "{listed:?}");
+    let text = String::from_utf8_lossy(&listed.stdout);
+    ensure!(text.contains("10.43.0.10 . 8080 : goto turns-"), "{text}");
     let sent = report.sent;
     ensure!((150..=250).contains(&sent), "{report:?}: ten greetings");
     streams[0].write_all(&[7; 5000]).await?;
