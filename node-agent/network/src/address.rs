@@ -11,6 +11,8 @@ use std::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
+use crate::versioned;
+
 const VERSION: u32 = 1;
 
 /// The addresses of a pod, or of a node among the pods. In words: with a comma between them, as in `status.podIPs` of the
@@ -220,20 +222,11 @@ impl Addresses {
     /// What `file` says for this range; a fresh start when there is no file, or one of another range.
     pub fn load(file: &Path, range: Ipv4Net) -> io::Result<Self> {
         let fresh = Self::new(range);
-        let text = match fs::read(file) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(fresh),
-            Err(error) => return Err(error),
-        };
-        let saved: Self = serde_json::from_slice(&text)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        if saved.version != VERSION {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("version {}", saved.version),
-            ));
-        }
-        Ok(if saved.range == fresh.range { saved } else { fresh })
+        let saved = versioned::read::<Self>(file, VERSION.into()).map_err(|error| {
+            let remedy = "run the skiff version that wrote it, or stop this node's pods and delete it";
+            io::Error::new(io::ErrorKind::InvalidData, format!("{error}; {remedy}"))
+        })?;
+        Ok(saved.filter(|saved| saved.range == fresh.range).unwrap_or(fresh))
     }
 
     /// Replaces `file` in one step. Not synced to disk: after a reboot no pod is left to own an address.
@@ -310,10 +303,32 @@ mod tests {
                 .count(),
             0
         );
-        fs::write(&file, "{").unwrap();
-        assert_eq!(
-            Addresses::load(&file, range).unwrap_err().kind(),
-            io::ErrorKind::InvalidData
+        for (text, problem) in [("{", "is corrupt"), (r#"{"version":2}"#, "format version 2")] {
+            fs::write(&file, text).unwrap();
+            let error = Addresses::load(&file, range).unwrap_err().to_string();
+            assert!(
+                ["addresses.json", problem, "delete it"]
+                    .iter()
+                    .all(|part| error.contains(part)),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn addresses_of_0_1_0_are_read_and_written_back_unchanged() {
+        const GOLDEN: &str = include_str!("../tests/golden/v1/addresses.json");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("addresses.json");
+        fs::write(&file, GOLDEN).unwrap();
+        let loaded = Addresses::load(&file, "10.42.1.0/24".parse().unwrap()).unwrap();
+        assert!(
+            loaded
+                .pods()
+                .map(|(_, address)| address)
+                .eq([Ipv4Addr::new(10, 42, 1, 2)])
         );
+        loaded.save(&file).unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), GOLDEN);
     }
 }

@@ -19,8 +19,10 @@ mod nftables;
 mod node;
 mod pod;
 pub mod policy;
+mod policy_file;
 mod translate;
 mod tunnel;
+pub mod versioned;
 
 use std::{
     collections::HashMap,
@@ -37,6 +39,7 @@ use ipnet::{IpNet, Ipv6Net};
 use netlink::Refused;
 use nftables::Family;
 use parking_lot::RwLock;
+use policy_file::RulesFile;
 use skiff_netns_proxy::{
     Dialer,
     netns::{Hopper, Namespace},
@@ -143,6 +146,7 @@ pub struct PodNetwork {
     between: between::Between,
     /// Shared with what relays outbound connections.
     rules: policy::Shared,
+    rules_file: RulesFile,
     translation: Option<Arc<Translation>>,
 }
 
@@ -171,9 +175,16 @@ impl PodNetwork {
         node.run(move || node::set_up(&for_node, node_address))
             .await
             .map_err(at("enter the node namespace"))??;
-        let kept = policy::load(&config.dir.join(RULES)).unwrap_or_else(|error| {
-            warn!(%error, "relayed connections are allowed until the network policies are known");
-            policy::Rules::new()
+        let attached = addresses
+            .pods()
+            .flat_map(|(_, pod)| config.pod_cidr.pair(pod).all());
+        let (rules_file, kept) = RulesFile::load(&config.dir, attached);
+        let rules = policy::Shared::new(RwLock::new(Arc::new(kept)));
+        let sockets = HoldSockets::open(&node, config.families()).await.inspect_err(|error| {
+            warn!(
+                error = error as &dyn std::error::Error,
+                "cannot hold SYNs: pods' connections are accepted before their destinations have accepted them"
+            );
         });
         let rules = policy::Shared::new(RwLock::new(Arc::new(kept)));
         let egress = Egress::start(&config, &node, &host, &rules).await?;
@@ -205,6 +216,7 @@ impl PodNetwork {
             between: between::Between::new(egress.way() != EgressWay::Sockets),
             egress: tokio::sync::Mutex::new(Some(egress)),
             rules,
+            rules_file,
             translation,
             config,
         };
@@ -342,7 +354,8 @@ impl PodNetwork {
         let rules = Arc::new(rules);
         self.enforce(&rules).await?;
         *self.rules.write() = Arc::clone(&rules);
-        policy::save(&rules, &self.config.dir.join(RULES))
+        self.rules_file
+            .save(&rules)
             .map_err(|source| Error::new("write the rules of network policies", source))
     }
 
@@ -409,7 +422,7 @@ impl PodNetwork {
             .map_err(|source| Error::new("enter the node namespace", source));
         outcome = outcome.and(removed.and_then(|removed| removed));
         *addresses = Addresses::new(self.config.pod_cidr.v4);
-        for file in [ADDRESSES, RULES] {
+        for file in [ADDRESSES, policy_file::NAME, policy_file::UNREADABLE] {
             let forgotten = match std::fs::remove_file(self.config.dir.join(file)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 _ => Ok(()),
@@ -429,9 +442,6 @@ impl PodNetwork {
 
 /// File of the addresses in use, in the network's directory.
 const ADDRESSES: &str = "addresses.json";
-
-/// File of the rules in force, beside it.
-const RULES: &str = "rules.json";
 
 impl Dialer for PodNetwork {
     /// The pod's own namespace; the node's for an address of the cluster that is no pod here (there is no way to it, which

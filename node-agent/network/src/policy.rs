@@ -3,15 +3,14 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
     net::{IpAddr, SocketAddr},
-    path::Path,
     sync::Arc,
 };
 
 use ipnet::IpNet;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+use skiff_netns_proxy::Protocol;
 
 use crate::{
     address::{after, before},
@@ -23,6 +22,7 @@ pub(crate) const TABLE: &str = "skiff-policy";
 
 /// Addresses from the first to the last, both included, of one family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct AddressRange {
     /// First address.
     pub first: IpAddr,
@@ -41,6 +41,7 @@ impl From<IpNet> for AddressRange {
 
 /// Ports of a protocol (`IPPROTO_TCP`, …), both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct PortRange {
     /// Protocol number.
     pub protocol: u8,
@@ -52,6 +53,7 @@ pub struct PortRange {
 
 /// Something that is allowed: these others, on these ports.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Allow {
     /// The addresses at the other end, ascending and apart from each other; none: any.
     pub others: Option<Vec<AddressRange>>,
@@ -61,6 +63,7 @@ pub struct Allow {
 
 /// What a pod may do. A direction that is none is not restricted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct PodRules {
     /// What it may get.
     pub ingress: Option<Vec<Allow>>,
@@ -73,27 +76,6 @@ pub type Rules = BTreeMap<IpAddr, PodRules>;
 
 /// Rules that change while others look at them.
 pub(crate) type Shared = Arc<RwLock<Arc<Rules>>>;
-
-/// The rules that an agent had last, from `file`; none if there is no file.
-///
-/// # Errors
-/// `InvalidData` for what another version may have written.
-pub(crate) fn load(file: &Path) -> io::Result<Rules> {
-    match fs::read(file) {
-        Ok(text) => {
-            serde_json::from_slice(&text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Rules::new()),
-        Err(error) => Err(error),
-    }
-}
-
-/// Replaces `file` in one step. Not synced to disk: after a reboot there are no pods that rules could be for.
-pub(crate) fn save(rules: &Rules, file: &Path) -> io::Result<()> {
-    let temporary = file.with_extension("tmp");
-    fs::write(&temporary, serde_json::to_vec(rules)?)?;
-    fs::rename(&temporary, file)
-}
 
 /// Whether the rules of the sender allow a connection to an address outside of the cluster.
 pub(crate) fn may_leave(rules: &Shared, from: SocketAddr, to: SocketAddr, protocol: libc::c_int) -> bool {
@@ -117,6 +99,22 @@ pub struct Flow {
     pub protocol: u8,
     /// Port of the receiver.
     pub port: u16,
+}
+
+impl Flow {
+    /// Describes a connection that the proxy or the relay is asked to carry.
+    pub fn between(protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> Self {
+        let protocol = match protocol {
+            Protocol::Tcp => libc::IPPROTO_TCP,
+            Protocol::Udp => libc::IPPROTO_UDP,
+        };
+        Self {
+            from: client.ip().to_canonical(),
+            to: backend.ip().to_canonical(),
+            protocol: protocol as u8,
+            port: backend.port(),
+        }
+    }
 }
 
 impl Allow {

@@ -303,11 +303,15 @@ pub async fn a_restarted_agent_begins_with_the_rules_there_were() -> Result<()> 
     network.set_rules(Default::default()).await?;
     greeting(&mut connect().await?).await?;
 
-    // What nobody can read keeps no pod from its network.
+    // An unreadable file denies everything until the policies are known.
     drop(network);
     std::fs::write(dir.path().join("rules.json"), "{")?;
     let network = PodNetwork::start(config(dir.path())).await?;
+    ensure!(!network.allows(flow));
+    ensure!(timeout(Duration::from_millis(200), connect()).await.is_err());
+    network.set_rules(Default::default()).await?;
     ensure!(network.allows(flow));
+    greeting(&mut connect().await?).await?;
     network.destroy().await?;
     ensure!(std::fs::read_dir(dir.path())?.next().is_none(), "no file is left");
     Ok(())
