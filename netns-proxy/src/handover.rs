@@ -8,7 +8,7 @@ use std::{
     collections::HashMap,
     io::{self, IoSlice},
     mem::MaybeUninit,
-    net::{SocketAddr, TcpListener},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
     os::{
         fd::{AsFd, OwnedFd},
         unix::net::UnixDatagram,
@@ -109,6 +109,22 @@ impl Listeners {
             let _ = keeper.send((id, listener));
         }
         Ok(listener)
+    }
+
+    /// Whether connections to `to` reach an inherited socket that no service has taken over yet.
+    pub fn is_unclaimed(&self, namespace: &Namespace, to: SocketAddr) -> bool {
+        let found = self.found.lock();
+        !found.is_empty()
+            && namespace.id().is_ok_and(|id| {
+                let addresses = [
+                    to.ip(),
+                    Ipv4Addr::UNSPECIFIED.into(),
+                    Ipv6Addr::UNSPECIFIED.into(),
+                ];
+                addresses
+                    .into_iter()
+                    .any(|ip| found.contains_key(&(id, SocketAddr::new(ip, to.port()))))
+            })
     }
 
     /// Closes what nobody has asked for, after a while.

@@ -426,6 +426,7 @@ mod tests {
             changed: Some(carrier.changed()),
             pause: parking_lot::Mutex::default(),
             listened: Arc::default(),
+            parked: crate::parking::Parking::default(),
         });
         let addresses = [1, 2].map(|last| SocketAddrV4::new([10, 42, 0, last].into(), 80));
         let backends = addresses.map(|address| Backend {

@@ -6,7 +6,7 @@
 //!
 //! The way of a connection: `port` keeps the listeners that should be there, a `worker` accepts, asks `balance` for a
 //! backend until one takes it, and moves the bytes with `pump`. `udp` does the same for datagrams. What the kernel can carry
-//! by itself never comes here: `kernel`.
+//! by itself never comes here: `kernel`. For pods, the backend is dialled before the listener accepts: `predial`.
 
 pub mod accept;
 mod balance;
@@ -15,7 +15,9 @@ mod handover;
 mod kernel;
 mod metrics;
 pub mod netns;
+pub mod parking;
 mod port;
+mod predial;
 mod pump;
 pub mod relay;
 pub mod remote;
@@ -39,6 +41,7 @@ pub use kernel::{Counts, Failure, Front, Translator, Trouble, Turns};
 pub use metrics::{BackendReport, PortReport};
 use parking_lot::RwLock;
 use port::{Environment, RunningPort, Shared};
+pub use predial::{Predial, Predialer};
 use tokio_util::task::AbortOnDropHandle;
 use worker::Workers;
 
@@ -96,6 +99,7 @@ pub struct Service {
 }
 
 /// Finds the namespace a backend is dialled from: its own for a pod of this node, the host's for anything else.
+#[async_trait::async_trait]
 pub trait Dialer: Send + Sync + 'static {
     /// The namespace to connect from.
     fn namespace(&self, backend: IpAddr) -> Arc<netns::Namespace>;
@@ -113,6 +117,11 @@ pub trait Dialer: Send + Sync + 'static {
     /// Whether `client` may speak to `backend` at all. A connection that may not be is reset, a datagram dropped.
     fn allows(&self, _protocol: Protocol, _client: SocketAddr, _backend: SocketAddr) -> bool {
         true
+    }
+
+    /// Has the node that owns the host address `to` pre-dial for a connection that is about to come from `client`.
+    async fn predial_remote(&self, _client: IpAddr, _to: SocketAddr) -> Predial {
+        Predial::Proceed(None)
     }
 }
 
@@ -165,6 +174,11 @@ impl Proxy {
             ports: RwLock::default(),
             _carrier: task,
         })
+    }
+
+    /// Returns a handle for dialling backends before a client's handshake completes.
+    pub fn predialer(&self) -> Predialer {
+        Predialer(Arc::downgrade(&self.environment))
     }
 
     /// Adds or replaces a service. When this returns, its listeners are there (or gone, for ports without ready

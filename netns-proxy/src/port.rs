@@ -1,10 +1,10 @@
 //! One port of one service: its balancer, and the listeners that should be there.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4},
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Instant,
 };
 
@@ -19,8 +19,10 @@ use crate::{
     kernel::{Carrier, Counts, Front},
     metrics::{BackendReport, PortMetrics, PortReport},
     netns::Namespace,
+    parking::Parking,
+    predial::ClientKey,
     udp,
-    worker::{Listening, Workers},
+    worker::{Dialled, Listening, Workers},
 };
 
 /// What the connections of a port share.
@@ -38,18 +40,23 @@ pub(crate) struct Shared {
     /// Tells it too, when the next pause of a backend ends.
     pub pause: Mutex<Option<AbortOnDropHandle<()>>>,
     pub listened: Arc<Listened>,
+    /// Backend connections whose clients have not been accepted yet.
+    pub parked: Parking<ClientKey, Dialled>,
 }
+
+type ListenerKey = (Protocol, Place, SocketAddr);
 
 /// Where the proxy listens, for all services. No backend is there: a connection to it would come back, and go round for ever.
 #[derive(Debug, Default)]
-pub(crate) struct Listened(RwLock<HashSet<(Protocol, Place, SocketAddr)>>);
+pub(crate) struct Listened(RwLock<HashMap<ListenerKey, Weak<Shared>>>);
 
 impl Listened {
     /// Whether who connects to `to`, from anywhere but a pod, meets the proxy. `is_own`: whether that is an address of the namespace
     /// from which it is done.
     pub fn leads_back(&self, protocol: Protocol, to: SocketAddr, is_own: impl FnOnce() -> bool) -> bool {
         let listened = self.0.read();
-        let is_listened = |place, ip| listened.contains(&(protocol, place, SocketAddr::new(ip, to.port())));
+        let is_listened =
+            |place, ip| listened.contains_key(&(protocol, place, SocketAddr::new(ip, to.port())));
         // A cluster address leads here from everywhere, one of a host only there: each host listens on the external ones of all.
         let of_host = [
             (Place::External, to.ip()),
@@ -59,6 +66,21 @@ impl Listened {
         ];
         is_listened(Place::Node, to.ip())
             || of_host.into_iter().any(|(place, ip)| is_listened(place, ip)) && is_own()
+    }
+
+    /// Finds the port that listens at `to`: a cluster address if `inside`, else an address of this host.
+    pub fn port_at(&self, protocol: Protocol, to: SocketAddr, inside: bool) -> Option<Arc<Shared>> {
+        let listened = self.0.read();
+        let at = |place, ip| listened.get(&(protocol, place, SocketAddr::new(ip, to.port())));
+        let port = if inside {
+            at(Place::Node, to.ip())
+        } else {
+            at(Place::External, to.ip())
+                .or_else(|| at(Place::Host, to.ip()))
+                .or_else(|| at(Place::Host, Ipv4Addr::UNSPECIFIED.into()).filter(|_| to.is_ipv4()))
+                .or_else(|| at(Place::Host, Ipv6Addr::UNSPECIFIED.into()))
+        };
+        port?.upgrade()
     }
 }
 
@@ -189,7 +211,7 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    fn namespace(&self, place: Place) -> &Namespace {
+    pub fn namespace(&self, place: Place) -> &Namespace {
         match place {
             Place::Node => &self.node,
             Place::Host | Place::External => &self.host,
@@ -238,6 +260,7 @@ impl RunningPort {
             changed: environment.carrier.as_ref().map(|carrier| carrier.changed()),
             pause: Mutex::default(),
             listened: Arc::clone(&environment.listened),
+            parked: Parking::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -295,14 +318,24 @@ impl RunningPort {
             if self.listeners.contains_key(&(place, address)) {
                 continue;
             }
+            // Registered before the socket listens, so that no pod is accepted without a pre-dial.
+            let key = (self.shared.protocol, place, address);
+            let own = Arc::downgrade(&self.shared);
+            let is_free = {
+                let mut listened = environment.listened.0.write();
+                listened.entry(key).or_insert_with(|| own.clone()).ptr_eq(&own)
+            };
             match self.listen(environment, place, address).await {
                 Ok(listener) => {
-                    let mut listened = environment.listened.0.write();
-                    listened.insert((self.shared.protocol, place, address));
+                    environment.listened.0.write().insert(key, own);
                     self.listeners.insert((place, address), listener);
                 }
-                Err(error) if outcome.is_ok() => outcome = Err((address, error)),
-                Err(_) => {}
+                Err(error) => {
+                    if is_free {
+                        environment.listened.0.write().remove(&key);
+                    }
+                    outcome = outcome.and(Err((address, error)));
+                }
             }
         }
         outcome
@@ -431,7 +464,9 @@ mod tests {
     fn an_address_of_another_host_leads_there_though_each_host_listens_on_it() {
         let to: SocketAddr = "192.0.2.1:80".parse().unwrap();
         let leads_back = |place, address, is_own| {
-            let listened = Listened(RwLock::new([(Protocol::Tcp, place, address)].into()));
+            let listened = Listened(RwLock::new(
+                [((Protocol::Tcp, place, address), Weak::new())].into(),
+            ));
             listened.leads_back(Protocol::Tcp, to, || is_own)
         };
         for (place, address) in [

@@ -13,81 +13,21 @@ use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, Type};
 use tracing::{debug, warn};
 
-use super::{Command, Entry, Pair, Side, Token, Worker, far};
+use super::{
+    Command, Entry, Pair, Side, Token, Worker,
+    attempt::{Attempt, Client, Dialled, Transport},
+    far,
+};
 use crate::{
     accept::is_exhaustion,
-    balance::Asking,
     metrics::add,
     netns::{KEPT_CLIENT, Namespace, settle},
-    port::{Held, Shared},
-    relay::{LONGEST_CONNECT, abort, has_hung_up},
+    port::Shared,
 };
 
 /// How long one backend may take to accept before the next one is tried. Where there is none, how often is looked whether the client
 /// still waits.
 pub(super) const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
-
-/// Backends tried for one connection.
-const MOST_ATTEMPTS: usize = 8;
-
-/// An accepted connection that looks for a backend.
-pub(super) struct Attempt {
-    pub port: Arc<Shared>,
-    pub client: OwnedFd,
-    pub from: SocketAddr,
-    /// Accepted at a cluster address.
-    inside: bool,
-    begun: Instant,
-    tried: Vec<SocketAddr>,
-    /// The backend being tried.
-    pub held: Option<Held>,
-}
-
-impl Attempt {
-    pub fn new(port: Arc<Shared>, client: OwnedFd, from: SocketAddr, inside: bool) -> Self {
-        Self {
-            port,
-            client,
-            from,
-            inside,
-            begun: Instant::now(),
-            tried: Vec::new(),
-            held: None,
-        }
-    }
-
-    /// The backend took it: the one that holds the count from now on.
-    pub fn taken(&mut self) -> Option<Held> {
-        let held = self.held.take()?;
-        self.port.metrics.connect.observe(self.begun.elapsed());
-        if held.load.has_failed() {
-            self.port.succeeded(&held.load);
-        }
-        Some(held)
-    }
-
-    /// The backend tried did not take it.
-    pub fn refused(&mut self, error: &io::Error) {
-        let Some(held) = self.held.take() else { return };
-        let backend = held.load.address;
-        debug!(service = %self.port.service, %backend, %error, "backend did not take the connection");
-        // A policy, which the backend's node knows, is no fault of the backend's.
-        if error.kind() != io::ErrorKind::PermissionDenied {
-            self.port.failed(backend);
-        }
-        self.tried.push(backend);
-    }
-
-    /// Whether the backend being tried, which has had its [`CONNECT_DEADLINE`], is to be given up. Where nobody is left to stand in for it,
-    /// the client would have nothing of a quick end.
-    pub fn is_late(&self) -> bool {
-        let backend = self.held.as_ref().map(|held| held.load.address);
-        let balancer = self.port.balancer.lock();
-        let is_left = |other| Some(other) != backend && !self.tried.contains(&other);
-        self.begun.elapsed() >= LONGEST_CONNECT
-            || self.tried.len() + 1 < MOST_ATTEMPTS && balancer.loads().any(|load| is_left(load.address))
-    }
-}
 
 /// A connect that did not end at once.
 pub(super) struct Dialling {
@@ -155,20 +95,9 @@ impl Worker {
     /// Tries backends until one takes the connection, is still thinking about it, or none is left.
     pub(super) fn dial(&mut self, mut attempt: Box<Attempt>) {
         loop {
-            let Some(held) = next_backend(&attempt) else {
-                return give_up(&attempt);
+            let Some(backend) = attempt.next_backend() else {
+                return attempt.give_up();
             };
-            let backend = held.load.address;
-            if !attempt
-                .port
-                .dialer
-                .allows(crate::Protocol::Tcp, attempt.from, backend)
-            {
-                // A policy is no fault of the backend's: the balancer learns nothing.
-                attempt.tried.push(backend);
-                continue;
-            }
-            attempt.held = Some(held);
             if let Some(opener) = attempt.port.dialer.remote(backend.ip()) {
                 let mailbox = Arc::clone(self.mailbox());
                 self.runtime.spawn(far::carry(attempt, opener, mailbox));
@@ -239,7 +168,7 @@ impl Worker {
                 // Our own fault, and the next backend would not help.
                 warn!(service = %attempt.port.service, %error, "no descriptor for a backend connection");
                 add(&self.shed, 1);
-                give_up(&attempt);
+                attempt.give_up();
                 return None;
             }
             Err(error) => {
@@ -335,7 +264,7 @@ impl Worker {
             let Some((_, Entry::Dialling(dialling))) = self.entries.get(index as usize) else {
                 continue;
             };
-            if has_hung_up(&dialling.attempt.client) {
+            if dialling.attempt.client.has_left() {
                 drop(self.remove(index));
             } else if dialling.attempt.is_late() {
                 self.refuse(index, &io::ErrorKind::TimedOut.into());
@@ -345,10 +274,28 @@ impl Worker {
         }
     }
 
-    /// Begins to move bytes.
+    /// Goes on with a socket that the backend has accepted.
     pub(super) fn connected(&mut self, mut attempt: Attempt, socket: OwnedFd) {
-        let Some(held) = attempt.taken() else { return };
-        let (index, generation) = self.insert(Entry::Pair(Pair::new(attempt.client, socket, held)));
+        if let Some(dialled) = attempt.taken(Transport::Socket(socket)) {
+            self.join(attempt.client, dialled);
+        }
+    }
+
+    /// Begins to move bytes, or hands a pre-dialled connection over to be parked.
+    pub(super) fn join(&mut self, client: Client, dialled: Dialled) {
+        match (client, dialled.transport) {
+            (Client::Accepted(client), Transport::Socket(socket)) => {
+                self.pair(Pair::new(client, socket, dialled.held))
+            }
+            (Client::Accepted(client), Transport::Stream(stream)) => {
+                self.runtime.spawn(far::move_bytes(client, dialled.held, stream));
+            }
+            (Client::Pending(sender), transport) => drop(sender.send(Dialled { transport, ..dialled })),
+        }
+    }
+
+    fn pair(&mut self, pair: Pair) {
+        let (index, generation) = self.insert(Entry::Pair(pair));
         let Some((_, Entry::Pair(pair))) = self.entries.get(index as usize) else {
             return;
         };
@@ -363,29 +310,4 @@ impl Worker {
             }
         }
     }
-}
-
-/// Picks and counts the next backend; none when all have been tried.
-fn next_backend(attempt: &Attempt) -> Option<Held> {
-    if attempt.tried.len() >= MOST_ATTEMPTS {
-        return None;
-    }
-    let port = &attempt.port;
-    let asking = Asking {
-        client: attempt.from.ip().to_canonical(),
-        inside: attempt.inside,
-    };
-    let load = port
-        .balancer
-        .lock()
-        .pick(asking, &attempt.tried, Instant::now(), &mut rand::rng())?;
-    if !attempt.tried.is_empty() {
-        add(&port.metrics.retries, 1);
-    }
-    Some(Held::new(port, load))
-}
-
-fn give_up(attempt: &Attempt) {
-    add(&attempt.port.metrics.failures, 1);
-    abort(&attempt.client);
 }

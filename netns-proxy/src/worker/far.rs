@@ -1,13 +1,14 @@
 //! Connections to backends of other nodes: whoever knows the way opens them, and a task of the runtime moves the bytes.
 
-use std::{io, net::SocketAddr, sync::Arc, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{io, net::SocketAddr, os::fd::OwnedFd, sync::Arc, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use tokio::{net::TcpStream, time::timeout};
 use tracing::debug;
 
 use super::{
     Command, Mailbox,
-    dial::{Attempt, CONNECT_DEADLINE},
+    attempt::{Attempt, Client, Dialled, Transport},
+    dial::CONNECT_DEADLINE,
 };
 use crate::{
     metrics::add,
@@ -30,8 +31,18 @@ pub(super) async fn carry(mut attempt: Box<Attempt>, opener: Arc<dyn Opener>, wo
     };
     let socket = match opened {
         Ok(Connection::Stream(stream)) => {
-            if let Some(held) = attempt.taken() {
-                move_bytes(*attempt, held, stream).await;
+            match (attempt.taken(Transport::Stream(stream)), attempt.client) {
+                (Some(dialled), Client::Pending(sender)) => drop(sender.send(dialled)),
+                (
+                    Some(Dialled {
+                        held,
+                        transport: Transport::Stream(stream),
+                    }),
+                    Client::Accepted(client),
+                ) => {
+                    move_bytes(client, held, stream).await;
+                }
+                _ => {}
             }
             return;
         }
@@ -47,15 +58,16 @@ async fn open(attempt: &Attempt, opener: &dyn Opener, backend: SocketAddr) -> Op
     loop {
         match timeout(CONNECT_DEADLINE, &mut opening).await {
             Ok(opened) => return Some(opened),
-            Err(_) if has_hung_up(&attempt.client) => return None,
+            Err(_) if attempt.client.has_left() => return None,
             Err(_) if attempt.is_late() => return Some(Err(io::ErrorKind::TimedOut.into())),
             Err(_) => {}
         }
     }
 }
 
-async fn move_bytes(attempt: Attempt, held: Held, stream: Box<dyn RemoteStream>) {
-    let client = match TcpStream::from_std(attempt.client.into()) {
+/// Carries a connection to its end.
+pub(super) async fn move_bytes(client: OwnedFd, held: Held, stream: Box<dyn RemoteStream>) {
+    let client = match TcpStream::from_std(client.into()) {
         Ok(client) => client,
         Err(error) => {
             debug!(%error, "a connection can't be watched");

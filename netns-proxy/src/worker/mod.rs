@@ -8,7 +8,10 @@
 //! ```
 //! A connect within the machine is over when connect(2) returns, so the common way has no wait before the bytes do. A
 //! worker enters the namespaces of pods itself: it lives in the node's, which it may enter again.
+//!
+//! A pre-dial (`crate::predial`) takes the same steps from "pick a backend" on, and ends with a connection to be parked.
 
+mod attempt;
 mod dial;
 mod far;
 mod pair;
@@ -34,7 +37,7 @@ use rustix::{
     time::Timespec,
 };
 use slab::Slab;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, warn};
 
 use crate::{
@@ -43,8 +46,11 @@ use crate::{
     metrics::add,
     netns::Namespace,
     port::Shared,
+    predial::ClientKey,
 };
-use dial::{Attempt, Dialling};
+pub(crate) use attempt::Dialled;
+use attempt::{Attempt, Client};
+use dial::Dialling;
 use pair::Pair;
 
 /// A worker's stack: nothing here recurses, and scratch buffers are on the heap.
@@ -73,8 +79,8 @@ enum Command {
         id: u32,
         _done: mpsc::Sender<()>,
     },
-    /// A connection from a busier worker, its backend not yet chosen.
-    Accepted(Box<Attempt>),
+    /// A connection from a busier worker, or a pre-dial.
+    Serve(Box<Attempt>),
     /// The socket for an attempt, made in a namespace that workers don't enter.
     Made(Box<Attempt>, io::Result<OwnedFd>),
     /// Another node was asked for a connection: a socket, or why not.
@@ -173,6 +179,20 @@ impl Workers {
         drop(done);
         // Ends when every worker has dropped its sender.
         let _ = all_done.recv().await;
+    }
+
+    /// Connects to a backend of `port` for a client that has not been accepted yet. The sender is dropped if none takes it.
+    pub fn predial(&self, port: &Arc<Shared>, from: SocketAddr, inside: bool) -> oneshot::Receiver<Dialled> {
+        let (sender, dialled) = oneshot::channel();
+        let attempt = Attempt::new(Arc::clone(port), Client::Pending(sender), from, inside);
+        if let Some(least) = self
+            .mailboxes
+            .iter()
+            .min_by_key(|mailbox| mailbox.load.load(Relaxed))
+        {
+            least.post(Command::Serve(Box::new(attempt)));
+        }
+        dialled
     }
 
     /// Connections closed unserved for want of descriptors.
@@ -403,7 +423,7 @@ impl Worker {
                         handover::close(&listener.socket);
                     }
                 }
-                Command::Accepted(attempt) => self.dial(attempt),
+                Command::Serve(attempt) => self.serve(attempt),
                 Command::Made(attempt, socket) => self.connect_made(attempt, socket),
                 Command::Opened(attempt, Ok(socket)) => self.connected(*attempt, socket),
                 Command::Opened(mut attempt, Err(error)) => {
@@ -444,6 +464,7 @@ impl Worker {
                 }
             };
             if let Some(from) = from.and_then(|from| SocketAddr::try_from(from).ok()) {
+                let client = Client::Accepted(client);
                 let attempt = Attempt::new(Arc::clone(&listener.port), client, from, listener.inside);
                 self.take(Box::new(attempt));
             }
@@ -457,10 +478,23 @@ impl Worker {
         let own = self.mailbox().load.load(Relaxed);
         let least = self.mailboxes.iter().min_by_key(|other| other.load.load(Relaxed));
         match least {
-            Some(other) if other.load.load(Relaxed) + IMBALANCE < own => {
-                other.post(Command::Accepted(attempt))
-            }
-            _ => self.dial(attempt),
+            Some(other) if other.load.load(Relaxed) + IMBALANCE < own => other.post(Command::Serve(attempt)),
+            _ => self.serve(attempt),
+        }
+    }
+
+    /// Joins an accepted client with the connection that was pre-dialled for it, or else dials.
+    fn serve(&mut self, attempt: Box<Attempt>) {
+        let parked = match attempt.client {
+            Client::Accepted(_) => attempt
+                .port
+                .parked
+                .claim(ClientKey::new(attempt.from, attempt.inside)),
+            Client::Pending(_) => None,
+        };
+        match parked {
+            Some(dialled) => self.join(attempt.client, dialled),
+            None => self.dial(attempt),
         }
     }
 

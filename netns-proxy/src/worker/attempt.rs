@@ -1,0 +1,143 @@
+//! One client's search for a backend.
+
+use std::{io, net::SocketAddr, os::fd::OwnedFd, sync::Arc, time::Instant};
+
+use tokio::sync::oneshot;
+use tracing::debug;
+
+use crate::{
+    balance::Asking,
+    metrics::add,
+    port::{Held, Shared},
+    relay::{LONGEST_CONNECT, abort, has_hung_up},
+    remote::RemoteStream,
+};
+
+/// Backends tried for one connection.
+const MOST_ATTEMPTS: usize = 8;
+
+/// The client that a backend is dialled for.
+pub(super) enum Client {
+    /// Its handshake is complete.
+    Accepted(OwnedFd),
+    /// Its SYN is held until a connection is sent here.
+    Pending(oneshot::Sender<Dialled>),
+}
+
+impl Client {
+    pub fn has_left(&self) -> bool {
+        match self {
+            Self::Accepted(socket) => has_hung_up(socket),
+            Self::Pending(sender) => sender.is_closed(),
+        }
+    }
+}
+
+/// A connection that a backend has accepted.
+pub(crate) struct Dialled {
+    pub(super) held: Held,
+    pub(super) transport: Transport,
+}
+
+/// The proxy's end of a connection to a backend.
+pub(super) enum Transport {
+    Socket(OwnedFd),
+    /// Relayed by the backend's node.
+    Stream(Box<dyn RemoteStream>),
+}
+
+/// A client that looks for a backend.
+pub(super) struct Attempt {
+    pub port: Arc<Shared>,
+    pub client: Client,
+    pub from: SocketAddr,
+    /// It connects to a cluster address.
+    pub inside: bool,
+    begun: Instant,
+    tried: Vec<SocketAddr>,
+    /// The backend being tried.
+    pub held: Option<Held>,
+}
+
+impl Attempt {
+    pub fn new(port: Arc<Shared>, client: Client, from: SocketAddr, inside: bool) -> Self {
+        Self {
+            port,
+            client,
+            from,
+            inside,
+            begun: Instant::now(),
+            tried: Vec::new(),
+            held: None,
+        }
+    }
+
+    /// Records that the backend being tried has accepted.
+    pub fn taken(&mut self, transport: Transport) -> Option<Dialled> {
+        let held = self.held.take()?;
+        self.port.metrics.connect.observe(self.begun.elapsed());
+        if held.load.has_failed() {
+            self.port.succeeded(&held.load);
+        }
+        Some(Dialled { held, transport })
+    }
+
+    /// The backend tried did not take it.
+    pub fn refused(&mut self, error: &io::Error) {
+        let Some(held) = self.held.take() else { return };
+        let backend = held.load.address;
+        debug!(service = %self.port.service, %backend, %error, "backend did not take the connection");
+        // A policy, which the backend's node knows, is no fault of the backend's.
+        if error.kind() != io::ErrorKind::PermissionDenied {
+            self.port.failed(backend);
+        }
+        self.tried.push(backend);
+    }
+
+    /// Whether the backend being tried, which has had its second, is to be given up. Where nobody is left to stand in for it,
+    /// the client would have nothing of a quick end.
+    pub fn is_late(&self) -> bool {
+        let backend = self.held.as_ref().map(|held| held.load.address);
+        let balancer = self.port.balancer.lock();
+        let is_left = |other| Some(other) != backend && !self.tried.contains(&other);
+        self.begun.elapsed() >= LONGEST_CONNECT
+            || self.tried.len() + 1 < MOST_ATTEMPTS && balancer.loads().any(|load| is_left(load.address))
+    }
+
+    /// Picks and counts the next backend that policies allow; none when all have been tried.
+    pub fn next_backend(&mut self) -> Option<SocketAddr> {
+        let port = &self.port;
+        let asking = Asking {
+            client: self.from.ip().to_canonical(),
+            inside: self.inside,
+        };
+        while self.tried.len() < MOST_ATTEMPTS {
+            let load = port
+                .balancer
+                .lock()
+                .pick(asking, &self.tried, Instant::now(), &mut rand::rng())?;
+            if !self.tried.is_empty() {
+                add(&port.metrics.retries, 1);
+            }
+            let held = Held::new(port, load);
+            let backend = held.load.address;
+            if port.dialer.allows(crate::Protocol::Tcp, self.from, backend) {
+                self.held = Some(held);
+                return Some(backend);
+            }
+            // A policy is no fault of the backend's: the balancer learns nothing.
+            self.tried.push(backend);
+        }
+        None
+    }
+
+    /// Counts the failure. The client is refused when the attempt is dropped.
+    pub fn give_up(&self) {
+        add(&self.port.metrics.failures, 1);
+        match &self.client {
+            Client::Accepted(socket) => abort(socket),
+            // Connections are counted at accept(2), which this one will not reach.
+            Client::Pending(_) => add(&self.port.metrics.connections, 1),
+        }
+    }
+}
