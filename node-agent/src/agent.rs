@@ -350,6 +350,7 @@ async fn try_bring_up(
             agent.proxy.get_or_init(|| Arc::new(proxy))
         }
     };
+    network.set_predialer(proxy.predialer());
     let listen = SocketAddr::new(IpAddr::V4(agent.config.cluster_dns), 53);
     let dns = dns::Dns::start(dns::Config {
         domain: agent.config.cluster_domain.clone(),

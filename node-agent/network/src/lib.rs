@@ -7,11 +7,13 @@
 //!
 //! The way in: [`PodNetwork::start`] makes or finds the node namespace (`node`), [`PodNetwork::attach`] connects a pod
 //! (`pod`, with an address from `address`), `egress` carries what leaves the cluster, `tunnel` what goes to other nodes.
+//! `hold` keeps a pod's connect(2) waiting until its real destination has accepted.
 
 mod address;
 mod announce;
 mod between;
 mod egress;
+mod hold;
 mod link;
 mod log;
 mod netlink;
@@ -25,7 +27,7 @@ mod tunnel;
 pub mod versioned;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::OwnedFd,
@@ -35,20 +37,23 @@ use std::{
 
 use address::Addresses;
 use egress::Egress;
+use hold::{Hold, HoldSockets};
 use ipnet::{IpNet, Ipv6Net};
 use netlink::Refused;
 use nftables::Family;
 use parking_lot::RwLock;
 use policy_file::RulesFile;
 use skiff_netns_proxy::{
-    Dialer,
+    Dialer, Predialer, Protocol,
     netns::{Hopper, Namespace},
 };
+use tokio::sync::watch;
 use tracing::warn;
 
 pub use address::{DualRange, PodAddress};
 pub use between::public_key;
-pub use egress::{Way as EgressWay, metrics};
+pub use egress::Way as EgressWay;
+pub use hold::HostAddresses;
 pub use node::mount_point;
 pub use translate::Translation;
 pub use tunnel::{Kind as TunnelKind, Peer};
@@ -59,6 +64,11 @@ pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 /// Addresses of a link, which are routed nowhere.
 const LINK_LOCAL: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
+
+/// Returns the counts of connections and SYNs that were not served, in Prometheus text format.
+pub fn metrics() -> String {
+    egress::metrics() + &hold::metrics()
+}
 
 /// How to build the network.
 #[derive(Clone, Debug)]
@@ -148,6 +158,9 @@ pub struct PodNetwork {
     rules: policy::Shared,
     rules_file: RulesFile,
     translation: Option<Arc<Translation>>,
+    /// `None` if the kernel cannot hold SYNs.
+    hold: Option<Hold>,
+    proxy: watch::Sender<Option<Predialer>>,
 }
 
 impl PodNetwork {
@@ -186,8 +199,12 @@ impl PodNetwork {
                 "cannot hold SYNs: pods' connections are accepted before their destinations have accepted them"
             );
         });
-        let rules = policy::Shared::new(RwLock::new(Arc::new(kept)));
-        let egress = Egress::start(&config, &node, &host, &rules).await?;
+        let groups = sockets.as_ref().ok().map(|sockets| sockets.groups);
+        let egress = Egress::start(&config, &node, &host, &rules, groups).await?;
+        let proxy = watch::Sender::new(None);
+        let hold = sockets
+            .ok()
+            .map(|sockets| Hold::start(sockets, &config, &egress, proxy.subscribe()));
         let pods = Pods::default();
         let ranges = [config.pod_cidr.v4, config.cluster_cidr.v4];
         let started = Translation::start(&node, ranges, &rules, Arc::clone(&pods));
@@ -218,6 +235,8 @@ impl PodNetwork {
             rules,
             rules_file,
             translation,
+            hold,
+            proxy,
             config,
         };
         let kept = Arc::clone(&network.rules.read());
@@ -241,6 +260,25 @@ impl PodNetwork {
     /// What has the kernel carry connections to services; none where the kernel can't.
     pub fn translation(&self) -> Option<Arc<Translation>> {
         self.translation.clone()
+    }
+
+    /// Names the proxy that dials backends for pods' held SYNs. Until this is called, SYNs to service addresses stay unanswered
+    /// unless the kernel translates them.
+    pub fn set_predialer(&self, proxy: Predialer) {
+        self.proxy.send_replace(Some(proxy));
+    }
+
+    /// Returns the proxy named by [`PodNetwork::set_predialer`].
+    pub fn predialer(&self) -> Option<Predialer> {
+        self.proxy.borrow().clone()
+    }
+
+    /// Replaces one list of the addresses at which a node's proxy may listen (node ports, host ports, external addresses). A pod's
+    /// SYN to one of them is held until that proxy has a backend.
+    pub async fn set_host_addresses(&self, origin: HostAddresses, addresses: BTreeSet<IpAddr>) {
+        if let Some(hold) = &self.hold {
+            hold.set_hosts(&self.node, origin, addresses).await;
+        }
     }
 
     /// How pods reach the world; IPv6 always through sockets.
@@ -452,5 +490,11 @@ impl Dialer for PodNetwork {
             None if self.config.is_inside(backend) => self.node(),
             None => self.host(),
         }
+    }
+
+    fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
+        // Whoever is on the node reaches its pods, as its probes do.
+        client.ip().to_canonical().is_loopback()
+            || self.allows(policy::Flow::between(protocol, client, backend))
     }
 }

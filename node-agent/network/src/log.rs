@@ -1,7 +1,7 @@
 //! Packets that rules show to us (nfnetlink_log). Source of the numbers: linux/netfilter/nfnetlink_log.h.
 //!
 //! The node namespace is ours, and so are the numbers of its groups: `translate` has the first ones, echo requests to the world those from
-//! [`ECHO_REQUESTS`] on.
+//! [`ECHO_REQUESTS`] on, held SYNs those from [`HELD_SYNS`] on.
 
 use std::{
     collections::VecDeque,
@@ -22,6 +22,12 @@ const CONFIG: u16 = 1;
 
 /// Echo requests that leave the cluster: a group for each family, in the order of their numbers.
 pub(crate) const ECHO_REQUESTS: u16 = 16;
+
+/// The first group for SYNs that `hold` answers.
+pub(crate) const HELD_SYNS: u16 = 32;
+
+/// Receive buffer of a socket; the kernel caps it at `net.core.rmem_max`.
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// A packet that was seen.
 #[derive(Clone, Debug)]
@@ -70,6 +76,8 @@ impl Log {
         const COPY_PACKET: u8 = 2;
         let what = "listen to logged packets";
         let mut socket = Netlink::open(NETLINK_NETFILTER).map_err(Refused::of(what))?;
+        rustix::net::sockopt::set_socket_recv_buffer_size(&socket, BUFFER_BYTES)
+            .map_err(|error| Refused::of(what)(error.into()))?;
         let copied = [&copied_bytes.to_be_bytes()[..], &[COPY_PACKET, 0]].concat();
         for &group in groups {
             let ask = |attributes: Attributes| {

@@ -2,6 +2,7 @@
 //!
 //! Source of the numbers: linux/netfilter/nf_tables.h, linux/netfilter/nfnetlink.h.
 
+mod holding;
 mod translation;
 
 use std::{
@@ -12,6 +13,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 
+pub(crate) use holding::{replace_owned, try_out};
 pub(crate) use translation::{Changes, Counter, Direction, Key, counters, take_spans};
 
 use crate::{
@@ -71,7 +73,7 @@ const FIB_SOURCE_AND_INTERFACE: u32 = 1 | 8;
 const FIB_RESULT_INTERFACE: u32 = 1;
 
 /// What a table looks at. A chain sees packets of its own family only.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Family {
     V4,
     V6,
@@ -168,20 +170,25 @@ pub(crate) enum Hook {
     DestinationNat,
     /// What is routed, before [`Hook::Forward`].
     EarlyForward,
+    /// Routed packets, after [`Hook::Forward`].
+    LateForward,
+    /// Packets for sockets of the namespace: priority and type of `filter`.
+    Input,
 }
 
 impl Hook {
     fn kind(self) -> &'static str {
         match self {
-            Self::Raw | Self::Prerouting | Self::Forward | Self::EarlyForward => "filter",
             Self::SourceNat | Self::DestinationNat => "nat",
+            _ => "filter",
         }
     }
 
     fn number(self) -> u32 {
         match self {
             Self::Raw | Self::Prerouting | Self::DestinationNat => 0,
-            Self::Forward | Self::EarlyForward => 2,
+            Self::Input => 1,
+            Self::Forward | Self::EarlyForward | Self::LateForward => 2,
             Self::SourceNat => 4,
         }
     }
@@ -192,7 +199,8 @@ impl Hook {
             Self::Prerouting => -150,
             Self::DestinationNat => -100,
             Self::EarlyForward => -5,
-            Self::Forward => 0,
+            Self::Forward | Self::Input => 0,
+            Self::LateForward => 5,
             Self::SourceNat => 100,
         }
     }
@@ -467,6 +475,11 @@ fn message(
 
 /// Runs `changes` as one transaction in the calling thread's namespace: all or nothing.
 fn transact(changes: Vec<Request>) -> Result<(), Refused> {
+    let mut netlink = Netlink::netfilter().map_err(Refused::of("open netlink for nftables"))?;
+    transact_on(&mut netlink, changes)
+}
+
+fn transact_on(netlink: &mut Netlink, changes: Vec<Request>) -> Result<(), Refused> {
     let mark = |kind: u16| Request {
         what: "change nftables".into(),
         kind,
@@ -476,10 +489,6 @@ fn transact(changes: Vec<Request>) -> Result<(), Refused> {
     let mut requests = vec![mark(BATCH_BEGIN)];
     requests.extend(changes);
     requests.push(mark(BATCH_END));
-    let mut netlink = Netlink::netfilter().map_err(|source| Refused {
-        what: "open netlink for nftables".into(),
-        source,
-    })?;
     netlink.execute(&requests, |_| false)
 }
 
@@ -501,11 +510,12 @@ fn remove_requests(name: &str, family: Family) -> [Request; 2] {
 
 /// Puts `tables` in place of those of their names and families in the calling thread's namespace, in one step.
 pub(crate) fn replace(tables: &[Table<'_>]) -> Result<(), Refused> {
-    transact(tables.iter().flat_map(table_requests).collect())
+    let requests = |table: &Table<'_>| fill(Changes::anew_in(table.family, table.name), table);
+    transact(tables.iter().flat_map(requests).collect())
 }
 
-fn table_requests(table: &Table<'_>) -> Vec<Request> {
-    let mut changes = Changes::anew_in(table.family, table.name);
+/// Adds the sets and chains of `table` to the changes that create it.
+fn fill(mut changes: Changes<'_>, table: &Table<'_>) -> Vec<Request> {
     for set in &table.sets {
         changes = changes.set(set);
     }

@@ -230,7 +230,7 @@ fn meant_clients(service: &Service) -> Option<Vec<RangeInclusive<IpAddr>>> {
 }
 
 /// Addresses from outside: external IPs, and those of the load balancer.
-fn external_addresses(service: &Service) -> Vec<IpAddr> {
+pub(super) fn external_addresses(service: &Service) -> Vec<IpAddr> {
     let spec = service.spec.iter();
     let declared = spec.flat_map(|spec| spec.external_ips.iter().flatten());
     let mut seen = BTreeSet::new();

@@ -27,6 +27,7 @@ use skiff_netns_proxy::{
     PortReport, Proxy,
     dns::{Dns, ServiceRecord},
 };
+use skiff_pod_network::HostAddresses;
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -237,6 +238,11 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
             // In one step: a name that is missing would be taken for one that does not exist.
             outputs.dns.replace(known.records());
         }
+        if let Some(network) = agent.network_now().filter(|_| is_first || !dirty.is_empty()) {
+            network
+                .set_host_addresses(HostAddresses::Services, known.host_addresses())
+                .await;
+        }
         for name in std::mem::take(&mut dirty) {
             let listening = carry_over(&agent, &known, &name, &outputs, &mut made).await;
             retries.note(&name, listening, tokio::time::Instant::now());
@@ -322,6 +328,15 @@ impl Known {
             .into_iter()
             .flat_map(BTreeMap::values)
             .collect()
+    }
+
+    /// This host's addresses and the external addresses of all services.
+    fn host_addresses(&self) -> BTreeSet<IpAddr> {
+        let external = self
+            .services
+            .values()
+            .flat_map(|service| convert::external_addresses(service));
+        external.chain(self.place.addresses.iter().copied()).collect()
     }
 
     /// What DNS says of all services.

@@ -44,6 +44,7 @@ async fn serve(dir: &Path, pods: &[&str]) -> Result<()> {
             .map(|translation| translation as Arc<dyn Translator>),
         handover: Handover::default(),
     })?;
+    network.set_predialer(proxy.predialer());
     for pod in pods {
         let (name, netns) = pod.split_once('=').context("POD=NETNS")?;
         let address = network.attach(name, File::open(netns)?.into()).await?.v4;

@@ -16,9 +16,10 @@ use ipnet::Ipv4Net;
 use netlink_packet_route::address::AddressScope;
 use skiff_netns_proxy::netns::Namespace;
 
-use super::TABLE;
+use super::{TABLE, table};
 use crate::{
     Config, Error,
+    hold::Groups,
     link::{self, Route},
     nftables::{self, Chain, Family, Hook, Rule, Table},
 };
@@ -113,9 +114,14 @@ impl Masquerade {
     }
 
     /// Sets it up, or takes over what an earlier agent set up. A failure leaves nothing behind.
-    pub async fn start(config: &Config, node: &Arc<Namespace>, host: &Arc<Namespace>) -> Result<Self, Error> {
+    pub async fn start(
+        config: &Config,
+        node: &Arc<Namespace>,
+        host: &Arc<Namespace>,
+        hold: Option<Groups>,
+    ) -> Result<Self, Error> {
         let masquerade = Self::of(config);
-        match masquerade.set_up(node, host).await {
+        match masquerade.set_up(node, host, hold).await {
             Ok(()) => Ok(masquerade),
             Err(error) => {
                 // The first failure is the one to tell.
@@ -125,7 +131,12 @@ impl Masquerade {
         }
     }
 
-    async fn set_up(&self, node: &Arc<Namespace>, host: &Arc<Namespace>) -> Result<(), Error> {
+    async fn set_up(
+        &self,
+        node: &Arc<Namespace>,
+        host: &Arc<Namespace>,
+        hold: Option<Groups>,
+    ) -> Result<(), Error> {
         let at = |operation: &'static str| move |source| Error::new(operation, source);
         let firewall = host.run(nftables::forwarding_is_dropped).await;
         if firewall
@@ -166,7 +177,7 @@ impl Masquerade {
         .map_err(at("enter the host namespace"))??;
 
         let names = self.names.clone();
-        node.run(move || lead_out(UPLINK, &names))
+        node.run(move || lead_out(UPLINK, &names, hold))
             .await
             .map_err(at("enter the node namespace"))??;
         Ok(link::wait_until_running(host, &self.names.host).await?)
@@ -196,7 +207,7 @@ impl Masquerade {
 }
 
 /// Leads what is for the world out of the calling thread's namespace, the node's, by an interface there, masqueraded.
-pub(super) fn lead_out(interface: &str, names: &Names) -> Result<(), Error> {
+pub(super) fn lead_out(interface: &str, names: &Names, hold: Option<Groups>) -> Result<(), Error> {
     let index = link::index_of(interface)?;
     let default = Route {
         device: Some(index),
@@ -211,12 +222,8 @@ pub(super) fn lead_out(interface: &str, names: &Names) -> Result<(), Error> {
         default.request(),
     ])?;
     let ours = Rule::new().out_by(interface).masquerade();
-    Ok(nftables::replace(&[Table {
-        name: TABLE,
-        family: Family::V4,
-        sets: Vec::new(),
-        chains: vec![Chain::at(Hook::SourceNat, "postrouting", vec![ours])],
-    }])?)
+    let postrouting = Chain::at(Hook::SourceNat, "postrouting", vec![ours]);
+    Ok(nftables::replace(&[table(Family::V4, postrouting, hold)])?)
 }
 
 /// The host interfaces of all networks on this host.

@@ -25,20 +25,21 @@ use std::{
 
 use ipnet::Ipv4Net;
 use netlink_packet_route::route::RouteType;
-use skiff_netns_proxy::{netns::Namespace, share::Shares};
+use skiff_netns_proxy::netns::Namespace;
 use socket2::Socket;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use crate::{
     Config, DualRange, Error, GATEWAY,
+    hold::Groups,
     link::{self, LOOPBACK, Route},
     netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
     policy,
 };
 
-pub use tcp::metrics;
+pub(crate) use tcp::{Outbound, metrics};
 
 const TABLE: &str = "skiff";
 
@@ -70,6 +71,7 @@ pub(crate) struct Egress {
     families: &'static [Family],
     /// Of the link by which root's host comes in.
     way_in: Option<masquerade::Names>,
+    outbound: Arc<Outbound>,
     _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
@@ -89,15 +91,18 @@ impl Egress {
         node: &Arc<Namespace>,
         host: &Arc<Namespace>,
         rules: &policy::Shared,
+        hold: Option<Groups>,
     ) -> Result<Self, Error> {
+        let inside = Inside {
+            ranges: config.ranges(),
+        };
         let relay = Relay {
             node: Arc::clone(node),
             host: Arc::clone(host),
-            inside: Inside {
-                ranges: config.ranges(),
-            },
+            inside,
             rules: Arc::clone(rules),
-            shares: tcp::shares(config.families().len()),
+            outbound: Arc::new(Outbound::new(host, inside, rules, config.families().len())),
+            hold,
         };
         let first = First::start(config, &relay).await?;
         let families = config.families();
@@ -117,8 +122,14 @@ impl Egress {
             first,
             families,
             way_in,
+            outbound: relay.outbound,
             _tasks: tasks,
         })
+    }
+
+    /// The TCP half of egress by sockets.
+    pub fn outbound(&self) -> Arc<Outbound> {
+        Arc::clone(&self.outbound)
     }
 
     /// Which way IPv4 goes.
@@ -147,6 +158,22 @@ impl Egress {
     }
 }
 
+/// The source address that the host sees of masqueraded pods.
+pub(crate) fn uplink_address(config: &Config) -> IpAddr {
+    masquerade::Names::of(&config.dir).node_address.into()
+}
+
+/// The egress table of a family: the chain of the way in use, and those that hold SYNs.
+fn table(family: Family, chain: Chain, hold: Option<Groups>) -> Table<'static> {
+    let holding = hold.into_iter().flat_map(|groups| groups.input_chains(family));
+    Table {
+        name: TABLE,
+        family,
+        sets: Vec::new(),
+        chains: holding.chain([chain]).collect(),
+    }
+}
+
 /// Removes the rules of a family.
 async fn forget(node: &Namespace, family: Family) -> Result<(), Error> {
     let removed = node.run(move || nftables::remove(TABLE, family)).await;
@@ -165,11 +192,13 @@ impl First {
         for way in ways {
             let remains = Self::clear(config, *way, node, host).await;
             let started = match remains.and(Ok(*way)) {
-                Ok(Way::Masquerade) => masquerade::Masquerade::start(config, node, host)
+                Ok(Way::Masquerade) => masquerade::Masquerade::start(config, node, host, relay.hold)
                     .await
                     .map(Self::Masquerade),
                 Ok(Way::Sockets) => relay.start().await.map(|_tasks| Self::Sockets { _tasks }),
-                Ok(Way::Pasta) => pasta::Pasta::start(config, node, host).await.map(Self::Pasta),
+                Ok(Way::Pasta) => pasta::Pasta::start(config, node, host, relay.hold)
+                    .await
+                    .map(Self::Pasta),
                 Err(error) => Err(error),
             };
             match started {
@@ -191,7 +220,7 @@ impl First {
             removed.map_err(|source| Error::new("enter the node namespace", source))??;
         }
         if way != Way::Pasta {
-            pasta::clear(node).await?;
+            pasta::remove_interface(node).await?;
         }
         if way != Way::Masquerade && !config.rootless {
             masquerade::Masquerade::of(config).stop(node, host).await?;
@@ -207,8 +236,9 @@ struct Relay {
     host: Arc<Namespace>,
     inside: Inside,
     rules: policy::Shared,
-    /// In the connections that there may be.
-    shares: Arc<Shares>,
+    outbound: Arc<Outbound>,
+    /// `None` if the kernel cannot hold SYNs.
+    hold: Option<Groups>,
 }
 
 /// What takes packets that leave, in the node namespace.
@@ -246,7 +276,12 @@ impl Relay {
 
     /// Has `prerouting` decide about what leaves by a family, and, if `is_wanted`, all of it delivered here.
     async fn hand_over(&self, family: Family, prerouting: Vec<Rule>, is_wanted: bool) -> Result<(), Error> {
-        let handed_over = self.node.run(move || hand_over(family, prerouting, is_wanted));
+        let table = table(
+            family,
+            Chain::at(Hook::Prerouting, "prerouting", prerouting),
+            self.hold,
+        );
+        let handed_over = self.node.run(move || hand_over(table, is_wanted));
         Ok(handed_over
             .await
             .map_err(|source| Error::new("enter the node namespace", source))??)
@@ -271,13 +306,9 @@ fn delivered(family: Family) -> Route {
     }
 }
 
-fn hand_over(family: Family, prerouting: Vec<Rule>, is_wanted: bool) -> Result<(), Refused> {
-    nftables::replace(&[Table {
-        name: TABLE,
-        family,
-        sets: Vec::new(),
-        chains: vec![Chain::at(Hook::Prerouting, "prerouting", prerouting)],
-    }])?;
+fn hand_over(table: Table<'_>, is_wanted: bool) -> Result<(), Refused> {
+    let family = table.family;
+    nftables::replace(&[table])?;
     if is_wanted {
         link::ensure(&[delivered(family).request()])
     } else {

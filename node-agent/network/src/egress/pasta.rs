@@ -19,11 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::masquerade::{self, Names};
-use crate::{
-    Config, Error, link,
-    nftables::{self, Family},
-    node,
-};
+use crate::{Config, Error, hold::Groups, link, nftables::Family, node};
 
 const PROGRAM: &str = "pasta";
 /// The interface it makes in the node namespace.
@@ -41,7 +37,12 @@ pub(crate) struct Pasta {
 
 impl Pasta {
     /// Starts it, or says why that can't be.
-    pub async fn start(config: &Config, node: &Arc<Namespace>, host: &Arc<Namespace>) -> Result<Self, Error> {
+    pub async fn start(
+        config: &Config,
+        node: &Arc<Namespace>,
+        host: &Arc<Namespace>,
+        hold: Option<Groups>,
+    ) -> Result<Self, Error> {
         let launcher = Launcher {
             program: find(PROGRAM).ok_or_else(|| {
                 let text = format!("{PROGRAM} is not installed (package passt)");
@@ -52,6 +53,7 @@ impl Pasta {
             names: Names::of(&config.dir),
             node: Arc::clone(node),
             host: Arc::clone(host),
+            hold,
         };
         let first = launcher.launch().await?;
         let keeper = AbortOnDropHandle::new(tokio::spawn(async move { launcher.keep(first).await }));
@@ -61,14 +63,16 @@ impl Pasta {
     /// Ends it and removes what was made for it.
     pub async fn stop(self, node: &Namespace) -> Result<(), Error> {
         drop(self);
-        clear(node).await
+        remove_interface(node)
+            .await
+            .and(super::forget(node, Family::V4).await)
     }
 }
 
-/// Removes the interface, with which a pasta of an earlier agent ends if it is still there, and the rules.
-pub(super) async fn clear(node: &Namespace) -> Result<(), Error> {
-    let cleared = node.run(|| link::delete(INTERFACE).and(nftables::remove(super::TABLE, Family::V4)));
-    let cleared = cleared.await;
+/// Removes the interface, with which a pasta of an earlier agent ends if it is still there. The egress table stays until it is
+/// replaced, since it also holds SYNs.
+pub(super) async fn remove_interface(node: &Namespace) -> Result<(), Error> {
+    let cleared = node.run(|| link::delete(INTERFACE)).await;
     Ok(cleared.map_err(|source| Error::new("enter the node namespace", source))??)
 }
 
@@ -81,11 +85,12 @@ struct Launcher {
     names: Names,
     node: Arc<Namespace>,
     host: Arc<Namespace>,
+    hold: Option<Groups>,
 }
 
 impl Launcher {
     async fn launch(&self) -> Result<Running, Error> {
-        clear(&self.node).await?;
+        remove_interface(&self.node).await?;
         let log = File::create(&self.log).map_err(|source| Error::new("write the log of pasta", source))?;
         let mut command = self.command(log);
         // On a thread that lives as long as the process: it is the parent whose death ends pasta.
@@ -169,10 +174,10 @@ impl Launcher {
                 ));
             }
         }
-        let names = self.names.clone();
+        let (names, hold) = (self.names.clone(), self.hold);
         let led = self
             .node
-            .run(move || masquerade::lead_out(INTERFACE, &names))
+            .run(move || masquerade::lead_out(INTERFACE, &names, hold))
             .await;
         led.map_err(|source| Error::new("enter the node namespace", source))?
     }

@@ -1,4 +1,5 @@
-//! Outbound TCP: a transparent listener in the node namespace, a socket of the host per connection.
+//! Outbound TCP: a transparent listener in the node namespace, a socket of the host per connection. The host socket connects
+//! first, while the pod's SYN is held (`hold`).
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -6,8 +7,9 @@ use nix::sys::resource::{Resource, getrlimit};
 use skiff_netns_proxy::{
     accept::{Reserve, Shed, accept_all, is_exhaustion},
     netns::{Namespace, listen},
+    parking::Parking,
     relay::{LONGEST_CONNECT, Moved, abort, relay},
-    share::Shares,
+    share::{Share, Shares},
 };
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::{
@@ -19,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::{Inside, Relay, set_transparent};
-use crate::{nftables::Family, policy};
+use crate::{hold::Verdict, nftables::Family, policy};
 
 static SHED: Shed = Shed::new(
     "skiff_egress_connections_shed_total",
@@ -27,12 +29,12 @@ static SHED: Shed = Shed::new(
 );
 
 /// How many outbound connections were not served, in Prometheus text.
-pub fn metrics() -> String {
+pub(crate) fn metrics() -> String {
     SHED.metrics()
 }
 
 /// All connections there are descriptors for.
-pub(super) fn shares(families: usize) -> Arc<Shares> {
+fn shares(families: usize) -> Arc<Shares> {
     let (descriptors, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
     shares_of(usize::try_from(descriptors).unwrap_or(usize::MAX), families)
 }
@@ -61,26 +63,10 @@ pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, Abo
         .await??;
     let port = listener.local_addr()?.port();
     let listener = TcpListener::from_std(listener)?;
-    let Relay {
-        host,
-        inside,
-        rules,
-        shares,
-        ..
-    } = relay.clone();
+    let outbound = Arc::clone(&relay.outbound);
     let task = tokio::spawn(async move {
         let serve = |stream: TcpStream, client: SocketAddr| {
-            let Some(share) = shares.take(client.ip()) else {
-                debug!(%client, "outbound connection reset: its pod has too many");
-                SHED.add();
-                abort(&stream);
-                return;
-            };
-            let carried = carry(Arc::clone(&host), inside, Arc::clone(&rules), stream, client);
-            tokio::spawn(async move {
-                carried.await;
-                drop(share);
-            });
+            tokio::spawn(Arc::clone(&outbound).carry(stream, client));
         };
         let shed = || {
             warn!("outbound connection reset: no descriptors left");
@@ -91,43 +77,124 @@ pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, Abo
     Ok((port, AbortOnDropHandle::new(task)))
 }
 
-async fn carry(
+/// Source and destination of a pod's connection.
+type Ends = (SocketAddr, SocketAddr);
+
+/// Opens host sockets for pods' connections of both families.
+pub(crate) struct Outbound {
     host: Arc<Namespace>,
     inside: Inside,
     rules: policy::Shared,
-    client: TcpStream,
-    from: SocketAddr,
-) {
-    // What the pod asked for is the local end of a connection taken transparently.
-    let Ok(to) = client.local_addr() else { return };
-    if !inside.may_leave(to.ip()) || !policy::may_leave(&rules, from, to, libc::IPPROTO_TCP) {
-        abort(&client);
-        return;
+    shares: Arc<Shares>,
+    /// Connections to the world whose pods have not been accepted yet.
+    parked: Parking<Ends, (TcpStream, Share)>,
+}
+
+impl Outbound {
+    pub(super) fn new(
+        host: &Arc<Namespace>,
+        inside: Inside,
+        rules: &policy::Shared,
+        families: usize,
+    ) -> Self {
+        Self {
+            host: Arc::clone(host),
+            inside,
+            rules: Arc::clone(rules),
+            shares: shares(families),
+            parked: Parking::default(),
+        }
     }
-    // The pod sees its connection accepted before the world has, and reset if that takes too long.
-    let connected = tokio::select! {
-        connected = timeout(LONGEST_CONNECT, host.tcp_connect(to, None)) => connected,
-        // Reset by the pod. One that has only ended its side may still want the answer.
-        _ = client.ready(Interest::ERROR) => return,
-    };
-    let error = match connected {
-        Ok(Ok(world)) => match relay(client, world, &Moved::default()).await {
-            Ok(()) => return,
-            Err(error) => error,
-        },
-        Ok(Err(error)) => {
-            if is_exhaustion(&error) {
-                SHED.add();
+
+    /// Connects for a held SYN and parks the connection. `predial` asks a proxy that may listen at `to`; it runs only if the pod's
+    /// policies allow the connection.
+    pub async fn dial(
+        &self,
+        from: SocketAddr,
+        to: SocketAddr,
+        predial: impl Future<Output = Verdict>,
+    ) -> Verdict {
+        if !self.inside.may_leave(to.ip()) {
+            // An address of the node namespace itself, which answers for it.
+            return Verdict::Release(None);
+        }
+        let share = match self.admit(from, to) {
+            Ok(share) => share,
+            Err(error) => return Verdict::Refuse(error),
+        };
+        let backend = match predial.await {
+            Verdict::Release(ticket) => ticket,
+            other => return other,
+        };
+        match self.connect(to).await {
+            Ok(world) => {
+                if let Some(backend) = backend {
+                    tokio::spawn(backend.wait());
+                }
+                Verdict::Release(Some(self.parked.park((from, to), (world, share))))
             }
-            abort(&client);
-            error
+            // The pod's own timeout decides; its next SYN starts another connect.
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => Verdict::Ignore,
+            Err(error) => Verdict::Refuse(error),
         }
-        Err(_) => {
-            abort(&client);
-            io::ErrorKind::TimedOut.into()
+    }
+
+    /// Checks the destination, the pod's policies and its share of connections.
+    fn admit(&self, from: SocketAddr, to: SocketAddr) -> io::Result<Share> {
+        if !self.inside.may_leave(to.ip()) || !policy::may_leave(&self.rules, from, to, libc::IPPROTO_TCP) {
+            return Err(io::ErrorKind::PermissionDenied.into());
         }
-    };
-    debug!(%from, %to, %error, "outbound connection broke");
+        self.shares.take(from.ip()).ok_or_else(|| {
+            SHED.add();
+            io::Error::new(
+                io::ErrorKind::QuotaExceeded,
+                "the pod has too many outbound connections",
+            )
+        })
+    }
+
+    async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
+        let connected = timeout(LONGEST_CONNECT, self.host.tcp_connect(to, None)).await?;
+        if connected.as_ref().is_err_and(is_exhaustion) {
+            SHED.add();
+        }
+        connected
+    }
+
+    /// Connects for a pod that was accepted without a parked connection: the kernel cannot hold SYNs, or the handshake took too long.
+    async fn connect_late(
+        &self,
+        client: &TcpStream,
+        from: SocketAddr,
+        to: SocketAddr,
+    ) -> io::Result<(TcpStream, Share)> {
+        let share = self.admit(from, to)?;
+        tokio::select! {
+            connected = self.connect(to) => Ok((connected?, share)),
+            // Reset by the pod. One that has only ended its side may still want the answer.
+            _ = client.ready(Interest::ERROR) => Err(io::ErrorKind::ConnectionReset.into()),
+        }
+    }
+
+    /// Carries an accepted connection to its end.
+    async fn carry(self: Arc<Self>, client: TcpStream, from: SocketAddr) {
+        // What the pod asked for is the local end of a connection taken transparently.
+        let Ok(to) = client.local_addr() else { return };
+        let connected = match self.parked.claim((from, to)) {
+            Some(parked) => Ok(parked),
+            None => self.connect_late(&client, from, to).await,
+        };
+        let carried = match connected {
+            Ok((world, _share)) => relay(client, world, &Moved::default()).await,
+            Err(error) => {
+                abort(&client);
+                Err(error)
+            }
+        };
+        if let Err(error) = carried {
+            debug!(%from, %to, %error, "outbound connection broke");
+        }
+    }
 }
 
 #[cfg(test)]

@@ -339,18 +339,17 @@ impl<'a> Changes<'a> {
 
     /// The same in any family.
     pub fn anew_in(family: Family, table: &'a str) -> Self {
+        Self::anew_with(family, table, Attributes::default())
+    }
+
+    /// The same with further attributes of the table.
+    pub(super) fn anew_with(family: Family, table: &'a str, attributes: Attributes) -> Self {
         let mut changes = Self {
             family,
             ..Self::of(table)
         };
         changes.requests.extend(remove_requests(table, family));
-        changes.ask(
-            "make nftables table",
-            "",
-            NEWTABLE,
-            NLM_F_CREATE,
-            Attributes::default(),
-        )
+        changes.ask("make nftables table", "", NEWTABLE, NLM_F_CREATE, attributes)
     }
 
     fn ask(mut self, what: &str, object: &str, kind: u16, flags: u16, rest: Attributes) -> Self {

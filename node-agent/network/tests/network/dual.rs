@@ -4,7 +4,7 @@ use std::net::Ipv6Addr;
 
 use super::*;
 
-fn dual(dir: &Path) -> Config {
+pub fn dual(dir: &Path) -> Config {
     Config {
         cluster_cidr: "10.42.0.0/16,fd00:42::/56".parse().unwrap(),
         pod_cidr: "10.42.3.0/24,fd00:42:0:3::/64".parse().unwrap(),

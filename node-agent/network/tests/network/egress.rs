@@ -54,18 +54,12 @@ pub async fn outbound_works(network: &PodNetwork) -> Result<()> {
     if !is_exact {
         return Ok(());
     }
-    // Nobody there: the connection ends at once, one way or the other.
-    let nobody = SocketAddr::from((HOST, 1));
-    let ended = [io::ErrorKind::ConnectionRefused, io::ErrorKind::ConnectionReset];
-    match one.connect(nobody).await {
-        // The reset may overtake the answer to the connect.
-        Err(error) => ensure!(ended.contains(&error.kind()), "connecting to nobody: {error}"),
-        Ok(mut stream) => {
-            let read = timeout(Duration::from_secs(5), stream.read_u8()).await;
-            let error = read.context("a connection to nobody goes on")?.unwrap_err();
-            ensure!(error.kind() == io::ErrorKind::ConnectionReset, "{error}");
-        }
-    }
+    let refused = one
+        .connect((HOST, 1).into())
+        .await
+        .map(drop)
+        .map_err(|error| error.kind());
+    ensure!(refused == Err(io::ErrorKind::ConnectionRefused), "{refused:?}");
     Ok(())
 }
 
@@ -162,11 +156,13 @@ pub async fn a_flood_of_outbound_datagrams_from_one_pod_leaves_room_for_others()
     Ok(())
 }
 
-/// How many outbound connections were reset unserved.
-fn shed() -> Result<u64> {
+const DROPPED: &str = "skiff_held_syns_dropped_total";
+
+/// The value of one of the network's metrics.
+fn counter(name: &str) -> Result<u64> {
     let text = skiff_pod_network::metrics();
     let mut lines = text.lines();
-    let value = lines.find_map(|line| line.strip_prefix("skiff_egress_connections_shed_total "));
+    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     Ok(value.context("the metric")?.parse()?)
 }
 
@@ -180,35 +176,34 @@ pub async fn connections_of_one_pod_that_nobody_takes_leave_room_for_others() ->
     let listener = TcpListener::bind((HOST, 0)).await?;
     let world = listener.local_addr()?;
     greet(listener, "world");
-    // Room for one connection that nobody accepts; what comes after is not answered.
-    let full = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
-    full.bind(&SocketAddr::from((HOST, 0)).into())?;
-    full.listen(0)?;
-    let silent = full.local_addr()?.as_socket().context("its address")?;
-    let _waits = TcpStream::connect(silent).await?;
 
-    let mut waiting = Vec::new();
-    while shed()? == 0 {
-        ensure!(waiting.len() <= MOST + 100, "no limit");
-        // A reset may overtake the answer to the connect.
-        waiting.extend(flooder.connect(silent).await.ok());
+    // Established connections: more than its share are refused.
+    let mut open = Vec::new();
+    while let Ok(stream) = flooder.connect(world).await {
+        open.push(stream);
+        ensure!(open.len() <= MOST, "no limit");
     }
-    ensure!(waiting.len() >= MOST, "{} connections", waiting.len());
+    ensure!(open.len() == MOST && counter("skiff_egress_connections_shed_total")? == 1);
     greeting(&mut other.connect(world).await?).await?;
-    // When the pod gives them up, it may have others at once, however long the world would have been waited for.
-    for stream in waiting {
-        socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
+    drop(open);
+    let is_served = async || while flooder.connect(world).await.is_err() {};
+    timeout(SOON, is_served()).await?;
+
+    // SYNs to a silent destination: more than its share are dropped.
+    let (_full, silent) = hold::silent_listener(&network.host(), HOST.into()).await?;
+    let waiting = hold::start_connects(&flooder.namespace, silent, 2 * MOST).await?;
+    while counter(DROPPED)? == 0 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let served = async {
-        loop {
-            if let Ok(mut stream) = flooder.connect(world).await
-                && greeting(&mut stream).await.is_ok()
-            {
-                return;
-            }
-        }
-    };
-    timeout(SOON, served).await?;
+    greeting(&mut other.connect(world).await?).await?;
+    ensure!(other.asked_again().await? == 0, "another pod had to wait");
+    ensure!(
+        waiting.iter().all(|socket| socket.peer_addr().is_err()),
+        "connected to nobody"
+    );
+    // When the pod gives them up, it may have others long before the world would have been given up.
+    drop(waiting);
+    timeout(SOON, is_served()).await?;
     network.destroy().await?;
     Ok(())
 }

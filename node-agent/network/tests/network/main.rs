@@ -3,6 +3,7 @@
 mod dual;
 mod egress;
 mod harness;
+mod hold;
 mod host;
 mod names;
 mod pods;
@@ -85,6 +86,16 @@ fn main() -> ExitCode {
             pods_are_kept_from_the_hosts_loopback_and_that_of_others,
             as_root_the_kernel_masquerades_and_leaves_the_host_as_it_was needs RootAndNft,
             pasta_carries_what_leaves_and_is_started_again needs Pasta;
+        hold:
+            connect_fails_when_a_policy_or_every_backend_refuses,
+            connect_is_retried_on_other_backends_before_it_succeeds,
+            outbound_connect_fails_as_the_hosts_does,
+            host_listeners_refuse_pods_with_egress_by_sockets,
+            as_root_host_listeners_refuse_pods_with_masquerading needs Root,
+            host_listeners_refuse_pods_with_pasta needs Pasta,
+            a_burst_of_connects_needs_no_retransmission,
+            a_connection_that_its_client_never_completes_is_closed,
+            an_inherited_listener_accepts_no_pod_before_its_service_is_known;
         host:
             as_root_processes_of_the_host_reach_pods_and_services needs Root,
             as_root_processes_of_the_host_reach_pods_of_other_nodes needs Root,
@@ -259,6 +270,13 @@ fn web(backends: &[SocketAddr]) -> Service {
 const WEB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 43, 0, 10)), 8080);
 
 fn proxy_of(network: &Arc<PodNetwork>) -> Proxy {
+    let proxy = unlinked_proxy(network, proxy::Handover::default());
+    network.set_predialer(proxy.predialer());
+    proxy
+}
+
+/// A proxy that the network does not ask about held SYNs yet.
+fn unlinked_proxy(network: &Arc<PodNetwork>, handover: proxy::Handover) -> Proxy {
     Proxy::start(proxy::Config {
         node: network.node(),
         host: network.host(),
@@ -266,7 +284,7 @@ fn proxy_of(network: &Arc<PodNetwork>) -> Proxy {
         translator: network
             .translation()
             .map(|translation| translation as Arc<dyn proxy::Translator>),
-        handover: proxy::Handover::default(),
+        handover,
     })
     .expect("threads for the proxy")
 }

@@ -136,15 +136,9 @@ pub async fn a_connection_the_kernel_gave_to_the_wrong_backend_gets_another_one(
     let nobody = pod(&network, "nobody").await?;
     proxy.set(web(&[(nobody.address, 80).into()])).await?;
     for _ in 0..2 {
-        // By the kernel, or by the proxy, which has accepted it then.
+        // By the kernel, then by the proxy.
         let refused = client.connect(WEB).await.map(drop).map_err(|error| error.kind());
-        ensure!(
-            matches!(
-                refused,
-                Ok(()) | Err(io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)
-            ),
-            "{refused:?}"
-        );
+        ensure!(refused == Err(io::ErrorKind::ConnectionRefused), "{refused:?}");
         ensure!(client.asked_again().await? == 0, "not refused at once");
     }
     network.destroy().await?;

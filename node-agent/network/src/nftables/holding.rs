@@ -1,0 +1,54 @@
+//! The parts of nftables that only holding SYNs needs.
+
+use super::{
+    Chain, Changes, End, Family, NETWORK_HEADER, NOT_EQUAL, REGISTER, Rule, TRANSPORT_HEADER, Table, fill,
+    remove_requests, transact, transact_on,
+};
+use crate::netlink::{Attributes, Netlink, Refused};
+
+const META_IIF: u32 = 4;
+
+/// `NFT_TABLE_F_OWNER`, Linux 5.12.
+const TABLE_IS_OWNED: u32 = 2;
+
+impl Rule {
+    /// Matches packets that came in by any interface but this one.
+    pub fn not_in_by(self, index: u32) -> Self {
+        self.with(
+            "meta",
+            Attributes::default().number(1, REGISTER).number(2, META_IIF),
+        )
+        .compare_as(NOT_EQUAL, &index.to_ne_bytes())
+    }
+
+    /// Matches packets whose source address has `value` in the bits `mask` of its last byte.
+    pub fn source_address_bits(self, family: Family, mask: u8, value: u8) -> Self {
+        let last = family.offset(End::From) + family.address_bytes() - 1;
+        self.load_payload(REGISTER, NETWORK_HEADER, last, 1)
+            .masked(&[mask])
+            .compare(&[value])
+    }
+
+    /// Matches packets whose source port has `value` in the bits `mask` of its low byte.
+    pub fn source_port_bits(self, mask: u8, value: u8) -> Self {
+        self.load_payload(REGISTER, TRANSPORT_HEADER, 1, 1)
+            .masked(&[mask])
+            .compare(&[value])
+    }
+}
+
+/// Checks that the kernel accepts a chain, without leaving it in the calling thread's namespace.
+pub(crate) fn try_out(chain: &Chain, family: Family) -> Result<(), Refused> {
+    const TRIAL: &str = "skiff-trial";
+    transact(Changes::anew_in(family, TRIAL).chain(chain).requests)?;
+    transact(remove_requests(TRIAL, family).into())
+}
+
+/// Replaces a table that only `owner` may change and that the kernel deletes when `owner` is closed.
+pub(crate) fn replace_owned(owner: &mut Netlink, table: &Table<'_>) -> Result<(), Refused> {
+    let flags = Attributes::default().number(2, TABLE_IS_OWNED);
+    transact_on(
+        owner,
+        fill(Changes::anew_with(table.family, table.name, flags), table),
+    )
+}
