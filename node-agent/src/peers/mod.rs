@@ -22,7 +22,7 @@ use kube::{
     runtime::watcher,
 };
 use serde_json::json;
-use skiff_pod_network::{PodNetwork, TunnelKind};
+use skiff_pod_network::{HostAddresses, PodNetwork, TunnelKind};
 use tokio::sync::{oneshot, watch};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
@@ -137,6 +137,12 @@ fn say(state: &watch::Sender<node::State>, network: &PodNetwork, ways: &Ways, ro
         network.carried_peers(),
     ));
     text.push_str(&besides("TCP", "connections take the tunnel", ways.unreached()));
+    let incompatible = ways.incompatible().join(", ");
+    if !incompatible.is_empty() {
+        text.push_str(&format!(
+            "; no common relay protocol version with {incompatible}: connections take the tunnel until the older skiff is upgraded"
+        ));
+    }
     state.send_if_modified(|state| {
         let new = Some(Ok(text));
         let changed = state.tunnel != new && !matches!(state.tunnel, Some(Err(_)));
@@ -206,6 +212,9 @@ async fn carry_over(
             .await
             .context("say where this node is")?;
     }
+    network
+        .set_host_addresses(HostAddresses::Nodes, roster.addresses())
+        .await;
     let peers = roster.peers();
     network.set_peers(&peers).await.context("peers of the tunnel")?;
     ways.set_peers(&roster.relay_peers())

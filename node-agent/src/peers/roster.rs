@@ -1,6 +1,9 @@
 //! What Node objects say of other nodes. Pure.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+};
 
 use k8s_openapi::api::core::v1::Node;
 use kube::{ResourceExt as _, runtime::watcher::Event};
@@ -16,6 +19,7 @@ struct Entry {
     key: Option<String>,
     tunnel: Option<String>,
     relay: Option<String>,
+    addresses: Vec<IpAddr>,
 }
 
 /// The nodes of the cluster as last seen.
@@ -29,7 +33,12 @@ pub(super) struct Roster {
 fn entry(node: &Node) -> Entry {
     let annotation = |name: &str| node.annotations().get(name).cloned();
     let ranges = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref());
+    let addresses = node
+        .status
+        .iter()
+        .flat_map(|status| status.addresses.iter().flatten());
     Entry {
+        addresses: addresses.filter_map(|entry| entry.address.parse().ok()).collect(),
         range: ranges.and_then(|texts| texts.join(",").parse().ok()),
         key: annotation(TUNNEL_KEY),
         tunnel: annotation(TUNNEL_ENDPOINT),
@@ -94,6 +103,14 @@ impl Roster {
                 has.as_ref() == Some(value)
             })
         })
+    }
+
+    /// The addresses of the other nodes' hosts.
+    pub fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.others()
+            .flat_map(|(_, entry)| &entry.addresses)
+            .copied()
+            .collect()
     }
 
     /// The others' tunnels, of those that are open.
@@ -176,5 +193,17 @@ mod tests {
         );
         assert!(roster.take(Event::InitDone));
         assert_eq!(roster.peers()[0].range.to_string(), "10.0.2.0/24");
+    }
+
+    #[test]
+    fn a_node_of_0_1_0_is_a_peer() {
+        let node = serde_json::from_str(include_str!("../../tests/golden/v1/node.json")).unwrap();
+        let mut roster = Roster::new("a");
+        roster.take(Event::Apply(node));
+        let (tunnel, relay) = (roster.peers().remove(0), roster.relay_peers().remove(0));
+        let endpoint: SocketAddr = "198.51.100.1:51820".parse().unwrap();
+        assert_eq!((tunnel.endpoint, relay.address), (endpoint, endpoint));
+        assert_eq!(tunnel.range.to_string(), "10.42.1.0/24,fd00:42:0:1::/64");
+        assert_eq!(roster.addresses(), [endpoint.ip()].into());
     }
 }

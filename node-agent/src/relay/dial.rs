@@ -3,7 +3,10 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -20,11 +23,12 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::{
     GONE_AFTER, HANDSHAKE_DEADLINE, settle,
-    wire::{self, Connection, Question, Stream},
+    version::{self, Version},
+    wire::{self, Connection, Purpose, Question, Stream},
 };
 
 /// How long an answer on a connection that was kept may take before a new one is tried, and how long another agent may take to accept
@@ -44,6 +48,8 @@ struct Agent {
     tls: Arc<ClientConfig>,
     /// Where connections to it are made.
     host: Arc<Namespace>,
+    /// The last handshake found no common protocol version.
+    is_incompatible: AtomicBool,
 }
 
 impl Agent {
@@ -53,12 +59,22 @@ impl Agent {
             let name = ServerName::IpAddress(self.address.ip().into());
             let tls = TlsConnector::from(Arc::clone(&self.tls))
                 .connect(name, settle(tcp, GONE_AFTER)?)
-                .await?;
+                .await
+                .map_err(version::explain)?;
             io::Result::Ok(TlsStream::from(tls))
         };
-        timeout(deadline, dial)
+        let connected = timeout(deadline, dial)
             .await
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let mismatch = connected
+            .as_ref()
+            .err()
+            .filter(|error| error.kind() == io::ErrorKind::Unsupported);
+        let was_incompatible = self.is_incompatible.swap(mismatch.is_some(), Relaxed);
+        if let Some(error) = mismatch.filter(|_| !was_incompatible) {
+            warn!(node = self.name, %error, "cannot relay; connections take the tunnel");
+        }
+        connected
     }
 }
 
@@ -96,6 +112,7 @@ impl NodeDialer {
             address,
             tls,
             host,
+            is_incompatible: AtomicBool::new(false),
         };
         Self {
             agent: Arc::new(agent),
@@ -123,6 +140,16 @@ impl NodeDialer {
             .partition_point(|(_, since)| since.elapsed() >= LONGEST_IDLE);
         idle.connections.drain(..expired);
         idle.connections.pop().map(|(connection, _)| connection)
+    }
+
+    /// The node's name.
+    pub fn name(&self) -> &str {
+        &self.agent.name
+    }
+
+    /// Whether its agent shares no protocol version with this one.
+    pub fn is_incompatible(&self) -> bool {
+        self.agent.is_incompatible.load(Relaxed)
     }
 
     /// Connections that begin now have no use for the relay.
@@ -155,10 +182,13 @@ impl NodeDialer {
 #[async_trait]
 impl Opener for NodeDialer {
     async fn open(&self, backend: SocketAddr, client: SocketAddr) -> io::Result<remote::Connection> {
-        if !self.is_looking()
-            && let Some(answer) = self.ask(Question { backend, client }).await
-        {
-            return answer;
+        let question = Question {
+            purpose: Purpose::Stream,
+            backend,
+            client,
+        };
+        if let Some(answer) = self.ask(question).await {
+            return answer.map(|connection| self.stream(connection));
         }
         let socket = (self.origin)(client.ip()).tcp_connect(backend, None).await?;
         Ok(remote::Connection::Socket(socket))
@@ -166,17 +196,26 @@ impl Opener for NodeDialer {
 }
 
 impl NodeDialer {
-    /// Asks the agent for a stream. None: it can't be reached.
-    async fn ask(&self, question: Question) -> Option<io::Result<remote::Connection>> {
+    /// Asks the agent to pre-dial; `None` if it cannot be reached.
+    pub async fn predial(&self, question: Question) -> Option<io::Result<()>> {
+        let answer = self.ask(question).await?;
+        Some(answer.map(|connection| drop(self.home.send(connection))))
+    }
+
+    /// Asks the agent, and returns the connection if it accepts. None: it can't be reached.
+    async fn ask(&self, question: Question) -> Option<io::Result<Connection>> {
+        if self.is_looking() {
+            return None;
+        }
         // Without an answer the other side has closed it, the backend takes its time, or nothing gets to the agent any more: a new
         // connection tells.
         if let Some(mut connection) = self.take_idle()
-            && let Ok(Ok(answer)) = timeout(PATIENCE_WITH_KEPT, wire::ask(&mut connection, question)).await
+            && let Ok(Ok(answer)) = timeout(PATIENCE_WITH_KEPT, ask_on(&mut connection, question)).await
         {
             return Some(self.answered(connection, answer));
         }
         match self.agent.connect(PATIENCE).await {
-            Ok(mut connection) => Some(match wire::ask(&mut connection, question).await {
+            Ok(mut connection) => Some(match ask_on(&mut connection, question).await {
                 Ok(answer) => self.answered(connection, answer),
                 Err(error) => Err(error),
             }),
@@ -189,15 +228,24 @@ impl NodeDialer {
         }
     }
 
-    fn answered(&self, connection: Connection, answer: io::Result<()>) -> io::Result<remote::Connection> {
+    fn answered(&self, connection: Connection, answer: io::Result<()>) -> io::Result<Connection> {
         match answer {
-            Ok(()) => Ok(self.stream(connection)),
+            Ok(()) => Ok(connection),
             Err(error) => {
                 let _ = self.home.send(connection);
                 Err(error)
             }
         }
     }
+}
+
+/// Like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the question.
+async fn ask_on(connection: &mut Connection, question: Question) -> io::Result<io::Result<()>> {
+    let version = Version::negotiated(connection.get_ref().1.alpn_protocol());
+    if question.purpose == Purpose::Predial && version < Version::V2 {
+        return Ok(Err(io::ErrorKind::Unsupported.into()));
+    }
+    wire::ask(connection, question).await
 }
 
 #[cfg(test)]
@@ -214,10 +262,9 @@ mod tests {
         net::{TcpListener, TcpStream},
         time,
     };
-    use tokio_rustls::TlsAcceptor;
 
     use super::{
-        super::{silence::tests::cut_off, tls::Identity},
+        super::{authenticate, silence::tests::cut_off, tls::Identity},
         *,
     };
 
@@ -250,17 +297,19 @@ mod tests {
 
     async fn end_streams(
         stream: TcpStream,
-        acceptor: TlsAcceptor,
+        server: Arc<rustls::ServerConfig>,
         backend_takes: Arc<Mutex<Duration>>,
     ) -> io::Result<()> {
-        let stream = settle(stream, GONE_AFTER)?;
-        let mut connection: Connection = TlsStream::from(acceptor.accept(stream).await?);
+        let (_, mut connection) = authenticate(server, stream).await?;
         let (home, mut returned) = mpsc::unbounded_channel();
         loop {
-            wire::asked(&mut connection).await?;
+            let question = wire::asked(&mut connection).await?;
             let pause = *backend_takes.lock();
             sleep(pause).await;
             wire::answer(&mut connection, Ok(())).await?;
+            if question.purpose == Purpose::Predial {
+                continue;
+            }
             let mut stream = Stream::new(connection, home.downgrade());
             stream.shutdown().await?;
             stream.read_to_end(&mut Vec::new()).await?;
@@ -281,20 +330,23 @@ mod tests {
 
     impl Other {
         async fn start() -> (Self, NodeDialer) {
-            let identity = identity("other");
+            Self::speaking(Version::protocols(), Version::protocols()).await
+        }
+
+        /// With these ALPN protocols at the other agent and at the dialler.
+        async fn speaking(accepts: Vec<Vec<u8>>, offers: Vec<Vec<u8>>) -> (Self, NodeDialer) {
+            let mut identity = identity("other");
+            Arc::make_mut(&mut identity.server).alpn_protocols = accepts;
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let sockets = Arc::new(Mutex::new(vec![SockRef::from(&listener).try_clone().unwrap()]));
-            let (accepted, acceptor) = (
-                Arc::clone(&sockets),
-                TlsAcceptor::from(Arc::clone(&identity.server)),
-            );
+            let (accepted, server) = (Arc::clone(&sockets), Arc::clone(&identity.server));
             let backend_takes = Arc::new(Mutex::new(Duration::ZERO));
             let pause = Arc::clone(&backend_takes);
             let agent = tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     accepted.lock().push(SockRef::from(&stream).try_clone().unwrap());
-                    tokio::spawn(end_streams(stream, acceptor.clone(), Arc::clone(&pause)));
+                    tokio::spawn(end_streams(stream, Arc::clone(&server), Arc::clone(&pause)));
                 }
             });
             let other = Self {
@@ -304,7 +356,8 @@ mod tests {
                 _agent: AbortOnDropHandle::new(agent),
             };
             let here = Namespace::current("test").unwrap();
-            let tls = identity.client("other").unwrap();
+            let mut tls = identity.client("other").unwrap();
+            Arc::make_mut(&mut tls).alpn_protocols = offers;
             let origin = Arc::clone(&here);
             let of_client = move |client: IpAddr| {
                 assert_eq!(client, CLIENT.ip());
@@ -328,7 +381,7 @@ mod tests {
             }
         }
 
-        /// From now on nothing gets to the agent; false where we may not do that.
+        /// From now on nothing gets to the agent; false, and reported as a skip, where we may not do that.
         fn cut_off(&self) -> bool {
             self.sockets.lock().iter().all(cut_off)
         }
@@ -378,5 +431,50 @@ mod tests {
             }
         };
         timeout(LOOK_EVERY, found).await.expect("found again");
+    }
+
+    #[tokio::test]
+    async fn an_agent_without_alpn_relays_in_both_directions_and_is_never_asked_to_predial() {
+        let new = Version::protocols;
+        for (accepts, offers, predials) in [
+            (new(), new(), true),
+            (Vec::new(), new(), false),
+            (new(), Vec::new(), false),
+        ] {
+            let (other, dialer) = Other::speaking(accepts, offers).await;
+            let question = Question {
+                purpose: Purpose::Predial,
+                backend: CLIENT,
+                client: CLIENT,
+            };
+            assert_eq!(dialer.predial(question).await.unwrap().is_ok(), predials);
+            assert!(other.is_relayed(&dialer, LONGEST_CONNECT).await);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_agent_without_a_common_version_is_reported_and_reached_by_the_tunnel() {
+        let (other, dialer) = Other::speaking(vec![b"skiff-relay/99".into()], Version::protocols()).await;
+        let error = dialer.agent.connect(HANDSHAKE_DEADLINE).await.unwrap_err();
+        assert!(
+            error.to_string().contains("no common relay protocol version"),
+            "{error}"
+        );
+        assert!(dialer.is_incompatible());
+        assert!(!other.is_relayed(&dialer, LONGEST_CONNECT).await);
+    }
+
+    #[tokio::test]
+    async fn a_client_that_never_completes_the_handshake_is_disconnected() {
+        for sent in [&b""[..], b"\x16\x03\x01\x02\x00\x01"] {
+            let (mut client, accepted) = super::super::silence::tests::pair().await;
+            client.write_all(sent).await.unwrap();
+            time::pause();
+            let handshake = authenticate(identity("other").server, accepted);
+            let ended = timeout(2 * HANDSHAKE_DEADLINE, handshake).await.unwrap();
+            time::resume();
+            assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::TimedOut);
+            assert!(!matches!(client.read(&mut [0]).await, Ok(1)));
+        }
     }
 }

@@ -7,8 +7,10 @@
 
 mod ahead;
 mod dial;
+mod predial;
 mod silence;
 mod tls;
+mod version;
 mod wire;
 
 use std::{
@@ -21,7 +23,7 @@ use std::{
 
 use parking_lot::RwLock;
 use skiff_netns_proxy::{
-    Dialer, Protocol,
+    Dialer, Predial, Protocol,
     accept::{Reserve, Shed, accept_all},
     netns::Namespace,
     relay::{LONGEST_CONNECT, Moved},
@@ -41,9 +43,10 @@ use tracing::{debug, warn};
 use self::{
     ahead::ReadsAhead,
     dial::NodeDialer,
+    predial::Predials,
     silence::Silence,
     tls::Identity,
-    wire::{Connection, Question, Stream},
+    wire::{Connection, Purpose, Question, Stream},
 };
 
 /// How long a handshake may take.
@@ -79,6 +82,7 @@ pub(crate) struct Ways {
     network: Arc<PodNetwork>,
     identity: RwLock<Arc<Identity>>,
     peers: RwLock<Peers>,
+    predials: Predials,
 }
 
 /// The other nodes, each with the way to it.
@@ -112,6 +116,7 @@ impl Ways {
             network,
             identity: RwLock::new(Arc::new(Identity::of(kubeconfig)?)),
             peers: RwLock::default(),
+            predials: Predials::default(),
         })
     }
 
@@ -138,9 +143,18 @@ impl Ways {
 
     /// The nodes whose agents did not answer last, so that connections to their pods take the tunnel.
     pub fn unreached(&self) -> Vec<String> {
+        self.names(|dialer| dialer.is_looking() && !dialer.is_incompatible())
+    }
+
+    /// The nodes whose agents share no relay protocol version with this one; connections to their pods take the tunnel too.
+    pub fn incompatible(&self) -> Vec<String> {
+        self.names(NodeDialer::is_incompatible)
+    }
+
+    fn names(&self, matches: impl Fn(&NodeDialer) -> bool) -> Vec<String> {
         let peers = self.peers.read();
-        let unreached = peers.all.iter().filter(|(_, dialer)| dialer.is_looking());
-        unreached.map(|(peer, _)| peer.name.clone()).collect()
+        let matching = peers.all.iter().filter(|(_, dialer)| matches(dialer));
+        matching.map(|(peer, _)| peer.name.clone()).collect()
     }
 
     fn identity(&self) -> Arc<Identity> {
@@ -182,7 +196,7 @@ impl Ways {
             let serve = |stream: TcpStream, from: SocketAddr| {
                 let ways = Arc::clone(&ways);
                 tokio::spawn(async move {
-                    if let Err(error) = ways.serve_agent(stream).await {
+                    if let Err(error) = ways.serve_agent(stream, from.ip()).await {
                         debug!(%from, %error, "a connection of another agent ended");
                     }
                 });
@@ -197,25 +211,27 @@ impl Ways {
     }
 
     /// Serves one connection of another agent: one stream after another.
-    async fn serve_agent(&self, stream: TcpStream) -> io::Result<()> {
-        let accept =
-            TlsAcceptor::from(Arc::clone(&self.identity().server)).accept(settle(stream, GONE_AFTER)?);
-        let accepted = timeout(HANDSHAKE_DEADLINE, accept).await??;
-        let certificate = accepted.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let node = tls::node_of(certificate.ok_or(io::ErrorKind::PermissionDenied)?)?;
-        let mut connection: Connection = TlsStream::from(accepted);
+    async fn serve_agent(&self, stream: TcpStream, from: IpAddr) -> io::Result<()> {
+        let server = Arc::clone(&self.identity().server);
+        let (node, mut connection) = authenticate(server, stream).await?;
         let (home, mut returned) = mpsc::unbounded_channel();
         loop {
             let asked = timeout(LONGEST_IDLE, wire::asked(&mut connection)).await;
             let Ok(question) = asked else { return Ok(()) };
             let question = question?;
+            let dial = async {
+                match question.purpose {
+                    Purpose::Stream => self.dial(&node, question).await.map(Some),
+                    Purpose::Predial => self.predial_for(&node, from, question).await.map(|()| None),
+                }
+            };
             let dialled = tokio::select! {
-                dialled = self.dial(&node, question) => dialled,
+                dialled = dial => dialled,
                 // It says nothing before the answer: it has given up.
                 _ = connection.read_u8() => return Ok(()),
             };
             wire::answer(&mut connection, dialled.as_ref().map(drop)).await?;
-            let Ok(backend) = dialled else { continue };
+            let Ok(Some(backend)) = dialled else { continue };
             let far = Stream::new(connection, home.downgrade());
             remote::relay(&backend, Box::new(far), &Moved::default()).await?;
             let back = returned.try_recv();
@@ -225,12 +241,12 @@ impl Ways {
 
     /// Connects to a backend of this node from inside its own namespace. Whoever asked gives up sooner if there are other backends.
     async fn dial(&self, node: &str, question: Question) -> io::Result<TcpStream> {
-        let Question { backend, client } = question;
+        let Question { backend, client, .. } = question;
         if !self.may_speak_for(node, client.ip()) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
         // A client on the loopback is one of that node's, which is nobody special here.
-        if !self.network.allows(flow(Protocol::Tcp, client, backend)) {
+        if !self.network.allows(Flow::between(Protocol::Tcp, client, backend)) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
         let Some(pod) = self.network.pod(backend.ip()) else {
@@ -247,6 +263,20 @@ impl Ways {
     }
 }
 
+/// Completes the TLS handshake with another agent within [`HANDSHAKE_DEADLINE`]; returns its node's name.
+async fn authenticate(
+    server: Arc<rustls::ServerConfig>,
+    stream: TcpStream,
+) -> io::Result<(String, Connection)> {
+    let accept = TlsAcceptor::from(server).accept(settle(stream, GONE_AFTER)?);
+    let accepted = timeout(HANDSHAKE_DEADLINE, accept)
+        .await?
+        .map_err(version::explain)?;
+    let certificate = accepted.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let node = tls::node_of(certificate.ok_or(io::ErrorKind::PermissionDenied)?)?;
+    Ok((node, TlsStream::from(accepted)))
+}
+
 /// Where packets of `client` to pods of other nodes begin: in its own namespace if it is a pod, so that they have its address, which policies
 /// there know.
 fn origin(network: &PodNetwork, client: IpAddr) -> Arc<Namespace> {
@@ -255,6 +285,7 @@ fn origin(network: &PodNetwork, client: IpAddr) -> Arc<Namespace> {
         .unwrap_or_else(|| network.node())
 }
 
+#[async_trait::async_trait]
 impl Dialer for Ways {
     fn namespace(&self, backend: IpAddr) -> Arc<Namespace> {
         self.network.namespace(backend)
@@ -275,22 +306,11 @@ impl Dialer for Ways {
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
-        // Whoever is on the node reaches its pods, as its probes do.
-        client.ip().to_canonical().is_loopback() || self.network.allows(flow(protocol, client, backend))
+        Dialer::allows(&*self.network, protocol, client, backend)
     }
-}
 
-/// A connection as policies see it.
-fn flow(protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> Flow {
-    let protocol = match protocol {
-        Protocol::Tcp => libc::IPPROTO_TCP,
-        Protocol::Udp => libc::IPPROTO_UDP,
-    };
-    Flow {
-        from: client.ip().to_canonical(),
-        to: backend.ip().to_canonical(),
-        protocol: protocol as u8,
-        port: backend.port(),
+    async fn predial_remote(&self, client: IpAddr, to: SocketAddr) -> Predial {
+        self.predial_at_owner(client, to).await
     }
 }
 

@@ -15,6 +15,7 @@ use rustls::{
     },
 };
 
+use super::version::Version;
 use crate::tls::{ServersBy, Shown};
 
 /// What the common name of a node's certificate begins with.
@@ -71,6 +72,7 @@ impl Identity {
             .with_single_cert(certificates.clone(), key.clone_key())?;
         // Nobody resumes: connections are kept instead.
         server.send_tls13_tickets = 0;
+        server.alpn_protocols = Version::protocols();
         Ok(Self {
             server: Arc::new(server),
             certificates,
@@ -92,11 +94,12 @@ impl Identity {
             inner.verify_client_cert(shown.certificate, shown.intermediates, shown.now)?;
             Ok(())
         });
-        let config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
+        let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_auth_cert(self.certificates.clone(), self.key.clone_key())?;
+        config.alpn_protocols = Version::protocols();
         Ok(Arc::new(config))
     }
 }

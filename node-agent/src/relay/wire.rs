@@ -3,6 +3,7 @@
 //! A frame is a byte that says what it is, three bytes of length, and that many bytes:
 //! ```text
 //! O  "backend client"   open: connect to the backend on behalf of the client        dialler ─►
+//! P  "address client"   pre-dial for a host listener at the address (version 2)      dialler ─►
 //! A  ""                 accepted                                                     ◄─ node of the backend
 //! R  errno              refused                                                      ◄─ node of the backend
 //! D  bytes              data                                                         both ways
@@ -10,7 +11,7 @@
 //! E  ""                 end of data in this direction: a half-close                  both ways
 //! ```
 //! Whoever does not know urgent bytes passes over the empty frame and takes them for ordinary ones.
-//! After an end in both directions, or a refusal, the connection can carry another stream. A connection that breaks before that
+//! After an end in both directions, a refusal, or any answer to `P`, the connection can carry another stream. A connection that breaks before that
 //! is a reset.
 
 use std::{
@@ -30,6 +31,7 @@ use tokio_rustls::TlsStream;
 use super::ahead::ReadsAhead;
 
 const OPEN: u8 = b'O';
+const PREDIAL: u8 = b'P';
 const ACCEPTED: u8 = b'A';
 const REFUSED: u8 = b'R';
 const DATA: u8 = b'D';
@@ -49,9 +51,20 @@ pub(super) trait Wire: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Wire for T {}
 
-/// What a stream is asked for.
+/// The kind of a [`Question`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Open a stream to a pod.
+    Stream,
+    /// Dial a backend for a connection that will arrive at a listener of the host. Refused with `ECONNREFUSED` if none accepts,
+    /// `EAGAIN` while the service is unknown, and `EADDRNOTAVAIL` if the node cannot tell.
+    Predial,
+}
+
+/// A request of the dialling agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Question {
+    pub purpose: Purpose,
     pub backend: SocketAddr,
     pub client: SocketAddr,
 }
@@ -90,7 +103,11 @@ async fn read_line(connection: &mut impl Wire) -> io::Result<(u8, String)> {
 /// Asks the other agent for a stream. The outer error is one of the connection, the inner one the answer.
 pub(super) async fn ask(connection: &mut impl Wire, question: Question) -> io::Result<io::Result<()>> {
     let text = format!("{} {}", question.backend, question.client);
-    write_line(connection, OPEN, &text).await?;
+    let kind = match question.purpose {
+        Purpose::Stream => OPEN,
+        Purpose::Predial => PREDIAL,
+    };
+    write_line(connection, kind, &text).await?;
     match read_line(connection).await? {
         (ACCEPTED, _) => Ok(Ok(())),
         (REFUSED, text) => {
@@ -105,11 +122,14 @@ pub(super) async fn ask(connection: &mut impl Wire, question: Question) -> io::R
 
 /// Waits for the other agent to ask.
 pub(super) async fn asked(connection: &mut impl Wire) -> io::Result<Question> {
-    let (OPEN, text) = read_line(connection).await? else {
-        return Err(malformed());
+    let (purpose, text) = match read_line(connection).await? {
+        (OPEN, text) => (Purpose::Stream, text),
+        (PREDIAL, text) => (Purpose::Predial, text),
+        _ => return Err(malformed()),
     };
     let (backend, client) = text.split_once(' ').ok_or_else(malformed)?;
     Ok(Question {
+        purpose,
         backend: backend.parse().map_err(|_| malformed())?,
         client: client.parse().map_err(|_| malformed())?,
     })
@@ -326,6 +346,9 @@ impl<C: Wire> Drop for Stream<C> {
 }
 
 #[cfg(test)]
+mod golden;
+
+#[cfg(test)]
 mod tests {
     use std::os::fd::AsFd as _;
 
@@ -340,6 +363,7 @@ mod tests {
     use super::{super::silence::tests::pair, *};
 
     const QUESTION: Question = Question {
+        purpose: Purpose::Stream,
         backend: SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 1, 2)), 80),
         client: SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 0, 9)), 5000),
     };

@@ -3,6 +3,7 @@
 mod across;
 mod dual;
 mod pool;
+mod refusal;
 
 use std::time::{Duration, Instant};
 
