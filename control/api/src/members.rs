@@ -15,7 +15,7 @@ use crate::{
     request::{RequestInfo, accept::Accepted, body},
     server::{App, Call, body::Body, respond::Answer},
     status::Status,
-    stream::relay,
+    stream::{relay, require_upgrade},
 };
 
 /// An open connection, whatever it runs over.
@@ -159,7 +159,7 @@ pub(crate) async fn answer(
 ) -> Result<Response<Body>, Status> {
     let members = app.members.clone().ok_or_else(Status::no_such_path)?;
     if let Some(node) = call.info.path.strip_prefix(NODE_PATH) {
-        expect_protocol(call.request.headers(), NODE_PROTOCOL)?;
+        require_upgrade(call.request.headers(), NODE_PROTOCOL)?;
         let stream = app.tunnels.open(node).await?;
         let upgraded = hyper::upgrade::on(&mut call.request);
         let stop = app.stop.clone();
@@ -174,7 +174,7 @@ pub(crate) async fn answer(
     if let Some(kind) = kinds.into_iter().find(|kind| kind.path() == call.info.path) {
         let id = member.ok_or_else(Status::unauthorized)?;
         let headers = call.request.headers();
-        expect_protocol(headers, kind.protocol())?;
+        require_upgrade(headers, kind.protocol())?;
         let text = |name| Some(headers.get(name)?.to_str().ok()?.to_owned());
         let announced = Announcement {
             address: text(ADDRESS_HEADER),
@@ -200,18 +200,6 @@ pub(crate) async fn answer(
         .answer(asker, &head.method, &call.info.path, bytes)
         .await?;
     Ok(Answer::new(200, value.to_string(), Accepted::default()).into_response(&head.headers, &call.query))
-}
-
-/// Refuses a stream unless the `Upgrade` header offers `protocol`.
-fn expect_protocol(headers: &http::HeaderMap, protocol: &str) -> Result<(), Status> {
-    let offered = headers.get(header::UPGRADE).and_then(|value| value.to_str().ok());
-    let offered = offered.unwrap_or_default();
-    if offered.split(',').any(|offer| offer.trim() == protocol) {
-        return Ok(());
-    }
-    Err(Status::bad_request(format!(
-        "this server speaks {protocol}, not {offered:?}; run compatible skiff releases on all servers"
-    )))
 }
 
 /// The answer to an upgrade.

@@ -14,6 +14,10 @@ use serde_json::{Value, json};
 
 use crate::User;
 
+/// Longest encoded header of a token; ours have about 100 bytes. The header is parsed before the signature is checked, and
+/// `serde_json` recurses without a limit into strings under its reserved keys, so a long one could overflow the stack.
+const MAX_HEADER_BYTES: usize = 512;
+
 /// What a token is for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
@@ -232,6 +236,13 @@ impl Tokens {
         validation.validate_exp = false;
         validation.validate_nbf = false;
         let invalid = |reason: &str| TokenError::Invalid(reason.to_owned());
+        if token
+            .rsplitn(3, '.')
+            .last()
+            .is_some_and(|header| header.len() > MAX_HEADER_BYTES)
+        {
+            return Err(invalid("its header is too long"));
+        }
         let header = jsonwebtoken::decode_header(token).map_err(|e| TokenError::Invalid(e.to_string()))?;
         let keys = self.keys.load();
         let key = keys.iter().find(|key| header.kid.as_ref() == Some(&key.id));
@@ -429,6 +440,23 @@ mod tests {
                 .is_err()
         );
         assert!(ours.verify("garbage", NOW).is_err());
+    }
+
+    #[test]
+    fn a_header_with_nested_documents_is_refused_without_being_parsed() {
+        use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+        let mut nested = "0".to_owned();
+        for _ in 0..200 {
+            let escaped = nested.replace('\\', "\\u005c").replace('"', "\\u0022");
+            let (open, close) = ("[".repeat(120), "]".repeat(120));
+            nested = format!(r#"{open}{{"$serde_json::private::RawValue":"{escaped}"}}{close}"#);
+        }
+        let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"ES256","extra":{nested}}}"#));
+        let refusal = tokens()
+            .verify(&format!("{header}.e30.AA"), NOW)
+            .map(drop)
+            .unwrap_err();
+        assert!(refusal.to_string().contains("too long"), "{refusal}");
     }
 
     #[test]

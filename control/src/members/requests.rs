@@ -10,6 +10,7 @@ use skiff_api::{
     NODE_KEY, Registry, Status, Target,
     members::{Asker, JOIN_PATH, MEMBERS_PATH},
 };
+use skiff_schema::parse_json;
 
 use super::{
     Membership,
@@ -72,11 +73,11 @@ impl Membership {
             }
             (&Method::POST, "rotate-keys") => self.rotate_keys().await,
             (&Method::POST, "rotate-keys/finish") => {
-                let request: Value = serde_json::from_slice(&body).unwrap_or_default();
+                let request = parse_json(&body).unwrap_or_default();
                 self.finish_keys(request["force"] == true).await
             }
             (&Method::POST, "revoke") => {
-                let request: Value = serde_json::from_slice(&body).unwrap_or_default();
+                let request = parse_json(&body).unwrap_or_default();
                 self.revoke_node(request["node"].as_str().unwrap_or_default())
                     .await
             }
@@ -91,7 +92,8 @@ impl Membership {
     }
 
     async fn join(&self, body: &[u8]) -> Result<Value, Status> {
-        let request: JoinRequest = serde_json::from_slice(body)
+        let request: JoinRequest = parse_json(body)
+            .and_then(serde_json::from_value)
             .map_err(|error| Status::bad_request(format!("the request does not parse: {error}")))?;
         if !self.pki.accepts_server(&request.token) {
             let mut status = Status::unauthorized();

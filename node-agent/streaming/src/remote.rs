@@ -238,9 +238,15 @@ fn outcome(exit: &Result<i32, NodeError>) -> Value {
 
 /// The size in a resize message: `{"Width":80,"Height":24}`.
 pub(crate) fn size(bytes: &[u8]) -> Option<Input> {
-    let value: Value = serde_json::from_slice(bytes).ok()?;
-    let number = |key: &str| value[key].as_u64().and_then(|n| u16::try_from(n).ok());
-    Some(Input::Resize(number("Width")?, number("Height")?))
+    // Not a `Value`, which recurses without a limit into strings under its reserved keys.
+    #[derive(serde::Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Size {
+        width: u16,
+        height: u16,
+    }
+    let size: Size = serde_json::from_slice(bytes).ok()?;
+    Some(Input::Resize(size.width, size.height))
 }
 
 /// A `Status` as one line for protocols that know no Status.

@@ -164,4 +164,5 @@ fn the_query_of_the_kubelet_and_of_the_api_ask_for_the_same() {
         Some(Input::Resize(80, 24))
     ));
     assert!(size(b"{}").is_none());
+    assert!(size(br#"{"$serde_json::private::RawValue":"{\"Width\":80,\"Height\":24}"}"#).is_none());
 }
