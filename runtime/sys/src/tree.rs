@@ -7,18 +7,22 @@
 use std::{
     ffi::{OsStr, OsString},
     io,
-    os::{fd::OwnedFd, unix::ffi::OsStrExt},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::ffi::OsStrExt,
+    },
     path::{Path, PathBuf},
 };
 
 use rustix::{
-    fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, fstat, openat2, unlinkat},
+    fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, fstat, openat, openat2, unlinkat},
     io::Errno,
 };
 
 /// Removes a file, a symlink or a directory tree of any depth. A missing `path` is not an error. Blocks.
 ///
-/// A mount point, `path` itself included, is left in place with its contents and its parent directories.
+/// A mount point, `path` itself included, is left in place with its contents and its parent directories. Directories that
+/// their owner may not read, write or search are given those permissions first.
 ///
 /// # Errors
 /// The first failure, with its path, after everything else has been removed. `ResourceBusy` for a mount point.
@@ -79,9 +83,14 @@ impl Walk {
         if unlinkat(&self.current, name, AtFlags::REMOVEDIR).is_ok() {
             return Ok(());
         }
-        let child = self.open(name, OFlags::RDONLY)?;
+        let child = self.open(name)?;
+        if !Mode::from_raw_mode(fstat(&child)?.st_mode).contains(Mode::RWXU) {
+            // By descriptor, because the name may be a symlink by now. If this fails and matters, the next steps fail too.
+            let _ = rustix::fs::chmod(format!("/proc/self/fd/{}", child.as_raw_fd()), Mode::RWXU);
+        }
+        let readable = openat(&child, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
         let mut entries = Vec::new();
-        for entry in Dir::read_from(&child)? {
+        for entry in Dir::new(readable)? {
             match entry?.file_name().to_bytes() {
                 b"." | b".." => (),
                 entry => entries.push(OsStr::from_bytes(entry).to_owned()),
@@ -99,7 +108,7 @@ impl Walk {
 
     /// Returns to the parent and removes the directory just left.
     fn ascend(&mut self, ancestor: Ancestor) -> Result<(), Errno> {
-        let parent = self.open(OsStr::new(".."), OFlags::PATH)?;
+        let parent = self.open(OsStr::new(".."))?;
         // If the directory was moved meanwhile, `..` may be outside the tree.
         if identity(&parent)? != ancestor.identity {
             return Err(Errno::STALE);
@@ -112,8 +121,8 @@ impl Walk {
         Ok(())
     }
 
-    fn open(&self, name: &OsStr, access: OFlags) -> Result<OwnedFd, Errno> {
-        let flags = access | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    fn open(&self, name: &OsStr) -> Result<OwnedFd, Errno> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let resolve = ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS;
         openat2(&self.current, name, flags, Mode::empty(), resolve)
     }
@@ -141,3 +150,6 @@ fn describe(path: &Path, errno: Errno) -> io::Error {
         _ => io::Error::new(errno.kind(), format!("remove {path:?}: {errno}")),
     }
 }
+
+#[cfg(test)]
+mod tests;
