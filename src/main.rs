@@ -32,6 +32,7 @@ use cli::{Cli, Command, ServerAction};
 fn main() -> ExitCode {
     // The monitor blocks the signals it reads, and a blocked signal stays blocked in who it starts.
     let _ = nix::sys::signal::SigSet::empty().thread_set_mask();
+    skiff_runtime::spawner::serve_if_launched();
     // The OCI runtime has a command line of its own and starts containers: nothing may come before it.
     if let Some(args) = oci_arguments() {
         return exit_code(skiff_runtime::cli::main(&args));

@@ -4,7 +4,7 @@
 //! and starts no program to start a container. For the agent three processes work together:
 //!
 //! ```text
-//! agent ──fork before any thread──► spawner (single-threaded)
+//! agent ──re-execute (or fork)────► spawner (single-threaded)
 //!                                      └─fork─► supervisor, one per pod: holds the pod's namespaces, is the parent of
 //!                                               its containers, writes their logs (CRI format, rotation), keeps exit codes
 //! agent ◄── unix socket in the pod's run directory ──► supervisor

@@ -1,6 +1,14 @@
-//! The spawner: a single-threaded process forked before the agent starts threads; it forks the supervisors.
+//! The spawner: a single-threaded process that forks the supervisors.
+//!
+//! A program that holds secrets starts it with [`Spawner::launch`], which re-executes the binary. [`Spawner::start`] only forks,
+//! and needs nothing of `main`.
+
+mod launch;
+
+pub use self::launch::{Launched, serve_if_launched};
 
 use std::{
+    ffi::CStr,
     fs, io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     os::unix::fs::DirBuilderExt,
@@ -18,6 +26,9 @@ use crate::{
     wire,
 };
 
+/// The spawner's name and whole command line.
+const TITLE: &CStr = c"skiff-spawner";
+
 /// The agent's end of the spawner. Clone-free; share it behind an `Arc`. All calls block for milliseconds at most.
 #[derive(Debug)]
 pub struct Spawner {
@@ -28,6 +39,10 @@ pub struct Spawner {
 impl Spawner {
     /// Forks the spawner. Call before any thread is started, after the agent has entered its user and mount
     /// namespaces. The spawner ends when the agent does; supervisors stay.
+    ///
+    /// Pods see processes that are copies of the caller. Their command line is overwritten, but a container with `CAP_SYS_PTRACE`
+    /// in the user namespace in which the caller was executed can read the caller's memory and environment from them;
+    /// [`Spawner::launch`] prevents that.
     ///
     /// In a delegated cgroup v2 subtree this also moves the calling process into a leaf of it
     /// ([`crate::cgroups_available`]), so that spawner and supervisors are born there.
@@ -91,7 +106,7 @@ pub type PodDir = PathBuf;
 
 /// The spawner process. Ends when the agent's socket is closed.
 fn serve(socket: &OwnedFd) -> io::Result<()> {
-    let _ = rustix::thread::set_name(c"skiff-spawner");
+    skiff_sys::title::set(TITLE)?;
     // Ctrl-C at the agent's terminal is for the agent, and a session of our own keeps it away from the pods.
     let _ = rustix::process::setsid();
     // Supervisors that end are reaped by the kernel.

@@ -104,6 +104,9 @@ impl Draft {
 pub(crate) struct PodState {
     /// Layout of this file.
     pub version: u32,
+    /// The supervisor's protocol version.
+    #[serde(default = "crate::supervisor::protocol::unversioned")]
+    pub protocol: u32,
     /// Supervisor's process id.
     pub pid: u32,
     /// Its start time in clock ticks since boot.
@@ -116,6 +119,11 @@ pub(crate) struct PodState {
     pub pause: Option<(u32, u64)>,
     /// Its containers.
     pub containers: Vec<SavedContainer>,
+}
+
+impl PodState {
+    /// The layout that is written, and the only one that is read.
+    pub const VERSION: u32 = 1;
 }
 
 /// A container in [`PodState`].

@@ -103,40 +103,34 @@ pub(crate) fn of_cluster(dir: &Path) -> Vec<Process> {
         let role = command
             .split_once(" --data-dir ")
             .filter(|_| command.contains(&dir))
-            .and_then(|(_, rest)| {
-                let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-                match (name.trim(), rest.split(' ').nth(3)?) {
-                    ("skiff-spawner", _) => Some(Role::Spawner),
-                    ("skiff-spare", _) => Some(Role::Spare),
-                    ("skiff-pod", _) => Some(Role::Supervisor),
-                    (_, "monitor") => Some(Role::Monitor),
-                    (_, "server") => Some(Role::Server),
-                    (_, "agent") => Some(Role::Agent),
-                    _ => None,
-                }
+            .and_then(|(_, rest)| match rest.split(' ').nth(3)? {
+                "monitor" => Some(Role::Monitor),
+                "server" => Some(Role::Server),
+                "agent" => Some(Role::Agent),
+                _ => None,
             });
         let mounts_from_it = || {
             fs::read_link(format!("/proc/{pid}/ns/mnt")).ok() != own_mounts
                 && fs::read_to_string(format!("/proc/{pid}/mountinfo")).is_ok_and(|text| text.contains(&dir))
         };
-        match role {
-            Some(role) => found.insert((pid, stat.start_time, role, command)),
-            None if mounts_from_it() => found.insert((pid, stat.start_time, Role::Container, command)),
-            None => false,
-        };
+        if role.is_some() || mounts_from_it() {
+            let role = runtime_role(pid).or(role).unwrap_or(Role::Container);
+            found.insert((pid, stat.start_time, role, command));
+        }
     }
-    let mut below: Vec<i32> = found
-        .iter()
-        .filter(|(_, _, role, _)| *role == Role::Supervisor)
-        .map(|(pid, ..)| *pid)
-        .collect();
-    while let Some(parent) = below.pop() {
-        for child in children.get(&parent).into_iter().flatten() {
-            below.push(*child);
-            if !found.iter().any(|(pid, ..)| pid == child)
-                && let Some(stat) = stat(*child)
+    let mut below: Vec<(i32, Role)> = found.iter().map(|(pid, _, role, _)| (*pid, *role)).collect();
+    while let Some((parent, parent_role)) = below.pop() {
+        for &child in children.get(&parent).into_iter().flatten() {
+            let role = match (parent_role, runtime_role(child)) {
+                (Role::Supervisor | Role::Container, _) => Role::Container,
+                (_, Some(role)) => role,
+                (_, None) => continue,
+            };
+            if !found.iter().any(|(pid, ..)| *pid == child)
+                && let Some(stat) = stat(child)
             {
-                found.insert((*child, stat.start_time, Role::Container, command_line(*child)));
+                found.insert((child, stat.start_time, role, command_line(child)));
+                below.push((child, role));
             }
         }
     }
@@ -149,6 +143,16 @@ pub(crate) fn of_cluster(dir: &Path) -> Vec<Process> {
     let mut list: Vec<_> = list.collect();
     list.sort();
     list
+}
+
+/// The role of a spawner or supervisor, by its name. Its command line does not say which cluster it belongs to.
+fn runtime_role(pid: i32) -> Option<Role> {
+    match fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim() {
+        "skiff-spawner" => Some(Role::Spawner),
+        "skiff-spare" => Some(Role::Spare),
+        "skiff-pod" => Some(Role::Supervisor),
+        _ => None,
+    }
 }
 
 fn command_line(pid: i32) -> String {

@@ -11,16 +11,22 @@
 //! What could not be done as the configuration asks but leaves a working container (an rlimit above ours, a negative
 //! `oom_score_adj` without the right) is told in [`ContainerState::notes`].
 
+#[cfg(test)]
+mod compatibility_tests;
 mod log;
 mod output;
 mod pod;
-mod protocol;
+pub(crate) mod protocol;
+mod saved;
 mod server;
 mod task;
 mod tasks;
 mod users;
 
-pub use self::pod::{Pod, clean, users};
+pub use self::{
+    pod::{Pod, clean, is_listening, users},
+    saved::check,
+};
 pub(crate) use self::{
     protocol::Hello,
     server::{prepared, run},
@@ -65,6 +71,7 @@ pub struct Sandbox {
 /// The root file system of a container. Mounted inside the container's own mount namespace, so that nothing is left
 /// mounted anywhere when it goes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum RootFs {
     /// A directory, used as it is.
     Dir(PathBuf),
@@ -83,6 +90,7 @@ pub enum RootFs {
 
 /// A container to create.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Container {
     /// Unique in the pod; name and attempt, e.g. `web-0`.
     pub id: String,
@@ -108,6 +116,7 @@ pub struct Container {
 
 /// A process to run in a running container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Exec {
     /// Container id.
     pub container: String,

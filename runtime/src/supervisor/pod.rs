@@ -9,15 +9,16 @@ use std::{
 
 use rustix::{
     fs::{Mode, OFlags},
-    net::RecvFlags,
+    net::{RecvFlags, SocketFlags},
     process::{Pid, PidfdFlags},
 };
 
 use super::{
     Container, ContainerState, Event, Exec, Streams,
-    protocol::{Hello, Reply, Request, SOCKET, STATE, StreamKinds},
+    protocol::{self, Hello, Reply, Request, SOCKET, STATE, StreamKinds},
+    saved::{self, Saved},
 };
-use crate::{container::exec, error::Context, state::PodState, wire};
+use crate::{container::exec, error::Context, wire};
 
 /// The agent's handle on a pod's supervisor. Calls block for milliseconds at most (create and start for as long as
 /// the kernel takes) and may be made from any thread.
@@ -25,6 +26,8 @@ use crate::{container::exec, error::Context, state::PodState, wire};
 pub struct Pod {
     dir: PathBuf,
     pid: u32,
+    /// The supervisor's protocol version.
+    protocol: u32,
     pidfd: OwnedFd,
     requests: Mutex<OwnedFd>,
     events: Mutex<OwnedFd>,
@@ -42,16 +45,22 @@ pub(super) fn socket_address(dir: &Path) -> io::Result<(OwnedFd, rustix::net::So
     Ok((fd, rustix::net::SocketAddrUnix::new(path)?))
 }
 
-fn connect(dir: &Path) -> io::Result<OwnedFd> {
+fn connect(dir: &Path, flags: SocketFlags) -> io::Result<OwnedFd> {
     let (_open, address) = socket_address(dir)?;
     let socket = rustix::net::socket_with(
         rustix::net::AddressFamily::UNIX,
         rustix::net::SocketType::STREAM,
-        rustix::net::SocketFlags::CLOEXEC,
+        SocketFlags::CLOEXEC | flags,
         None,
     )?;
     rustix::net::connect(&socket, &address).context(|| format!("connect to the supervisor in {dir:?}"))?;
     Ok(socket)
+}
+
+/// Whether a supervisor may be running in this directory, judged by its socket and not by its state file. Does not block.
+pub fn is_listening(dir: &Path) -> bool {
+    use io::ErrorKind::{ConnectionRefused, NotFound};
+    !connect(dir, SocketFlags::NONBLOCK).is_err_and(|e| matches!(e.kind(), NotFound | ConnectionRefused))
 }
 
 impl Pod {
@@ -59,11 +68,18 @@ impl Pod {
     ///
     /// # Errors
     /// `NotFound` or `ConnectionRefused` when there is no such supervisor any more; [`clean`] removes what it left.
+    /// `Unsupported` when its protocol is newer than this version's.
     pub fn adopt(dir: &Path) -> io::Result<Self> {
-        let requests = connect(dir)?;
-        let Reply::Hello(Hello { pid, start_time }) = ask(&requests, &Request::Hello)?.0 else {
+        let requests = connect(dir, SocketFlags::empty())?;
+        let Reply::Hello(Hello {
+            pid,
+            start_time,
+            protocol,
+        }) = ask(&requests, &Request::Hello)?.0
+        else {
             return Err(surprise());
         };
+        protocol::accept(protocol, &dir.join(SOCKET))?;
         let number = Pid::from_raw(pid as i32).ok_or_else(surprise)?;
         let pidfd = rustix::process::pidfd_open(number, PidfdFlags::empty())
             .context(|| format!("open process {pid}"))?;
@@ -73,11 +89,12 @@ impl Pod {
                 format!("process {pid} is not the supervisor of {dir:?}"),
             ));
         }
-        let events = connect(dir)?;
+        let events = connect(dir, SocketFlags::empty())?;
         ask(&events, &Request::Subscribe)?;
         Ok(Pod {
             dir: dir.to_owned(),
             pid,
+            protocol,
             pidfd,
             requests: Mutex::new(requests),
             events: Mutex::new(events),
@@ -91,6 +108,7 @@ impl Pod {
         Ok(Pod {
             dir: dir.to_owned(),
             pid: hello.pid,
+            protocol: hello.protocol,
             pidfd,
             requests: Mutex::new(requests),
             events: Mutex::new(events),
@@ -98,6 +116,14 @@ impl Pod {
     }
 
     fn ask(&self, request: &Request) -> io::Result<(Reply, Vec<OwnedFd>)> {
+        let required = request.required_version();
+        if required > self.protocol {
+            let text = format!(
+                "the request needs supervisor protocol version {required}, but this pod's supervisor speaks {}; recreate the pod",
+                self.protocol
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
+        }
         let socket = self
             .requests
             .lock()
@@ -313,30 +339,30 @@ fn assign(kinds: StreamKinds, fds: Vec<OwnedFd>) -> io::Result<Streams> {
     })
 }
 
-/// What a supervisor has written down.
-fn state(dir: &Path) -> io::Result<Option<PodState>> {
-    let path = dir.join(STATE);
-    let text = match fs::read(&path) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-        done => done.context(|| format!("read {path:?}"))?,
-    };
-    serde_json::from_slice(&text).context(|| format!("read {path:?}"))
-}
-
 /// [`Sandbox::users`](super::Sandbox::users) of the pod with this run directory, until nothing of it is left.
 pub fn users(dir: &Path) -> io::Result<Option<u32>> {
-    Ok(state(dir)?.and_then(|state| state.sandbox.users))
+    Ok(match saved::read(dir)? {
+        Saved::State(state) => state.sandbox.users,
+        Saved::Absent | Saved::Torn => None,
+    })
 }
 
 /// Removes what a dead supervisor left: processes, cgroups, its socket and state. Does nothing to a living one and
 /// nothing when there is nothing; `dir` itself goes when it is empty then.
 ///
 /// # Errors
-/// `AddrInUse` when the supervisor is alive; otherwise what could not be removed.
+/// `AddrInUse` when the supervisor is alive; those of [`check`](super::check); otherwise what could not be removed.
 pub fn clean(dir: &Path) -> io::Result<()> {
-    let Some(state) = state(dir)? else {
-        let _ = fs::remove_dir(dir);
-        return Ok(());
+    let state = match saved::read(dir)? {
+        Saved::State(state) => state,
+        Saved::Absent => {
+            let _ = fs::remove_dir(dir);
+            return Ok(());
+        }
+        Saved::Torn => {
+            remove_files(dir);
+            return Ok(());
+        }
     };
     if exec::alive(state.pid, state.start_time) {
         return Err(io::Error::new(

@@ -1,8 +1,19 @@
-//! What agent and supervisor say to each other: one request, one answer, over [`crate::wire`].
+//! The protocol between agent and supervisor: one request, one reply, over [`crate::wire`].
+//!
+//! Supervisors outlive upgrades, so an agent talks to every version up to its own and refuses newer ones. Supervisors of 0.1.0
+//! ignore fields that they do not know, so the *agent* checks each request against the version in [`Hello`].
+//!
+//! To add a request or a field, or to honour another property of the OCI configuration:
+//! 1. Raise [`VERSION`].
+//! 2. Return it from [`Request::required_version`] when the request uses the addition. A new request or field does not compile
+//!    until it is listed there.
+//! 3. Omit the field when it is unused (`skip_serializing_if`), which the golden files of version 1 enforce.
+
+use std::{io, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Container, ContainerState, Exec};
+use super::{Container, ContainerState, Exec, RootFs};
 use crate::error::Failure;
 
 /// Name of the socket in a pod's run directory.
@@ -11,7 +22,31 @@ pub(crate) const SOCKET: &str = "supervisor.sock";
 /// Name of the state file beside it.
 pub(crate) const STATE: &str = "state.json";
 
+/// The version that this binary's supervisors speak, and the newest that its agent accepts.
+pub(crate) const VERSION: u32 = 1;
+
+/// The remedy for anything that a newer version left.
+pub(super) const USE_NEWER: &str =
+    "run the newer skiff that started this pod, or stop the pods with its `skiff down` first";
+
+/// The version of a supervisor that announces none.
+pub(crate) fn unversioned() -> u32 {
+    1
+}
+
+/// Refuses a supervisor that is newer than this binary. `source` is the socket or file that gave its version.
+pub(super) fn accept(version: u32, source: &Path) -> io::Result<()> {
+    if version <= VERSION {
+        return Ok(());
+    }
+    let text = format!(
+        "{source:?} belongs to a supervisor with protocol version {version}, but this skiff speaks only up to {VERSION}; {USE_NEWER}"
+    );
+    Err(io::Error::new(io::ErrorKind::Unsupported, text))
+}
+
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) enum Request {
     Hello,
     /// From now on this connection carries events only.
@@ -47,11 +82,83 @@ pub(crate) enum Request {
     Stop,
 }
 
-/// Who a supervisor is.
+impl Request {
+    /// The oldest protocol version whose supervisors honour all of this request.
+    ///
+    /// The patterns name every field on purpose: do not shorten them with `..`.
+    pub fn required_version(&self) -> u32 {
+        match self {
+            Self::Create(container) | Self::Run(container) => {
+                let Container {
+                    id: _,
+                    spec: _,
+                    rootfs:
+                        RootFs::Dir(_)
+                        | RootFs::Overlay {
+                            lower: _,
+                            upper: _,
+                            work: _,
+                            userxattr: _,
+                        },
+                    log: _,
+                    log_max_bytes: _,
+                    log_files: _,
+                    stdin: _,
+                    stdin_once: _,
+                    cgroup: _,
+                    labels: _,
+                } = **container;
+                1
+            }
+            Self::Exec(exec) => {
+                let Exec {
+                    container: _,
+                    process: _,
+                } = **exec;
+                1
+            }
+            Self::Hello
+            | Self::Subscribe
+            | Self::Start(_)
+            | Self::Kill {
+                id: _,
+                signal: _,
+                all: _,
+            }
+            | Self::Remove(_)
+            | Self::Update { id: _, resources: _ }
+            | Self::UpdatePod(_)
+            | Self::List
+            | Self::KillExec { exec: _, signal: _ }
+            | Self::Attach(_)
+            | Self::Resize {
+                id: _,
+                exec: _,
+                columns: _,
+                rows: _,
+            }
+            | Self::Stop => 1,
+        }
+    }
+}
+
+/// A supervisor's identity. Every future version must keep these fields, and answer [`Request::Hello`] with them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub pid: u32,
     pub start_time: u64,
+    #[serde(default = "unversioned")]
+    pub protocol: u32,
+}
+
+impl Hello {
+    pub fn new(pid: u32, start_time: u64) -> Self {
+        Self {
+            pid,
+            start_time,
+            protocol: VERSION,
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -52,7 +52,7 @@ pub(crate) fn prepared(supervisor: &OwnedFd, sandbox: &Sandbox) -> io::Result<(H
 
 fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
     detach(spawner)?;
-    let _ = rustix::thread::set_name(c"skiff-spare");
+    skiff_sys::title::set(c"skiff-spare")?;
     if net {
         skiff_sys::device::loopback_up().context(|| "bring up the loopback device".into())?;
     }
@@ -61,7 +61,7 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
         // The spawner is gone, or wants it no more.
         Err(_) => return Ok(()),
     };
-    let _ = rustix::thread::set_name(c"skiff-pod");
+    skiff_sys::title::set(c"skiff-pod")?;
     let (users, listener) = prepare(&sandbox).inspect_err(|error| {
         // In the place of a living one everything is its own, its state above all: without it nobody would find it again.
         if error.kind() != io::ErrorKind::AddrInUse {
@@ -76,10 +76,7 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
         }
     };
     let (requests, events) = (server.connection(false)?, server.connection(true)?);
-    let hello = Hello {
-        pid: server.pid,
-        start_time: server.start_time,
-    };
+    let hello = Hello::new(server.pid, server.start_time);
     let fds = [requests.as_fd(), events.as_fd()];
     wire::send(spawner, &Ok::<_, Failure>(hello), &fds)?;
     server.spawner = Some(spawner);
@@ -431,10 +428,7 @@ impl<'a> Server<'a> {
     fn answer(&mut self, request: Request) -> io::Result<(Reply, Vec<OwnedFd>)> {
         let tasks = &mut self.tasks;
         let reply = match request {
-            Request::Hello => Reply::Hello(Hello {
-                pid: self.pid,
-                start_time: self.start_time,
-            }),
+            Request::Hello => Reply::Hello(Hello::new(self.pid, self.start_time)),
             Request::Subscribe => Reply::Done,
             Request::Create(container) => Reply::State(tasks.create(&mut self.poll, *container)?),
             Request::Start(id) => Reply::State(tasks.start(&mut self.poll, &id)?),

@@ -21,7 +21,7 @@ use super::{
     Container, ContainerState, Event, Exec, Exit, Sandbox,
     log::Log,
     output::{Stream, duplicate},
-    protocol::{STATE, StreamKinds},
+    protocol::{self, STATE, StreamKinds},
     server::{Poll, Source},
     task::{Task, streams},
     users,
@@ -157,7 +157,8 @@ impl<'a> Tasks<'a> {
 
     fn save(&mut self) -> io::Result<()> {
         let state = PodState {
-            version: 1,
+            version: PodState::VERSION,
+            protocol: protocol::VERSION,
             pid: self.pid,
             start_time: self.start_time,
             sandbox: self.sandbox.clone(),
@@ -767,12 +768,13 @@ fn pause(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> {
     let Forked::Parent(child) = forked? else {
         drop(ours);
         let done = wire::receive::<()>(&theirs).and_then(|_| {
-            skiff_sys::process::close_inherited(&[theirs.as_fd()])?;
+            skiff_sys::title::set(c"pause")?;
+            // The standard streams too: they are the host's /dev/null, whose mode could be changed through /proc/1/fd.
+            skiff_sys::process::close_from(0, &[theirs.as_fd()])?;
             container::be_nobody(empty)
         });
         let _ = wire::send(&theirs, &done.map_err(Failure::from), &[]);
         drop(theirs);
-        let _ = rustix::thread::set_name(c"pause");
         let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
         // Process 1 of a namespace has no parent it could see.
         skiff_sys::process::ignore_signal(libc::SIGCHLD);

@@ -18,4 +18,5 @@ pub mod pty;
 pub mod random;
 pub mod schedule;
 pub mod seccomp;
+pub mod title;
 pub mod tree;

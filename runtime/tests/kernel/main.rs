@@ -17,6 +17,7 @@ mod ordinary;
 mod peers;
 mod pods;
 mod propagation;
+mod spawner;
 mod world;
 
 use std::{
@@ -39,6 +40,7 @@ const DEADLINE: &str = "40";
 fn all() -> Vec<Test> {
     [
         pods::TESTS,
+        spawner::TESTS,
         oci::TESTS,
         commands::TESTS,
         attributes::TESTS,
@@ -53,6 +55,7 @@ fn all() -> Vec<Test> {
 }
 
 fn main() -> ExitCode {
+    skiff_runtime::spawner::serve_if_launched();
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
     match args.first().and_then(|a| a.to_str()) {
         Some("__oci") => ExitCode::from(skiff_runtime::cli::main(&args[1..]) as u8),

@@ -392,11 +392,13 @@ fn shared_pid(world: &World) -> Outcome {
         sets
     )))?);
     let (_, log) = world.run(&pod, &tracer)?;
-    let is_known = |file: &str| matches!(file.trim(), "" | "/dev/null");
     ensure!(
         !log.contains("etc")
             && log.contains("CapPrm:\t0000000000000000")
-            && log.lines().filter_map(|l| l.strip_prefix("open:")).all(is_known),
+            && log
+                .lines()
+                .filter_map(|l| l.strip_prefix("open:"))
+                .all(|file| file.trim().is_empty()),
         "{log}"
     );
     let mut c = exec(&["sh", "-c", "echo $$"], false);
