@@ -24,8 +24,7 @@ pub fn import(store: &ImageStore, source: &Path, name: Option<&str>) -> Result<V
     if source.is_dir() {
         return import_dir(store, source, name).map_err(failed);
     }
-    let extracted =
-        tempfile::tempdir_in(&store.inner.tmp).map_err(|e| Error::store("create", &store.inner.tmp, e))?;
+    let extracted = store.scratch("import-")?;
     extract(source, extracted.path()).map_err(failed)?;
     import_dir(store, extracted.path(), name).map_err(failed)
 }

@@ -42,6 +42,11 @@ pub struct Record {
     pub used: Option<SystemTime>,
 }
 
+#[derive(Deserialize)]
+struct Header {
+    version: u32,
+}
+
 /// The only format there is.
 const VERSION: u32 = 1;
 
@@ -54,15 +59,19 @@ impl Index {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(e) => return Err(Error::store("read", &path, e)),
         };
-        let index: Self = serde_json::from_slice(&bytes).map_err(|e| Error::store("parse", &path, e))?;
-        if index.version > VERSION {
+        let corrupt = |error| {
+            let remedy = "the index is corrupt; move it away, then pull or import the images again";
+            Error::store("parse", &path, anyhow::Error::new(error).context(remedy))
+        };
+        // First the version alone: a newer format may have any layout.
+        let Header { version } = serde_json::from_slice(&bytes).map_err(corrupt)?;
+        if version > VERSION {
             let text = format!(
-                "format {} is newer than this program knows ({VERSION})",
-                index.version
+                "it has format version {version}, but this skiff reads only version {VERSION}; run the newer skiff that wrote it"
             );
             return Err(Error::store("read", &path, anyhow::anyhow!(text)));
         }
-        Ok(index)
+        serde_json::from_slice(&bytes).map_err(corrupt)
     }
 
     /// Changes the index under the lock and writes it.
@@ -177,9 +186,24 @@ mod tests {
     }
 
     #[test]
-    fn an_index_of_a_newer_format_is_refused() {
+    fn a_newer_or_corrupt_index_is_refused_and_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("index.json"), r#"{"version":2,"images":{}}"#).unwrap();
-        assert!(Index::read(dir.path()).is_err());
+        let path = dir.path().join("index.json");
+        for (content, remedy) in [
+            (r#"{"version":2,"images":[]}"#, "run the newer skiff"),
+            (r#"{"version":1,"images":[]}"#, "move it away"),
+            ("", "move it away"),
+        ] {
+            std::fs::write(&path, content).unwrap();
+            let error = Index::update(dir.path(), |index| {
+                Ok(index.images.insert("a".into(), Record::default()))
+            });
+            let message = format!("{:#}", anyhow::Error::new(error.unwrap_err()));
+            assert!(
+                message.contains("index.json") && message.contains(remedy),
+                "{message}"
+            );
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), content);
+        }
     }
 }

@@ -545,8 +545,7 @@ mod tests {
         let layer = Layer::new().file("d/.wh.gone", "").file("d/.wh..wh..opq", "");
         let (dir, result) = unpack_to(layer);
         if !nix::unistd::getuid().is_root() {
-            eprintln!("skipped: making a whiteout device needs root or a user namespace");
-            return;
+            return skiff_test_skip::unmet("making a whiteout device needs root or a user namespace");
         }
         result.unwrap();
         let gone = std::fs::symlink_metadata(dir.path().join("layer/d/gone")).unwrap();
@@ -563,8 +562,7 @@ mod tests {
     #[test]
     fn devices_are_made_and_not_opened() {
         if !nix::unistd::getuid().is_root() {
-            eprintln!("skipped: making a device needs root");
-            return;
+            return skiff_test_skip::unmet("making a device needs root");
         }
         let mut layer = Layer::new();
         let attribute = [("SCHILY.xattr.user.a", &b"b"[..])];

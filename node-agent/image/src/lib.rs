@@ -5,11 +5,14 @@
 //! (unpacked, complete as long as it has that name), `tmp/` (being unpacked or removed; what a crash left is removed at the
 //! next open).
 
+#[cfg(test)]
+mod golden_tests;
 mod import;
 mod index;
 mod layer;
 mod registry;
 mod remove;
+mod scratch;
 
 use std::{
     collections::HashMap,
@@ -25,6 +28,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use index::{Index, Record};
 use layer::Options;
+use scratch::Scratch;
 
 /// Where images are kept and how they are fetched.
 #[derive(Clone, Debug)]
@@ -164,9 +168,10 @@ pub struct ImageStore {
 struct Inner {
     config: Config,
     options: Options,
-    /// Held as long as the store is open: says that our part of `tmp/` is in use.
+    /// Our part of `tmp/`.
+    tmp: Scratch,
+    /// Held until `tmp` has been dropped: says that it is in use.
     _tmp_lock: File,
-    tmp: PathBuf,
     /// One lock per layer or image that is being fetched: whoever comes second finds it done.
     busy: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Layers of images that others have from us, or that are being fetched.
@@ -275,15 +280,17 @@ impl ImageStore {
         self.layer_dir(diff_id).is_dir()
     }
 
+    /// A new directory in our part of `tmp/`.
+    fn scratch(&self, prefix: &str) -> Result<Scratch, Error> {
+        let tmp = self.inner.tmp.path();
+        Scratch::create(tmp, prefix).map_err(|e| Error::store("create a directory in", tmp, e))
+    }
+
     /// Unpacks a layer whose diff id is known beforehand; blocks. The layer has its name only once it is complete and
     /// its digest is right.
     fn unpack_layer(&self, diff_id: &str, compressed: impl std::io::Read) -> Result<(), Error> {
         let target = self.layer_dir(diff_id);
-        let dir = tempfile::Builder::new()
-            .prefix("layer-")
-            .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o755))
-            .tempdir_in(&self.inner.tmp)
-            .map_err(|e| Error::store("create a directory in", &self.inner.tmp, e))?;
+        let dir = self.scratch("layer-")?;
         let (digest, _) = layer::unpack(compressed, dir.path(), self.inner.options)
             .map_err(|e| Error::store("unpack", &target, e))?;
         if digest != diff_id {
@@ -293,11 +300,8 @@ impl ImageStore {
         // A crash must not leave a layer with its name but without its content.
         let synced = File::open(dir.path()).and_then(|f| Ok(rustix::fs::syncfs(f)?));
         synced.map_err(|e| Error::store("sync", &target, e))?;
-        match std::fs::rename(dir.path(), &target) {
-            Ok(()) => {
-                let _ = dir.keep();
-                Ok(())
-            }
+        match dir.persist(&target) {
+            Ok(()) => Ok(()),
             // Another process was quicker; its content is the same by digest.
             Err(_) if target.is_dir() => Ok(()),
             Err(e) => Err(Error::store("rename", &target, e)),
@@ -378,41 +382,29 @@ fn sweep(dir: &Path) -> Result<usize, Error> {
         .flatten()
     {
         let path = entry.path();
-        let Ok(marker) = File::open(path.join("lock")) else {
-            continue;
-        };
-        if flock(&marker, FlockOperation::NonBlockingLockExclusive).is_ok() {
-            std::fs::remove_dir_all(&path).map_err(|e| Error::store("remove", &path, e))?;
-        } else {
-            open += 1;
+        match File::open(path.join("lock")) {
+            Ok(marker) if flock(&marker, FlockOperation::NonBlockingLockExclusive).is_err() => open += 1,
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {}
+            // Without a marker it is the rest of a removal that failed.
+            _ => scratch::discard(&path),
         }
     }
     Ok(open)
 }
 
 /// A directory below `tmp/` for this process.
-fn own_tmp(dir: &Path) -> Result<(PathBuf, File), Error> {
+fn own_tmp(dir: &Path) -> Result<(Scratch, File), Error> {
     let _lock = index::lock(dir)?;
     sweep(dir)?;
     let tmp = dir.join("tmp");
-    let own = tempfile::Builder::new()
-        .prefix("process-")
-        .tempdir_in(&tmp)
-        .map_err(|e| Error::store("create", &tmp, e))?;
-    let own = own.keep();
-    let lock = File::create(own.join("lock"))
+    let own = Scratch::create(&tmp, "process-").map_err(|e| Error::store("create", &tmp, e))?;
+    let lock = File::create(own.path().join("lock"))
         .and_then(|file| {
             flock(&file, FlockOperation::LockExclusive)?;
             Ok(file)
         })
-        .map_err(|e| Error::store("lock", &own, e))?;
+        .map_err(|e| Error::store("lock", own.path(), e))?;
     Ok((own, lock))
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.tmp);
-    }
 }
 
 /// Whether our user namespace knows a single id only (no range in /etc/subuid).

@@ -146,7 +146,7 @@ impl ImageStore {
         }
         let mut gone = Vec::new();
         for layer in layers {
-            let to = self.inner.tmp.join(layer.file_name().unwrap_or_default());
+            let to = self.inner.tmp.path().join(layer.file_name().unwrap_or_default());
             match std::fs::rename(layer, &to) {
                 Ok(()) => gone.push(to),
                 // An image may have one layer twice.
@@ -163,7 +163,7 @@ fn delete(layers: Vec<PathBuf>) -> Result<u64, Error> {
     let mut bytes = 0;
     for layer in layers {
         bytes += size_of(&layer);
-        std::fs::remove_dir_all(&layer).map_err(|e| Error::store("remove", &layer, e))?;
+        skiff_sys::tree::remove(&layer).map_err(|e| Error::store("remove", &layer, e))?;
     }
     Ok(bytes)
 }
@@ -292,8 +292,7 @@ mod tests {
     #[test]
     fn a_layer_that_a_container_has_mounted_stays() {
         if !nix::unistd::getuid().is_root() {
-            eprintln!("skipped: mounting needs root");
-            return;
+            return skiff_test_skip::unmet("mounting needs root");
         }
         let dir = tempfile::tempdir().unwrap();
         let name = "test-mounted-by-a-container";
@@ -319,6 +318,41 @@ mod tests {
     }
 
     #[test]
+    fn no_removal_in_the_store_crosses_a_mount_point() {
+        use nix::mount::{MsFlags, mount};
+        if !nix::unistd::getuid().is_root() {
+            return skiff_test_skip::unmet("mounting needs root");
+        }
+        // For this thread only.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        let private = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
+        mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
+        let (dir, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let file = volume.path().join("file");
+        std::fs::write(&file, "data").unwrap();
+        let bind_below = |parent: &std::path::Path| {
+            std::fs::create_dir(parent.join("mounted")).unwrap();
+            rustix::mount::mount_bind(volume.path(), parent.join("mounted")).unwrap();
+        };
+
+        let first = store(dir.path(), &[("a", &["test-bound"], Some(1000))]);
+        let tmp = first.inner.tmp.path().to_owned();
+        bind_below(&first.layer_dir("test-bound"));
+        assert!(matches!(first.remove("r.test/a:1"), Err(Error::Store { .. })));
+        let scratch = first.scratch("layer-").unwrap();
+        bind_below(scratch.path());
+        let mounts = [scratch.path().join("mounted"), tmp.join("test-bound/mounted")];
+        drop((scratch, first));
+        // The store still opens, and its sweep stops at the mounts too.
+        drop(store(dir.path(), &[]));
+        assert!(file.exists());
+
+        mounts.iter().for_each(|path| nix::mount::umount(path).unwrap());
+        drop(store(dir.path(), &[]));
+        assert!(file.exists() && !tmp.exists());
+    }
+
+    #[test]
     fn what_is_noted_as_used_is_young_and_what_was_imported_stays_so() {
         let dir = tempfile::tempdir().unwrap();
         let images: [(&str, &[&str], _); 3] = [
@@ -339,7 +373,7 @@ mod tests {
     fn an_image_that_has_lost_a_layer_is_not_there() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path(), &[("a", &["test-l0", "test-l1"], Some(0))]);
-        std::fs::remove_dir_all(store.layer_dir("test-l1")).unwrap();
+        skiff_sys::tree::remove(store.layer_dir("test-l1")).unwrap();
         assert_eq!(store.find("r.test/a:1").unwrap(), None);
         let record = Record {
             layers: vec!["test-l0".into(), "test-l1".into()],

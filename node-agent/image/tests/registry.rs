@@ -84,8 +84,7 @@ fn is_skipped(unpacks: bool) -> bool {
             (unpacks && !nix::unistd::getuid().is_root()).then(|| "only root can set owners here".into())
         });
     if let Some(why) = &unmet {
-        assert!(std::env::var_os("CI").is_none(), "{why}");
-        eprintln!("skipped: {why}");
+        skiff_test_skip::unmet(why);
     }
     unmet.is_some()
 }
