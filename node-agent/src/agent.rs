@@ -32,7 +32,7 @@ use crate::{
     env::field::Facts,
     events::Recorder,
     images, node, peers,
-    pod::{manager::Manager, resize::Promises},
+    pod::{manager::Manager, resize::Promises, saved::Saved},
     policy,
     relay::Ways,
     servers::{Renewing, Servers, listen},
@@ -181,6 +181,7 @@ pub(crate) async fn run(
     entered: Entered,
     cgroups: cgroup::Support,
     spawner: Spawner,
+    saved: Vec<Saved>,
     handover: Handover,
     reached: &dyn Fn(Stage) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
@@ -243,7 +244,7 @@ pub(crate) async fn run(
     });
     info!(node = agent.config.node_name, ip = %host_ip, rootless = entered.rootless, "node agent starts");
 
-    let manager = Manager::start(Arc::clone(&agent));
+    let manager = Manager::start(Arc::clone(&agent), saved);
     policy::start(Arc::clone(&agent), manager.clone(), news_for_policies);
     images::start(Arc::clone(&agent), manager.clone(), stop.clone());
     let (proxy, proxy_up) = watch::channel(None);
@@ -264,7 +265,7 @@ pub(crate) async fn run(
     let outcome = tokio::select! {
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
-        // Forking is over for a process with threads: the next agent makes a new one and adopts the pods.
+        // A spawner must start outside our user namespace: the next agent launches one and adopts the pods.
         _ = spawner_end.readable() => Err(anyhow::anyhow!("the spawner has ended")),
     };
     info!("node agent ends; pods keep running");

@@ -1,19 +1,26 @@
 //! `skiff down`: ends all pods of a node whose agent is not running and removes what they left. Safe at any time and
 //! any number of times.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use anyhow::Context as _;
-use nix::mount::{MntFlags, umount2};
 use skiff_runtime::supervisor;
 use tracing::warn;
 
-use crate::{Config, enter, node, volume};
+use crate::{Config, enter, node, pod::cleanup::entries, volume};
 
 /// See [`crate::clean`].
 pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
     if !config.run_dir.exists() && !config.data_dir.exists() {
         return Ok(());
+    }
+    for (dir, _) in enter::supervisors(&config.run_dir) {
+        // Only the newer version knows what its pods leave behind. A corrupt file, by contrast, must not prevent this.
+        if let Err(error) = supervisor::check(&dir)
+            && error.kind() == io::ErrorKind::Unsupported
+        {
+            return Err(error.into());
+        }
     }
     // Directories written by users of pods can only be removed from inside their user namespace.
     let entered = enter::enter(&config.run_dir).context("enter the pods' namespaces")?;
@@ -25,22 +32,19 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
         }
     }
     destroy_network(config, entered)?;
-    let folders = [&config.data_dir, &config.run_dir].map(|dir| dir.join("pods"));
-    let pods = folders.iter().flat_map(fs::read_dir).flatten().flatten();
-    for uid in pods.map(|pod| pod.file_name()) {
-        volume::unmount(&folders[0].join(&uid), &folders[1].join(&uid));
-    }
-    for dir in ["pods", "logs"] {
-        remove(&config.data_dir.join(dir))?;
-    }
-    for entry in fs::read_dir(&config.run_dir).into_iter().flatten().flatten() {
-        remove(&entry.path())?;
-    }
+    let (data, run) = (&config.data_dir, &config.run_dir);
+    let parents = [data.join("pods"), data.join("logs"), run.join("pods")];
+    volume::remove(parents.iter().flat_map(|parent| entries(parent)))?;
+    volume::unmount(&skiff_pod_network::mount_point(&run.join("network")))?;
+    let mut rest = [&parents[..], &entries(run)[..]].concat();
+    // Files last: the lock marks the directory as skiff's for the next attempt.
+    rest.sort_by_key(|path| !path.is_dir());
+    rest.iter().try_for_each(skiff_sys::tree::remove)?;
     first.map_or(Ok(()), Err)
 }
 
 /// Ends a supervisor by its socket, by its pid when nobody answers there, and removes what it left.
-fn stop(dir: &Path, alive: Option<u32>) -> io::Result<()> {
+pub(crate) fn stop(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     if let Ok(pod) = supervisor::Pod::adopt(dir) {
         pod.stop()?;
     } else if let Some(pid) = alive {
@@ -63,6 +67,10 @@ fn stop(dir: &Path, alive: Option<u32>) -> io::Result<()> {
             std::thread::sleep(std::time::Duration::from_millis(50));
             supervisor::clean(dir)
         }
+        Err(error) if error.kind() == io::ErrorKind::InvalidData && !supervisor::is_listening(dir) => {
+            warn!(%error, "the cgroups of this pod may be left behind");
+            Ok(())
+        }
         other => other,
     }
 }
@@ -83,19 +91,4 @@ fn destroy_network(config: &Config, entered: enter::Entered) -> anyhow::Result<(
             .context("find the pod network")?;
         network.destroy().await.context("remove the pod network")
     })
-}
-
-fn remove(path: &Path) -> anyhow::Result<()> {
-    let _ = umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
-    let result = match fs::symlink_metadata(path) {
-        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) => Err(error),
-    };
-    match result {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("remove {path:?}"))
-        }
-        _ => Ok(()),
-    }
 }

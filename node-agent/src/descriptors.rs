@@ -6,7 +6,7 @@ use tracing::{info, warn};
 /// Below this, the limit is worth a warning: some two thousand connections.
 const FEW: u64 = 4096;
 
-/// Raises the limit of this process as far as it may be raised. To be called after the spawner has been forked: what
+/// Raises the limit of this process as far as it may be raised. To be called after the spawner has been launched: what
 /// containers may have is not ours to change.
 pub(crate) fn raise() {
     match skiff_sys::process::raise_descriptors() {

@@ -1,6 +1,6 @@
 //! The node agent: registers this node, runs the pods bound to it, and reports on them.
 //!
-//! [`main`] is the table of contents: `enter` (namespaces; single-threaded) → spawner → `agent::run` (tokio: API
+//! [`main`] is the table of contents: spawner → `enter` (namespaces; single-threaded) → `agent::run` (tokio: API
 //! client, pod network, proxy, DNS, pods, streams).
 //!
 //! ```text
@@ -99,9 +99,10 @@ pub enum Stage {
 }
 
 /// Runs the agent in the calling process until SIGTERM; returns the exit code. Must be called before any thread is
-/// started: as an ordinary user it first moves the process into a user and mount namespace (or into those of pods that
-/// are still running), forks the spawner, and only then starts the async runtime. On SIGTERM pods keep running. `reached` hears of
-/// each stage; the agent ends when it fails.
+/// started: it launches the spawner, as an ordinary user moves the process into a user and mount namespace (or into those of
+/// pods that are still running), and only then starts the async runtime. The program's `main` must begin with
+/// [`skiff_runtime::spawner::serve_if_launched`]. On SIGTERM pods keep running. `reached` hears of each stage; the agent ends
+/// when it fails.
 pub fn main(config: Config, handover: Handover, reached: &dyn Fn(Stage) -> anyhow::Result<()>) -> i32 {
     match start(config, handover, reached) {
         Ok(()) => 0,
@@ -125,8 +126,13 @@ fn start(
     for dir in [&config.data_dir, &config.run_dir] {
         std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
     }
-    let _alone = alone(&config.run_dir)?;
+    let lock = alone(&config.run_dir)?;
     reached(Stage::Alone)?;
+    let saved = pod::saved::load_all(&config.run_dir)?;
+    // May move this process within its cgroup, so before it has children.
+    let cgroups = cgroup::Support::find();
+    // Before the user namespace: a spawner executed inside it could be traced by containers with CAP_SYS_PTRACE.
+    let spawner = skiff_runtime::spawner::Spawner::launch().context("launch the spawner")?;
     let entered = enter::enter(&config.run_dir)?;
     // The node namespace goes with its last pods, and a socket must not keep it.
     let node = skiff_pod_network::mount_point(&config.run_dir.join("network"));
@@ -138,10 +144,7 @@ fn start(
             .map(|found| found.ino())
             .collect::<Vec<_>>(),
     );
-    let listeners: Vec<_> = handover.found.iter().map(|(_, socket)| socket.as_fd()).collect();
-    // May move this process within its cgroup, so before the spawner is forked.
-    let cgroups = cgroup::Support::find();
-    let spawner = skiff_runtime::spawner::Spawner::start_without(&listeners).context("start the spawner")?;
+    let spawner = spawner.join(&[lock.as_fd()]).context("start the spawner")?;
     // An error only means that another part of the process was first.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -152,7 +155,9 @@ fn start(
         .enable_all()
         .build()
         .context("start the async runtime")?;
-    let result = runtime.block_on(agent::run(config, entered, cgroups, spawner, handover, reached));
+    let result = runtime.block_on(agent::run(
+        config, entered, cgroups, spawner, saved, handover, reached,
+    ));
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
     result
 }

@@ -16,7 +16,8 @@ use crate::{
     pod::model::{self, Kind},
 };
 
-/// Scheme of images that are directories on this node with a `config.json` and a root file system.
+/// Scheme of images that are directories on this node with a `config.json` and a root file system. Pod Security treats images
+/// that start with `bundle:` as hostPath, so no other spelling may lead to a path of the node.
 const BUNDLE: &str = "bundle://";
 
 /// What was found.

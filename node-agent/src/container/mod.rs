@@ -484,7 +484,7 @@ fn rootfs(agent: &Agent, source: &Source, instance: &Path) -> Result<RootFs, Str
             let (upper, work) = (instance.join("upper"), instance.join("work"));
             for dir in [&upper, &work] {
                 // A writable layer belongs to one instance; what is there is of one that never ran.
-                let _ = fs::remove_dir_all(dir);
+                skiff_sys::tree::remove(dir).map_err(|error| error.to_string())?;
                 fs::create_dir_all(dir).map_err(|error| format!("create {dir:?}: {error}"))?;
             }
             Ok(RootFs::Overlay {

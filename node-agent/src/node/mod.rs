@@ -2,7 +2,12 @@
 
 mod status;
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -206,7 +211,7 @@ async fn register(agent: &Agent, api: &Api<Node>) -> anyhow::Result<Node> {
 
 /// This node's ranges of pod addresses: given by the node controller, and kept for a start without the API.
 async fn pod_ranges(agent: &Agent) -> anyhow::Result<DualRange> {
-    if let Some(ranges) = noted_ranges(&agent.config) {
+    if let Some(ranges) = noted_ranges(&agent.config.run_dir) {
         return Ok(ranges);
     }
     let api: Api<Node> = Api::all(agent.client.clone());
@@ -239,18 +244,18 @@ async fn pod_ranges(agent: &Agent) -> anyhow::Result<DualRange> {
         }
         let text = texts.join(",");
         let ranges = text.parse().with_context(|| format!("podCIDRs {text:?}"))?;
-        let _ = std::fs::write(note_of_ranges(&agent.config), text);
+        let _ = std::fs::write(note_of_ranges(&agent.config.run_dir), text);
         return Ok(ranges);
     }
 }
 
 /// File that keeps them as long as the machine is up.
-fn note_of_ranges(config: &Config) -> PathBuf {
-    config.run_dir.join("pod-cidr")
+fn note_of_ranges(run_dir: &Path) -> PathBuf {
+    run_dir.join("pod-cidr")
 }
 
-fn noted_ranges(config: &Config) -> Option<DualRange> {
-    let text = std::fs::read_to_string(note_of_ranges(config)).ok()?;
+fn noted_ranges(run_dir: &Path) -> Option<DualRange> {
+    let text = std::fs::read_to_string(note_of_ranges(run_dir)).ok()?;
     text.trim().parse().ok()
 }
 
@@ -267,7 +272,7 @@ pub(crate) async fn network(agent: &Agent) -> anyhow::Result<skiff_pod_network::
 
 /// How the pod network of this node was, if it ever came up.
 pub(crate) fn earlier_network(config: &Config, entered: Entered) -> Option<skiff_pod_network::Config> {
-    Some(network_with(config, entered, noted_ranges(config)?))
+    Some(network_with(config, entered, noted_ranges(&config.run_dir)?))
 }
 
 fn network_with(config: &Config, entered: Entered, pod_cidr: DualRange) -> skiff_pod_network::Config {
@@ -350,4 +355,15 @@ async fn renew(agent: &Agent, api: &Api<Lease>, owned: &mut bool) -> anyhow::Res
     }
     *owned |= is_owned;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pod_range_file_of_version_1_is_read() {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v1");
+        assert_eq!(noted_ranges(&golden).unwrap().to_string(), "10.244.0.0/24");
+    }
 }

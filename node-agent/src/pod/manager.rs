@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -18,11 +17,12 @@ use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use super::{
-    model::{name, namespace, uid},
-    restore,
+    cleanup::Leftovers,
+    model::{View, name, namespace, uid},
+    saved::Saved,
     worker::{self, Msg, Running},
 };
-use crate::{agent::Agent, enter};
+use crate::agent::Agent;
 
 /// The pods of this node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -32,16 +32,16 @@ pub(crate) struct Manager {
 
 impl Manager {
     /// Starts to run pods: those an earlier agent left at once, without waiting for the API.
-    pub fn start(agent: Arc<Agent>) -> Self {
+    pub fn start(agent: Arc<Agent>, saved: Vec<Saved>) -> Self {
         let manager = Self { pods: Arc::default() };
         let (done, finished) = mpsc::unbounded_channel();
-        let kept = kept(&agent.config.data_dir);
-        for (dir, _) in enter::supervisors(&agent.config.run_dir) {
-            if let Some(pod) = restore::read_pod(&dir) {
-                manager.tell(&agent, Arc::new(pod), &done);
-            }
+        let leftovers = Leftovers::list(&agent.config);
+        for Saved { pod, view } in saved {
+            let uid = uid(&pod).to_owned();
+            let running = worker::start(Arc::clone(&agent), Arc::new(pod), view, done.clone());
+            manager.pods.write().insert(uid, running);
         }
-        tokio::spawn(manager.clone().run(agent, kept, done, finished));
+        tokio::spawn(manager.clone().run(agent, leftovers, done, finished));
         manager
     }
 
@@ -74,7 +74,7 @@ impl Manager {
     async fn run(
         self,
         agent: Arc<Agent>,
-        mut kept: Vec<PathBuf>,
+        mut leftovers: Leftovers,
         done: mpsc::UnboundedSender<String>,
         mut finished: mpsc::UnboundedReceiver<String>,
     ) {
@@ -111,9 +111,9 @@ impl Manager {
                 Some(Ok(Event::InitDone)) => {
                     let mut listed = listed.take().unwrap_or_default();
                     self.sweep(&listed);
-                    let old = std::mem::take(&mut kept);
+                    let old = std::mem::take(&mut leftovers);
                     listed.extend(self.pods.read().keys().cloned());
-                    tokio::task::spawn_blocking(move || release(old, listed));
+                    tokio::spawn(old.remove_unknown(Arc::clone(&agent), listed));
                 }
                 Some(Ok(Event::Apply(pod))) => self.tell(&agent, Arc::new(pod), &done),
                 Some(Ok(Event::Delete(pod))) => {
@@ -135,7 +135,7 @@ impl Manager {
             None => {
                 debug!(namespace = namespace(&pod), name = name(&pod), "new pod");
                 let uid = uid(&pod).to_owned();
-                let running = worker::start(Arc::clone(agent), pod, done.clone());
+                let running = worker::start(Arc::clone(agent), pod, View::default(), done.clone());
                 pods.insert(uid, running);
             }
         }
@@ -147,30 +147,6 @@ impl Manager {
             if !listed.contains(uid) {
                 let _ = running.sender.send(Msg::Gone);
             }
-        }
-    }
-}
-
-/// What is kept of pods under the data directory now.
-fn kept(data: &Path) -> Vec<PathBuf> {
-    let mut paths = Vec::new();
-    for dir in ["pods", "logs"] {
-        let entries = std::fs::read_dir(data.join(dir)).into_iter().flatten().flatten();
-        paths.extend(entries.map(|entry| entry.path()));
-    }
-    paths
-}
-
-/// Removes what was kept before this agent started for pods that are neither listed nor known here.
-fn release(kept: Vec<PathBuf>, known: BTreeSet<String>) {
-    for path in kept {
-        let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
-            continue;
-        };
-        let uid = name.rsplit_once('_').map_or(name, |(_, uid)| uid);
-        if !known.contains(uid) {
-            debug!(?path, "remove what a pod of an earlier run left");
-            let _ = std::fs::remove_dir_all(&path);
         }
     }
 }

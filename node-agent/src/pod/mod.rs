@@ -2,6 +2,7 @@
 //! [`manager`] that feeds the workers from the API.
 
 pub(crate) mod admit;
+pub(crate) mod cleanup;
 pub(crate) mod handle;
 pub(crate) mod manager;
 pub(crate) mod model;
@@ -9,6 +10,7 @@ pub(crate) mod plan;
 pub(crate) mod publish;
 pub(crate) mod resize;
 pub(crate) mod restore;
+pub(crate) mod saved;
 pub(crate) mod status;
 pub(crate) mod steps;
 pub(crate) mod users;

@@ -9,7 +9,6 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
-use serde::{Deserialize, Serialize};
 use skiff_runtime::supervisor::{self, ContainerState, Exit};
 use tokio::sync::mpsc;
 use tracing::warn;
@@ -21,24 +20,6 @@ use super::{
 };
 use crate::{container::Places, enter};
 
-/// Name of the file in the pod's run directory.
-pub(crate) const FILE: &str = "pod.json";
-
-/// The file: format version, pod and view.
-#[derive(Deserialize)]
-struct Saved {
-    version: u32,
-    pod: Pod,
-    view: View,
-}
-
-#[derive(Serialize)]
-struct Saving<'a> {
-    version: u32,
-    pod: &'a Pod,
-    view: &'a View,
-}
-
 /// What was found.
 pub(crate) struct Restored {
     pub view: View,
@@ -47,51 +28,12 @@ pub(crate) struct Restored {
     pub messages: Vec<Msg>,
 }
 
-/// Reads the pod an earlier agent noted, if any.
-pub(crate) fn read_pod(run: &std::path::Path) -> Option<Pod> {
-    read(run).map(|saved| saved.pod)
-}
-
-fn read(run: &std::path::Path) -> Option<Saved> {
-    let text = fs::read(run.join(FILE)).ok()?;
-    match serde_json::from_slice::<Saved>(&text) {
-        Ok(saved) if saved.version == 1 => Some(saved),
-        Ok(_) => None,
-        Err(error) => {
-            warn!(?run, %error, "the note about a pod does not parse");
-            None
-        }
-    }
-}
-
-/// Writes the note unless it equals `last`; returns what was written. The run directory does not outlive the machine's
-/// run, so there is no fsync.
-pub(crate) fn save(places: &Places, pod: &Pod, view: &View, last: &[u8]) -> Option<Vec<u8>> {
-    let bytes = serde_json::to_vec(&Saving {
-        version: 1,
-        pod,
-        view,
-    })
-    .ok()?;
-    if bytes == last {
-        return None;
-    }
-    let temporary = places.run.join("pod.json.tmp");
-    let written = fs::create_dir_all(&places.run)
-        .and_then(|()| fs::write(&temporary, &bytes))
-        .and_then(|()| fs::rename(&temporary, places.run.join(FILE)));
-    match written {
-        Ok(()) => Some(bytes),
-        Err(error) => {
-            warn!(%error, "note the state of a pod");
-            None
-        }
-    }
-}
-
-/// Finds the supervisor of a pod and compares it with the note.
-pub(crate) async fn restore(places: &Places, sender: &mpsc::UnboundedSender<Msg>) -> Restored {
-    let mut view = read(&places.run).map(|saved| saved.view).unwrap_or_default();
+/// Finds the supervisor of a pod and compares it with the saved `view`.
+pub(crate) async fn restore(
+    places: &Places,
+    mut view: View,
+    sender: &mpsc::UnboundedSender<Msg>,
+) -> Restored {
     let uid = places
         .run
         .file_name()

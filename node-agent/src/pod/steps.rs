@@ -2,6 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -15,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug, warn};
 
 use super::{
+    cleanup,
     handle::{Handle, blocking},
     model::{self, uid},
     users,
@@ -290,6 +292,8 @@ pub(crate) fn teardown(
                     // Gone is what was wanted.
                     if places.run.join("state.json").exists() && is_there(&error) {
                         warn!(%error, "stop a supervisor");
+                        let text = format!("Cannot stop the pod sandbox, will retry: {error}");
+                        agent.events.pod(&pod, None, true, "FailedKillPod", text);
                         tokio::time::sleep(delay).await;
                         delay = (delay * 2).min(Duration::from_secs(10));
                         continue;
@@ -310,18 +314,12 @@ pub(crate) fn teardown(
                     let _ = freed.await;
                 }
             }
-            let removed = places.clone();
-            loop {
-                let places = removed.clone();
-                match blocking(move || volume::remove(&places)).await {
-                    Err(error) => {
-                        warn!(%error, "remove the data of a pod");
-                        tokio::time::sleep(delay).await;
-                        delay = (delay * 2).min(Duration::from_secs(30));
-                    }
-                    Ok(()) => break,
-                }
-            }
+            // The logs and `pod.json` stay until the object is gone.
+            let remove = move || {
+                let unmounted = volume::unmount_all(&places.run);
+                volume::remove([&places.data]).and(unmounted)
+            };
+            cleanup::retry(&agent, Some(&pod), remove).await;
             let _ = sender.send(Msg::TornDown);
         }
         .in_current_span(),
@@ -355,7 +353,7 @@ pub(crate) fn remove(handle: Option<Arc<Handle>>, places: &Places, name: &str, a
         }
         for part in ["upper", "work"] {
             let path = dir.join(part);
-            let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(path)).await;
+            let _ = tokio::task::spawn_blocking(move || discard(&path)).await;
         }
     });
     // Logs: the last and the one before stay.
@@ -365,7 +363,14 @@ pub(crate) fn remove(handle: Option<Arc<Handle>>, places: &Places, name: &str, a
         for rotated in 1..10 {
             let _ = std::fs::remove_file(path.with_extension(format!("log.{rotated}")));
         }
-        let _ = std::fs::remove_dir_all(places.instance(name, old));
+        discard(&places.instance(name, old));
+    }
+}
+
+/// Removes files of an instance that has ended. A failure is only logged: the pod's teardown tries again and reports it.
+fn discard(path: &Path) {
+    if let Err(error) = skiff_sys::tree::remove(path) {
+        warn!(%error, "remove the files of a container");
     }
 }
 

@@ -19,12 +19,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug, info, info_span, warn};
 
 use super::{
+    cleanup,
     handle::Handle,
     model::{self, Hold, Kind, Sandbox, Step, View},
     plan::{self, Action, Plan},
     publish::{self, Wanted},
     resize::{self, Amounts},
-    restore, status, steps,
+    restore, saved, status, steps,
 };
 use crate::{
     agent::Agent,
@@ -92,8 +93,13 @@ pub(crate) struct Running {
     pub shared: Arc<Shared>,
 }
 
-/// Starts the worker of a pod. `done` gets the uid when nothing of the pod is left.
-pub(crate) fn start(agent: Arc<Agent>, pod: Arc<Pod>, done: mpsc::UnboundedSender<String>) -> Running {
+/// Starts the worker of a pod from the `view` that an earlier agent saved, or an empty one. `done` gets the uid when nothing of the pod is left.
+pub(crate) fn start(
+    agent: Arc<Agent>,
+    pod: Arc<Pod>,
+    view: View,
+    done: mpsc::UnboundedSender<String>,
+) -> Running {
     let (sender, receiver) = mpsc::unbounded_channel();
     let shared = Arc::new(Shared {
         pod: RwLock::new(Arc::clone(&pod)),
@@ -111,7 +117,7 @@ pub(crate) fn start(agent: Arc<Agent>, pod: Arc<Pod>, done: mpsc::UnboundedSende
         places: Places::of(&agent.config, &pod),
         agent,
         pod,
-        view: View::default(),
+        view,
         handle: None,
         mounted: None,
         sources: HashMap::new(),
@@ -195,7 +201,7 @@ impl Worker {
             self.grant_resize(now);
             let plan = plan::plan(&self.pod, &self.view, now);
             if plan.actions.contains(&Action::Forget) {
-                return self.forget();
+                return self.forget().await;
             }
             for action in plan.actions.clone() {
                 self.perform(action, now);
@@ -429,13 +435,13 @@ impl Worker {
     }
 
     fn save(&mut self) {
-        if let Some(bytes) = restore::save(&self.places, &self.pod, &self.view, &self.saved) {
+        if let Some(bytes) = saved::save(&self.places.run, &self.pod, &self.view, &self.saved) {
             self.saved = bytes;
         }
     }
 
     /// Removes what the pod leaves on this node.
-    fn forget(self) {
+    async fn forget(self) {
         self.agent.promises.forget(model::uid(&self.pod));
         for task in self
             .tasks
@@ -448,9 +454,9 @@ impl Worker {
         {
             task.abort();
         }
-        let _ = std::fs::remove_dir_all(&self.places.run);
-        let _ = std::fs::remove_dir_all(&self.places.data);
-        let _ = std::fs::remove_dir_all(&self.places.logs);
+        let Places { data, run, logs } = self.places;
+        // The object is gone, so failures are events on the Node.
+        cleanup::retry(&self.agent, None, move || volume::remove([&run, &data, &logs])).await;
         info!("pod is gone");
     }
 

@@ -31,6 +31,10 @@ const RETRY: Duration = Duration::from_millis(200);
 /// and the kernel retransmits for a quarter of an hour.
 const LOSS: Duration = Duration::from_secs(4);
 
+fn parse_port(file: &str) -> Option<u16> {
+    file.trim().parse().ok()
+}
+
 /// Takes the port that is asked for (0: any), else the one of the last run, else one that is free. It is written to `file`, which
 /// is locked for as long as the returned one is open: so whoever reads it knows whether it is true.
 ///
@@ -49,7 +53,7 @@ pub(crate) fn listen(wanted: Option<u16>, file: &Path) -> anyhow::Result<(Bound,
     held.lock().with_context(|| format!("lock {file:?}"))?;
     let mut text = String::new();
     let _ = held.read_to_string(&mut text);
-    let before: Option<u16> = text.trim().parse().ok();
+    let before = parse_port(&text);
     let bind = |port| Bound::bind((Ipv4Addr::LOCALHOST, port));
     let listener = match (wanted, before) {
         (Some(port), _) => bind(port).with_context(|| {
@@ -170,6 +174,14 @@ mod tests {
         };
         let ((), got) = tokio::join!(sending, taking);
         assert_eq!(got, data.len());
+    }
+
+    #[test]
+    fn the_port_file_of_version_1_is_read() {
+        assert_eq!(
+            parse_port(include_str!("../../tests/golden/v1/forwarder")),
+            Some(6440)
+        );
     }
 
     #[test]

@@ -445,6 +445,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_process_file_of_version_1_is_read_whole() {
+        let golden: serde_json::Value =
+            serde_json::from_str(include_str!("../../tests/golden/v1/process.json")).unwrap();
+        let process: oci_spec::runtime::Process = serde_json::from_value(golden.clone()).unwrap();
+        assert_eq!(serde_json::to_value(process).unwrap(), golden);
+    }
+
+    #[test]
     fn an_instance_has_stopped_when_the_next_one_runs() {
         let instance = Instance {
             attempt: 1,

@@ -69,7 +69,7 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
             fs::remove_file(entry.path())?;
         }
         if text.starts_with("..") && text != "..data" && text != name {
-            fs::remove_dir_all(entry.path())?;
+            skiff_sys::tree::remove(entry.path())?;
         }
     }
     Ok(())

@@ -4,8 +4,11 @@
 mod atomic;
 pub(crate) mod etc;
 mod payload;
+mod remove;
 mod subpath;
 pub(crate) mod usage;
+
+pub(crate) use self::remove::{remove, unmount, unmount_all};
 
 use std::{
     collections::BTreeMap,
@@ -17,13 +20,13 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, Pod, Volume};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 use tracing::{debug, warn};
 
 use crate::{
     agent::Agent,
     container::{
-        Places, SHM,
+        Places,
         spec::{Access, Bind},
     },
     env, quantity,
@@ -150,25 +153,6 @@ pub(crate) fn refresh(agent: &Arc<Agent>, pod: &Arc<Pod>, mut now: bool) -> Opti
         }
     });
     Some(task.abort_handle())
-}
-
-/// Unmounts what is mounted for a pod, whose folders these are. Idempotent.
-pub(crate) fn unmount(data: &Path, run: &Path) {
-    let volumes = ["subpaths", "volumes"].map(|dir| fs::read_dir(data.join(dir)));
-    let volumes = volumes.into_iter().flatten().flatten().flatten();
-    for path in volumes.map(|entry| entry.path()).chain([run.join(SHM)]) {
-        // Not a mount point is the common case.
-        let _ = umount2(&path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
-    }
-}
-
-/// Unmounts and removes all of a pod's data but its logs. Idempotent.
-pub(crate) fn remove(places: &Places) -> io::Result<()> {
-    unmount(&places.data, &places.run);
-    match fs::remove_dir_all(&places.data) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 fn fs_group(pod: &Pod) -> Option<u32> {
@@ -360,23 +344,18 @@ mod tests {
 
     #[test]
     fn shared_memory_has_a_size_and_goes_with_the_pod() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: only root may mount");
+        if !remove::tests::enter_mount_namespace() {
             return;
         }
-        // Of this thread alone, and so is what it mounts.
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("a mount namespace");
-        let private = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
-        mount(None::<&str>, "/", None::<&str>, private, None::<&str>).expect("private mounts");
         let dir = tempfile::tempdir().expect("temporary directory");
-        let (data, run) = (dir.path().join("data"), dir.path().join("run"));
-        let shm = run.join(SHM);
+        let run = dir.path().join("run");
+        let shm = run.join(crate::container::SHM);
         let size = || nix::sys::statvfs::statvfs(&shm).map(|stat| stat.blocks() * stat.fragment_size());
         for _ in 0..2 {
             shared_memory(&shm).expect("mounted");
             assert_eq!(size(), Ok(64 << 20));
         }
-        unmount(&data, &run);
+        unmount_all(&run).expect("unmounted");
         assert_ne!(size(), Ok(64 << 20));
         fs::remove_dir(&shm).expect("nothing is mounted there");
     }

@@ -7,7 +7,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 use rustix::fs::{Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, open, openat2};
 
 /// Binds `sub` of the volume at `volume` to `at` and returns `at`. A sub-path that is missing is made, a directory.
@@ -31,16 +31,16 @@ pub(super) fn bind(volume: &Path, sub: &str, at: &Path) -> io::Result<PathBuf> {
     )?;
     let found = resolve(&root, sub)?;
     let source = format!("/proc/self/fd/{}", found.as_raw_fd());
-    let _ = umount2(at, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
-    let _ = fs::remove_dir(at);
-    let _ = fs::remove_file(at);
+    // The bind of an earlier instance.
+    super::unmount(at)?;
+    skiff_sys::tree::remove(at)?;
     if let Some(parent) = at.parent() {
         fs::create_dir_all(parent)?;
     }
     if fs::metadata(&source)?.is_dir() {
         fs::create_dir(at)?;
     } else {
-        fs::write(at, "")?;
+        fs::File::create_new(at)?;
     }
     mount(
         Some(source.as_str()),
@@ -83,6 +83,22 @@ mod tests {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
     use super::*;
+    use crate::volume::remove::tests::{enter_mount_namespace, unable_to_unmount};
+
+    #[test]
+    fn a_file_that_cannot_be_unmounted_is_not_truncated() {
+        if !enter_mount_namespace() {
+            return;
+        }
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let (file, at) = (dir.path().join("file"), dir.path().join("at"));
+        fs::write(&file, "data").expect("write");
+        bind(dir.path(), "file", &at).expect("bound");
+        assert!(unable_to_unmount(|| bind(dir.path(), "file", &at)).is_err());
+        bind(dir.path(), "file", &at).expect("bound again");
+        assert_eq!(fs::read_to_string(&at).expect("read"), "data");
+        crate::volume::unmount(&at).expect("unmounted");
+    }
 
     #[test]
     fn a_sub_path_that_leads_out_is_refused() {

@@ -111,7 +111,7 @@ fn down_without_purge_keeps_the_objects_and_a_snapshot_brings_them_back(user: Us
         &cluster.skiff(format!("snapshot restore {live}")).fails(1)?,
         &["is not empty"],
     )?;
-    fs::remove_dir_all(cluster.data_dir().join("store"))?;
+    skiff_sys::tree::remove(cluster.data_dir().join("store"))?;
     cluster.skiff(format!("snapshot restore {live}")).ok()?;
     cluster.up("").ok()?;
     let restored: ConfigMap = cluster.block_on(async {

@@ -16,7 +16,8 @@ use crate::pod::{
 impl Worker {
     /// Takes over what an earlier agent left of this pod.
     pub(super) async fn restore(&mut self) {
-        let restored = restore::restore(&self.places, &self.sender).await;
+        let saved = std::mem::take(&mut self.view);
+        let restored = restore::restore(&self.places, saved, &self.sender).await;
         self.view = restored.view;
         self.view.start_time.get_or_insert_with(|| {
             let started = self

@@ -44,7 +44,7 @@ fn a_data_folder_that_cannot_be_written_is_refused_with_its_name(user: User) -> 
     std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o555))?;
     let output = cluster.up("");
     std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o755))?;
-    std::fs::remove_dir_all(&data)?;
+    skiff_sys::tree::remove(&data)?;
     ensure!(
         output.code != 0 && output.stderr.contains(&*data.to_string_lossy()),
         "{output}"

@@ -185,7 +185,8 @@ fn pre_stop_runs_within_the_grace_period(cluster: &Cluster) -> Result<()> {
 
 fn a_container_that_takes_too_much_memory_is_killed(cluster: &Cluster) -> Result<()> {
     if cluster.user() == User::Ordinary {
-        // Only where control groups are delegated; without, the pod gets an event, which another test sees.
+        // Without them the pod gets an event, which another test sees.
+        skiff_test_skip::unavailable("rootless memory limits need delegated cgroups");
         return Ok(());
     }
     let ns = cluster.namespace()?;
