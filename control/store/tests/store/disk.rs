@@ -490,6 +490,10 @@ async fn a_store_that_is_gone_is_no_new_one() {
     // The log alone, then everything.
     for (gone, reason) in [("log", "missing"), ("", "is gone")] {
         drop(Offline::open(&path, 1));
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "nothing is mounted in this temporary directory"
+        )]
         std::fs::remove_dir_all(path.join(gone)).unwrap();
         for _ in 0..2 {
             let refused = soon(Store::open(again.clone())).await.unwrap_err().to_string();
