@@ -272,3 +272,19 @@ fn write(cache: &Path, servers: &[String]) -> io::Result<()> {
     std::fs::write(&temporary, servers.join("\n") + "\n")?;
     std::fs::rename(&temporary, cache)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_server_list_of_version_1_is_read_whole_and_written_unchanged() {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v1/servers");
+        let servers = read(&golden);
+        assert_eq!(servers.len(), 3);
+        let dir = tempfile::tempdir().unwrap();
+        let copy = dir.path().join("servers");
+        write(&copy, &servers).unwrap();
+        assert_eq!(std::fs::read(copy).unwrap(), std::fs::read(golden).unwrap());
+    }
+}
