@@ -13,6 +13,7 @@ use crate::{
 
 /// Joins if it has not yet, then runs the agent; the exit code is the agent's.
 pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
+    args.token.mask();
     let handover = Handover {
         found: skiff_sys::process::handed_over(),
         // Nobody may listen any more: then nothing is kept.

@@ -25,6 +25,7 @@ use crate::{
 
 /// Serves until SIGTERM or SIGINT. Joins first, if told to and not done yet.
 pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
+    command.token.mask();
     start_logging();
     if let Err(error) = skiff_sys::process::raise_descriptors() {
         tracing::warn!(%error, "raise the limit of descriptors");

@@ -15,8 +15,8 @@ const MAX_FILE_BYTES: u64 = 4096;
 #[derive(Args, Clone)]
 #[group(id = "join_token", multiple = true)]
 pub struct JoinTokenArgs {
-    /// Join token: `skiff token` prints the one for agents, `skiff token --server` the one for servers. Other users of this
-    /// machine can read command lines, so prefer --token-file
+    /// Join token: `skiff token` prints the one for agents, `skiff token --server` the one for servers. Shell histories and
+    /// unit files keep command lines, so prefer --token-file
     #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true)]
     token: Option<String>,
     /// File that holds the join token; takes precedence over --token and SKIFF_TOKEN
@@ -25,6 +25,16 @@ pub struct JoinTokenArgs {
 }
 
 impl JoinTokenArgs {
+    /// Hides `--token` from `ps`, which other users and `hostPID` pods can run. Call it before any thread starts.
+    pub fn mask(&self) {
+        // Anything without the separator is not a secret, and could match other arguments.
+        if let Some(token) = self.token.as_deref().filter(|token| token.contains("::"))
+            && let Err(error) = skiff_sys::title::mask(token)
+        {
+            eprintln!("skiff: cannot hide --token from `ps` ({error}); use --token-file");
+        }
+    }
+
     /// Returns the token. Call it only to join: users may delete the file afterwards.
     pub fn read(&self) -> Result<String> {
         match (&self.token_file, &self.token) {

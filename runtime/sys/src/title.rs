@@ -10,18 +10,38 @@ use std::{ffi::CStr, io, ptr};
 /// # Errors
 /// If `/proc` is not mounted, or the process has more than one thread.
 pub fn set(title: &CStr) -> io::Result<()> {
+    edit_arguments(|bytes| bytes.copy_from_slice(&padded(title.to_bytes(), bytes.len())))?;
+    Ok(rustix::thread::set_name(title)?)
+}
+
+/// Replaces every occurrence of `secret` in the calling process's arguments by asterisks.
+///
+/// # Errors
+/// As [`set`].
+pub fn mask(secret: &str) -> io::Result<()> {
+    edit_arguments(|bytes| mask_in(bytes, secret.as_bytes()))
+}
+
+fn mask_in(bytes: &mut [u8], secret: &[u8]) {
+    for start in 0..bytes.len() {
+        if bytes[start..].starts_with(secret) {
+            bytes[start..start + secret.len()].fill(b'*');
+        }
+    }
+}
+
+fn edit_arguments(edit: impl FnOnce(&mut [u8])) -> io::Result<()> {
     if crate::process::thread_count()? != 1 {
-        return Err(io::Error::other("set the process title: more than one thread"));
+        return Err(io::Error::other("edit the command line: more than one thread"));
     }
     let (start, end) = argument_range(&crate::file::read("/proc/self/stat")?)
         .ok_or_else(|| io::Error::other("/proc/self/stat has no argument range"))?;
-    let bytes = padded(title.to_bytes(), end - start);
     let arguments = ptr::with_exposed_provenance_mut::<u8>(start);
-    // SAFETY: the kernel put the arguments at `start..end` on the initial stack, which stays mapped and writable, and `bytes`
-    // is a separate allocation of that length. The standard library keeps only raw pointers to them, and no other thread can
-    // be reading through those. A string that loses its terminator ends with the environment or the binary's name behind it.
-    unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), arguments, bytes.len()) };
-    Ok(rustix::thread::set_name(title)?)
+    // SAFETY: the kernel put the arguments at `start..end` on the initial stack, which stays mapped and writable. The standard
+    // library keeps only raw pointers to them, and neither another thread nor the two `edit` functions of this module read through
+    // those. A string that loses its terminator ends with the environment or the binary's name behind it.
+    edit(unsafe { std::slice::from_raw_parts_mut(arguments, end - start) });
+    Ok(())
 }
 
 /// Fields 48 and 49. Source: proc_pid_stat(5).
@@ -54,6 +74,13 @@ mod tests {
         assert_eq!(padded(b"pod", 3), b"po\0");
         assert_eq!(padded(b"pod", 4), b"pod\0");
         assert_eq!(padded(b"pod", 6), b"pod\0\0 ");
+    }
+
+    #[test]
+    fn every_occurrence_of_a_secret_is_masked() {
+        let mut arguments = *b"--token\0K::1\0--token=K::1\0";
+        mask_in(&mut arguments, b"K::1");
+        assert_eq!(&arguments, b"--token\0****\0--token=****\0");
     }
 
     #[test]

@@ -46,7 +46,11 @@ fn no_process_in_a_pod_has_the_arguments_environment_or_memory_of_the_agent(user
     node.join(&server, "")?;
     let token = server.skiff("token").ok()?;
     let agent = node.processes_with(Role::Agent).pop().context("an agent")?;
-    has(&agent.command, &[token.trim()])?;
+    // A hostPID pod sees the agent itself.
+    has(
+        &agent.command,
+        &[&format!("--token {} ", "*".repeat(token.trim().len()))],
+    )?;
 
     let ns = server.namespace()?;
     let image = node.image("v1")?;
