@@ -220,12 +220,17 @@ impl Addresses {
     }
 
     /// What `file` says for this range; a fresh start when there is no file, or one of another range.
-    pub fn load(file: &Path, range: Ipv4Net) -> io::Result<Self> {
+    ///
+    /// A power loss can tear the file, so a corrupt one is an error only while its addresses may be `in_use`.
+    pub fn load(file: &Path, range: Ipv4Net, in_use: bool) -> io::Result<Self> {
         let fresh = Self::new(range);
-        let saved = versioned::read::<Self>(file, VERSION.into()).map_err(|error| {
-            let remedy = "run the skiff version that wrote it, or stop this node's pods and delete it";
-            io::Error::new(io::ErrorKind::InvalidData, format!("{error}; {remedy}"))
-        })?;
+        let saved = match versioned::read::<Self>(file, VERSION.into()) {
+            Err(versioned::Unreadable::Corrupt { .. }) if !in_use => None,
+            read => read.map_err(|error| {
+                let remedy = "run the skiff version that wrote it, or stop this node's pods and delete it";
+                io::Error::new(io::ErrorKind::InvalidData, format!("{error}; {remedy}"))
+            })?,
+        };
         Ok(saved.filter(|saved| saved.range == fresh.range).unwrap_or(fresh))
     }
 
@@ -292,12 +297,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("addresses.json");
         let range = "10.42.7.0/24".parse().unwrap();
-        let mut saved = Addresses::load(&file, range).unwrap();
+        let mut saved = Addresses::load(&file, range, true).unwrap();
         saved.assign("a");
         saved.save(&file).unwrap();
-        assert_eq!(Addresses::load(&file, range).unwrap(), saved);
+        assert_eq!(Addresses::load(&file, range, true).unwrap(), saved);
         assert_eq!(
-            Addresses::load(&file, "10.42.8.0/24".parse().unwrap())
+            Addresses::load(&file, "10.42.8.0/24".parse().unwrap(), true)
                 .unwrap()
                 .pods()
                 .count(),
@@ -305,13 +310,15 @@ mod tests {
         );
         for (text, problem) in [("{", "is corrupt"), (r#"{"version":2}"#, "format version 2")] {
             fs::write(&file, text).unwrap();
-            let error = Addresses::load(&file, range).unwrap_err().to_string();
+            let error = Addresses::load(&file, range, true).unwrap_err().to_string();
             assert!(
                 ["addresses.json", problem, "delete it"]
                     .iter()
                     .all(|part| error.contains(part)),
                 "{error}"
             );
+            let after_reboot = Addresses::load(&file, range, false);
+            assert_eq!(after_reboot.is_ok(), problem == "is corrupt");
         }
     }
 
@@ -321,7 +328,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("addresses.json");
         fs::write(&file, GOLDEN).unwrap();
-        let loaded = Addresses::load(&file, "10.42.1.0/24".parse().unwrap()).unwrap();
+        let loaded = Addresses::load(&file, "10.42.1.0/24".parse().unwrap(), true).unwrap();
         assert!(
             loaded
                 .pods()

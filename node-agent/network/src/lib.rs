@@ -179,7 +179,8 @@ impl PodNetwork {
         }
         let at = |operation: &'static str| move |source| Error::new(operation, source);
         std::fs::create_dir_all(&config.dir).map_err(at("make the network's directory"))?;
-        let addresses = Addresses::load(&config.dir.join(ADDRESSES), config.pod_cidr.v4)
+        let in_use = node::is_kept(&config.dir).map_err(at("find the node namespace"))?;
+        let addresses = Addresses::load(&config.dir.join(ADDRESSES), config.pod_cidr.v4, in_use)
             .map_err(at("read the addresses in use"))?;
         let node_address = config.pod_cidr.pair(addresses.node());
         let host = Namespace::current("host").map_err(at("start a thread in the host namespace"))?;

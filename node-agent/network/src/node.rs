@@ -59,6 +59,11 @@ pub(crate) fn find_or_create(dir: &Path) -> io::Result<Arc<Namespace>> {
     Ok(node)
 }
 
+/// Whether an earlier agent's namespace still exists, which it does not after a reboot.
+pub(crate) fn is_kept(dir: &Path) -> io::Result<bool> {
+    Ok(open_kept(&mount_point(dir))?.is_some())
+}
+
 fn open_kept(path: &Path) -> io::Result<Option<OwnedFd>> {
     let file = match File::open(path) {
         Ok(file) => file,
