@@ -275,7 +275,8 @@ fn a_data_directory_cut_short_is_healed_or_refused(user: User) -> Result<()> {
         fs::create_dir(&dir)?;
         user.own(&dir)?;
     }
-    let cut = cluster.data_dir().join("cluster.json");
+    // `cluster.json` itself appears only when it is complete and synced.
+    let cut = cluster.data_dir().join("cluster.77.tmp");
     fs::write(&cut, "{\"clus")?;
     user.own(&cut)?;
     cluster.up("").ok()?;

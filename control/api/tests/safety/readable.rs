@@ -49,8 +49,11 @@ const PATHS: &[WritePath] = &[
     ("Pod", "POST", "/eviction", JSON),
 ];
 
+/// Parses JSON as a client with the object's type does.
+type TypedParser = fn(&[u8]) -> serde_json::Result<()>;
+
 /// A valid object of a kind with a finalizer, its plural, and its typed client.
-fn sample(kind: &str, name: &str) -> (Value, &'static str, fn(&[u8]) -> serde_json::Result<()>) {
+fn sample(kind: &str, name: &str) -> (Value, &'static str, TypedParser) {
     fn typed<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<()> {
         serde_json::from_slice::<T>(json).map(drop)
     }
