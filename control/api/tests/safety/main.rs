@@ -1,4 +1,4 @@
-//! What no client may do to the server or to other clients, and the formats that release 0.1.0 left behind.
+//! Guards against harmful requests, and the formats of release 0.1.0.
 
 mod bounds;
 /// The adapter by which a member's controllers use the registry.
