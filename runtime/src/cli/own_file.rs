@@ -13,7 +13,7 @@ use std::{
     fs::File,
     io,
     os::{
-        fd::{AsFd, AsRawFd, OwnedFd},
+        fd::{AsRawFd, OwnedFd},
         unix::process::CommandExt,
     },
     path::Path,
@@ -22,9 +22,11 @@ use std::{
 
 use nix::sched::CloneFlags;
 use rustix::fs::{Access, AtFlags, CWD, MemfdFlags, SealFlags, StatVfsMountFlags};
-use skiff_sys::mount::{MOUNT_ATTR_RDONLY, MountAttr, mount_setattr};
 
-use crate::{error::Context, rootfs};
+use crate::{
+    error::Context,
+    rootfs::{self, read_only_mount},
+};
 
 const OWN: &str = "/proc/self/exe";
 
@@ -74,16 +76,6 @@ fn is_ours_to_write() -> io::Result<bool> {
     let may_write = || rustix::fs::accessat(CWD, OWN, Access::WRITE_OK, AtFlags::EACCESS).is_ok();
     let is_owner = rustix::fs::stat(OWN)?.st_uid == rustix::process::geteuid().as_raw();
     Ok(is_owner || may_write())
-}
-
-fn read_only_mount(path: &Path) -> io::Result<OwnedFd> {
-    let mount = rootfs::open_tree(path, false)?;
-    let read_only = MountAttr {
-        set: MOUNT_ATTR_RDONLY,
-        ..Default::default()
-    };
-    mount_setattr(mount.as_fd(), &read_only)?;
-    Ok(mount)
 }
 
 fn rootless_mount() -> io::Result<OwnedFd> {

@@ -323,6 +323,17 @@ pub(crate) fn open_tree(source: &Path, recursive: bool) -> io::Result<OwnedFd> {
     Ok(rustix::mount::open_tree(rustix::fs::CWD, source, flags)?)
 }
 
+/// A detached read-only mount of `path`: through it, neither the contents nor the mode can be changed.
+pub(crate) fn read_only_mount(path: &Path) -> io::Result<OwnedFd> {
+    let mount = open_tree(path, false)?;
+    let read_only = MountAttr {
+        set: skiff_sys::mount::MOUNT_ATTR_RDONLY,
+        ..Default::default()
+    };
+    mount_setattr(mount.as_fd(), &read_only)?;
+    Ok(mount)
+}
+
 /// A detached copy of the mount that an open file lies in, from there on.
 fn copy_of(file: &OwnedFd, recursive: bool) -> io::Result<OwnedFd> {
     let mut flags =

@@ -21,20 +21,13 @@ use std::{
     },
 };
 
-use rustix::{
-    fs::CWD,
-    mount::OpenTreeFlags,
-    process::{DumpableBehavior, Pid, PidfdFlags},
-};
-use skiff_sys::{
-    mount::{MOUNT_ATTR_RDONLY, MountAttr, mount_setattr},
-    process::Child,
-};
+use rustix::process::{DumpableBehavior, Pid, PidfdFlags};
+use skiff_sys::process::Child;
 
 use super::{Spawner, TITLE, serve};
 use crate::{
     error::{Context, Failure},
-    wire,
+    rootfs, wire,
 };
 
 const OWN_BINARY: &str = "/proc/self/exe";
@@ -86,7 +79,7 @@ impl Spawner {
         let _ = crate::cgroups_available();
         let (socket, theirs) = wire::pair()?;
         // Mounting takes root, and only root's containers can follow /proc/PID/exe of a non-dumpable process.
-        let read_only = read_only_binary().ok();
+        let read_only = rootfs::read_only_mount(OWN_BINARY.as_ref()).ok();
         let path = match &read_only {
             Some(mount) => format!("/proc/self/fd/{}", mount.as_raw_fd()),
             None => OWN_BINARY.to_owned(),
@@ -129,18 +122,6 @@ impl Launched {
             child: self.child,
         })
     }
-}
-
-/// A detached read-only mount of this binary: through it, neither the contents nor the mode can be changed.
-fn read_only_binary() -> io::Result<OwnedFd> {
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    let mount = rustix::mount::open_tree(CWD, OWN_BINARY, flags)?;
-    let read_only = MountAttr {
-        set: MOUNT_ATTR_RDONLY,
-        ..Default::default()
-    };
-    mount_setattr(mount.as_fd(), &read_only)?;
-    Ok(mount)
 }
 
 /// The launched process. Its socket is its standard input.
