@@ -25,7 +25,7 @@ pub use apply::{apply, track};
 pub use decode::{decode, prune};
 pub use literal::{Literal, parse_json};
 pub use patch::{json_patch, merge_patch, strategic_merge_patch};
-pub use verify::{MAX_DEPTH, verify};
+pub use verify::{MAX_DEPTH, verify, verify_alone};
 
 /// The Kubernetes version the types are from; `/version` says so.
 pub const KUBERNETES_MAJOR: &str = "1";

@@ -19,12 +19,25 @@ const ANY: Shape = Shape::Any("");
 /// # Errors
 /// For malformed JSON, nesting beyond [`MAX_DEPTH`], reserved keys, and values that their field's type cannot hold.
 pub fn verify(json: &[u8], ty: Option<Type>) -> Result<(), serde_json::Error> {
+    verify_to_depth(json, ty, MAX_DEPTH)
+}
+
+/// As [`verify`], for an object that is served without an envelope and may use all levels that `serde_json` reads.
+///
+/// # Errors
+/// As [`verify`].
+pub fn verify_alone(json: &[u8], ty: Option<Type>) -> Result<(), serde_json::Error> {
+    verify_to_depth(json, ty, 127)
+}
+
+fn verify_to_depth(json: &[u8], ty: Option<Type>, max_depth: usize) -> Result<(), serde_json::Error> {
     let mut source = serde_json::Deserializer::from_slice(json);
     let root = Expect {
         shape: ty.map_or(ANY, |ty| Shape::Object(ty.0)),
         field: "the object",
         nullable: false,
         depth: 0,
+        max_depth,
     };
     root.deserialize(&mut source)?;
     source.end()
@@ -40,6 +53,7 @@ struct Expect {
     nullable: bool,
     /// Objects and lists around the value.
     depth: usize,
+    max_depth: usize,
 }
 
 impl Expect {
@@ -52,10 +66,10 @@ impl Expect {
 
     /// The expectation of the values inside this one.
     fn inner<E: Error>(self, shape: Shape) -> Result<Self, E> {
-        if self.depth >= MAX_DEPTH {
+        if self.depth >= self.max_depth {
             return Err(E::custom(format_args!(
-                "{} nests the object more than {MAX_DEPTH} levels deep",
-                self.field
+                "{} nests the object more than {} levels deep",
+                self.field, self.max_depth
             )));
         }
         Ok(Self {
@@ -63,6 +77,7 @@ impl Expect {
             field: self.field,
             nullable: false,
             depth: self.depth + 1,
+            max_depth: self.max_depth,
         })
     }
 }

@@ -80,11 +80,15 @@ impl Registry {
             .store()
             .get(&target.key())
             .ok_or_else(|| Status::not_found(target.resource, target.name))?;
-        let bytes = self
+        let bytes = match self
             .inner
             .parts
             .codec
-            .bytes(target.resource, &entry, entry.mod_revision)?;
+            .bytes(target.resource, &entry, entry.mod_revision)
+        {
+            Err(_) if unreadable::is_readable_alone(target.resource, &entry) => entry.value.clone(),
+            read => read?,
+        };
         Ok(Object { entry, bytes })
     }
 

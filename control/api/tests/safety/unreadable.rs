@@ -139,6 +139,33 @@ async fn lists_and_watches_go_on_and_get_names_the_remedy() -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_object_that_is_too_deep_only_for_lists_is_served_by_name() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let revisions = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    let (path, key) = (
+        format!("{revisions}/deep"),
+        "/registry/apps/controllerrevisions/default/deep",
+    );
+    for (depth, code) in [(124, 200), (127, 200), (128, 500)] {
+        let object = json!({"metadata": {"name": "deep"}, "revision": 1, "data": {"k": "HERE"}});
+        create(&admin, revisions, object).await?;
+        let nested = format!("{}{}", "[".repeat(depth - 2), "]".repeat(depth - 2));
+        let stored = cluster.store.get(key.as_bytes()).unwrap().value;
+        let stored = String::from_utf8_lossy(&stored).replace("\"HERE\"", &nested);
+        put_raw(&cluster.store, key, stored.clone().into_bytes()).await?;
+
+        let answer = admin.get(&path).await?;
+        assert_eq!(answer.code, code, "{depth} levels");
+        if code == 200 {
+            assert_eq!(answer.json(), serde_json::from_str::<Value>(&stored)?);
+        }
+        assert!(names(&admin.get(revisions).await?.json()).is_empty());
+        assert_eq!(admin.delete(&path, &json!({})).await?.code, 200);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rbac_fails_closed_for_that_object_only() -> anyhow::Result<()> {
     let (cluster, admin) = cluster().await?;
     let bob = cluster.client(Some(&cluster.identity("bob", &[])?))?;
