@@ -180,6 +180,94 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "replication-controller",
+        &[
+            "R update @ core : replicationcontrollers",
+            "update @ core : replicationcontrollers/finalizers replicationcontrollers/status",
+            "create delete list patch watch @ core : pods",
+        ],
+    ),
+    (
+        "statefulset-controller",
+        &[
+            "R @ apps : statefulsets",
+            "update @ apps : statefulsets/finalizers statefulsets/status",
+            "create delete R patch update @ apps : controllerrevisions",
+            "create delete R patch update @ core : pods",
+            "update @ core : pods/finalizers",
+            "create R update @ core : persistentvolumeclaims",
+        ],
+    ),
+    (
+        "daemon-set-controller",
+        &[
+            "R @ apps : daemonsets",
+            "update @ apps : daemonsets/finalizers daemonsets/status",
+            "create delete R patch update @ apps : controllerrevisions",
+            "list watch @ core : nodes",
+            "create delete list patch watch @ core : pods",
+            "create @ core : pods/binding",
+        ],
+    ),
+    (
+        "job-controller",
+        &[
+            "R patch update @ batch : jobs",
+            "update @ batch : jobs/finalizers jobs/status",
+            "create delete list patch watch @ core : pods",
+        ],
+    ),
+    (
+        "cronjob-controller",
+        &[
+            "R update @ batch : cronjobs",
+            "update @ batch : cronjobs/finalizers cronjobs/status",
+            "create delete R patch update @ batch : jobs",
+            "delete list @ core : pods",
+        ],
+    ),
+    ("ttl-after-finished-controller", &["delete R @ batch : jobs"]),
+    (
+        "resourcequota-controller",
+        &["list watch @ * : *", "update @ core : resourcequotas/status"],
+    ),
+    (
+        "persistent-volume-binder",
+        &[
+            "delete R update @ core : persistentvolumes",
+            "R update @ core : persistentvolumeclaims",
+            "update @ core : persistentvolumeclaims/status persistentvolumes/status",
+            "R @ core : nodes pods",
+            "R @ storage.k8s.io : storageclasses",
+        ],
+    ),
+    (
+        "pvc-protection-controller",
+        &["R update @ core : persistentvolumeclaims", "R @ core : pods"],
+    ),
+    (
+        "pv-protection-controller",
+        &["R update @ core : persistentvolumes"],
+    ),
+    (
+        "ephemeral-volume-controller",
+        &[
+            "R @ core : pods",
+            "update @ core : pods/finalizers",
+            "create R @ core : persistentvolumeclaims",
+        ],
+    ),
+    (
+        "local-volume-provisioner",
+        &[
+            "create delete R patch update @ core : persistentvolumes",
+            "R patch update @ core : persistentvolumeclaims",
+            "patch update @ core : persistentvolumeclaims/status",
+            "R @ core : nodes",
+            "R @ storage.k8s.io : storageclasses",
+        ],
+    ),
+    (
         "endpointslice-controller",
         &[
             "R @ core : nodes pods services",

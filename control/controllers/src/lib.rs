@@ -4,29 +4,39 @@
 
 mod accounttoken;
 mod aggregation;
+mod cronjob;
+mod daemonset;
 mod deployment;
 mod disruption;
 mod endpointslice;
 mod eviction;
 mod expiry;
 mod garbage;
+mod job;
+mod jobttl;
 mod loadbalancer;
+mod localvolume;
 mod machinery;
 mod namespace;
 mod node;
 mod podgc;
+mod registration;
 mod replicaset;
+mod replicationcontroller;
+mod resourcequota;
 mod rootca;
 mod scheduler;
 mod serviceaccount;
+mod statefulset;
 #[cfg(test)]
 mod testing;
+mod volume;
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::{FutureExt as _, stream::BoxStream};
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -219,33 +229,7 @@ pub(crate) fn run_with(
     let watcher = api("generic-garbage-collector");
     let mut tasks = JoinSet::new();
 
-    // Listeners are registered before anything is fed, so that none misses an object.
-    let deployment = deployment::Controller::new(client("deployment-controller"));
-    let replicaset = replicaset::Controller::new(client("replicaset-controller"));
-    let slices = endpointslice::Controller::new(client("endpointslice-controller"));
-    let endpoints = endpointslice::mirror::Controller::new(client("endpoint-controller"));
-    let manual = endpointslice::manual::Controller::new(client("endpointslicemirroring-controller"));
-    let namespaces =
-        namespace::Controller::new(client("namespace-controller"), config.resources.clone(), &graph);
-    let accounts = serviceaccount::Controller::new(client("service-account-controller"));
-    let tokens = accounttoken::Controller::new(client("service-account-controller"), config.root_ca.clone());
-    let root_ca = rootca::Controller::new(client("root-ca-cert-publisher"), config.root_ca.clone());
-    let garbage = garbage::Controller::new(client("generic-garbage-collector"), graph.clone());
-    let expiry = expiry::Controller::new(client("generic-garbage-collector"));
-    let nodes = node::Controller::new(
-        client("node-controller"),
-        node::Settings {
-            pod_cidr: config.pod_cidr.clone(),
-            grace: Duration::from_secs(config.node_grace_seconds),
-        },
-    );
-    let eviction = eviction::Controller::new(client("node-controller"));
-    let disruption = disruption::Controller::new(client("disruption-controller"));
-    let balancers = loadbalancer::Controller::new(client("service-controller"), config.load_balancer_pool);
-    let podgc = podgc::Controller::new(client("pod-garbage-collector"));
-    let aggregation = aggregation::Controller::new(client("clusterrole-aggregation-controller"));
-    let scheduler = scheduler::Scheduler::new(client("kube-scheduler"));
-
+    let controllers = registration::register(&client, &config, &graph).controllers;
     caches.feed(&watcher, &mut tasks, &stop);
     graph.feed(&watcher, &mut tasks, &stop);
     let drain = {
@@ -258,24 +242,9 @@ pub(crate) fn run_with(
     async move {
         tokio::select! {
             () = caches.synced() => {
-                tasks.spawn(deployment.run(stop.clone()));
-                tasks.spawn(replicaset.run(stop.clone()));
-                tasks.spawn(slices.run(stop.clone()));
-                tasks.spawn(endpoints.run(stop.clone()));
-                tasks.spawn(manual.run(stop.clone()));
-                tasks.spawn(namespaces.run(stop.clone()));
-                tasks.spawn(accounts.run(stop.clone()));
-                tasks.spawn(tokens.run(stop.clone()));
-                tasks.spawn(root_ca.run(stop.clone()));
-                tasks.spawn(garbage.run(stop.clone()));
-                tasks.spawn(expiry.run(stop.clone()));
-                tasks.spawn(nodes.run(stop.clone()));
-                tasks.spawn(eviction.run(stop.clone()));
-                tasks.spawn(disruption.run(stop.clone()));
-                tasks.spawn(balancers.run(stop.clone()));
-                tasks.spawn(podgc.run(stop.clone()));
-                tasks.spawn(aggregation.run(stop.clone()));
-                tasks.spawn(scheduler.run(stop.clone()));
+                for controller in controllers {
+                    tasks.spawn(stop.clone().run_until_cancelled_owned(controller).map(drop));
+                }
             }
             () = stop.cancelled() => {}
         }

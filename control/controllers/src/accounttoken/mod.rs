@@ -9,14 +9,12 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     PatchKind, ResourceName, WatchEvent,
     machinery::{
-        Client, Key, Object, Outcome, Queue,
+        self, Client, Key, Object, Outcome, Queue, Worker,
         client::{api_error, difference},
-        run_keyed,
     },
 };
 
@@ -38,6 +36,20 @@ pub struct Controller {
     ca: watch::Receiver<String>,
 }
 
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.known.lock().iter().cloned().collect::<Vec<_>>();
+        let mut ca = self.ca.clone();
+        let renewing = async {
+            while ca.changed().await.is_ok() {
+                all().into_iter().for_each(|key| self.queue.add(key));
+            }
+        };
+        let working = worker.process(&self.queue, 8, all, |key| self.reconcile(key));
+        tokio::join!(working, renewing, self.follow());
+    }
+}
+
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client, ca: watch::Receiver<String>) -> Self {
@@ -57,25 +69,6 @@ impl Controller {
             queue,
             known,
             ca,
-        }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let all = || self.known.lock().iter().cloned().collect::<Vec<_>>();
-        let mut ca = self.ca.clone();
-        let renewing = async {
-            while ca.changed().await.is_ok() {
-                all().into_iter().for_each(|key| self.queue.add(key));
-            }
-            std::future::pending::<()>().await;
-        };
-        let queue = self.queue.clone();
-        let working = run_keyed("accounttoken", queue, 8, all, stop, |key| self.reconcile(key));
-        tokio::select! {
-            () = working => {}
-            () = renewing => {}
-            () = self.follow() => {}
         }
     }
 

@@ -4,14 +4,21 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
-use tokio_util::sync::CancellationToken;
 
-use crate::machinery::{Client, Key, Object, Outcome, Queue, run_keyed, selector};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, selector};
 
 /// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        worker
+            .process(&self.queue, 1, || vec![all()], |_| self.reconcile())
+            .await;
+    }
 }
 
 impl Controller {
@@ -22,20 +29,6 @@ impl Controller {
         // Any role may be taken in by any other, so all are looked at together.
         client.caches.cluster_roles.listen(move |_, _| q.add(all()));
         Self { client, queue }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let queue = self.queue.clone();
-        run_keyed(
-            "aggregation",
-            queue,
-            1,
-            || vec![all()],
-            stop,
-            |_| self.reconcile(),
-        )
-        .await;
     }
 
     async fn reconcile(&self) -> Outcome {

@@ -13,12 +13,11 @@ use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
     core::v1::Pod,
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     DeleteOptions,
     machinery::{
-        Client, Error, EventType, Key, Object, Outcome, Queue, listen, ownership, pods, run_keyed, runner,
+        self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, listen, ownership, pods, runner,
         selector::{self, Labels},
     },
 };
@@ -28,6 +27,15 @@ use plan::{Action, Observed, Plan, plan};
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.deployments.keys();
+        worker
+            .process(&self.queue, 8, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
@@ -49,20 +57,6 @@ impl Controller {
             }
         });
         Self { client, queue }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        run_keyed(
-            "deployment",
-            queue,
-            8,
-            || caches.deployments.keys(),
-            stop,
-            |key| self.reconcile(key),
-        )
-        .await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

@@ -12,10 +12,9 @@ use k8s_openapi::api::{
     core::v1::Pod,
     policy::v1::PodDisruptionBudget,
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::machinery::{
-    Cached, Client, Key, Object, Outcome, Queue, listen, run_keyed,
+    self, Cached, Client, Key, Object, Outcome, Queue, Worker, listen,
     selector::{self, Labels},
 };
 use plan::{Observed, plan};
@@ -24,6 +23,15 @@ use plan::{Observed, plan};
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.disruption_budgets.keys();
+        worker
+            .process(&self.queue, 4, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
@@ -46,20 +54,6 @@ impl Controller {
         queue_all_when::<ReplicaSet>(&client, &queue, |s| s.spec.replicas);
         queue_all_when::<Deployment>(&client, &queue, |d| d.spec.replicas);
         Self { client, queue }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        run_keyed(
-            "disruption",
-            queue,
-            4,
-            || caches.disruption_budgets.keys(),
-            stop,
-            |key| self.reconcile(key),
-        )
-        .await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

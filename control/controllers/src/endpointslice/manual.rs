@@ -9,14 +9,13 @@ use k8s_openapi::api::{
     core::v1::{EndpointAddress, EndpointPort, Endpoints, Service},
     discovery::v1::{Endpoint, EndpointConditions},
 };
-use tokio_util::sync::CancellationToken;
 
 use super::{
     backends::Port,
     carry_out, queue_slices_of,
     slices::{Group, arrange, common},
 };
-use crate::machinery::{Client, Key, Object, Outcome, Queue, listen::own_keys, run_keyed};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen::own_keys};
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// Label: `true` on Endpoints whose author writes slices too.
@@ -32,6 +31,15 @@ pub struct Controller {
     queue: Arc<Queue<Key>>,
 }
 
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.endpoints.keys();
+        worker
+            .process(&self.queue, 16, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
@@ -40,16 +48,6 @@ impl Controller {
         own_keys::<Service>(&client.caches, &queue);
         queue_slices_of(MANAGER, &client.caches, &queue);
         Self { client, queue }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        let all = || caches.endpoints.keys();
-        run_keyed("endpointslicemirroring", queue, 16, all, stop, |key| {
-            self.reconcile(key)
-        })
-        .await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

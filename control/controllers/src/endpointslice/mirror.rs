@@ -6,7 +6,6 @@ use k8s_openapi::{
     api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Service},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use tokio_util::sync::CancellationToken;
 
 use super::{
     backends::{self, Backend, Port},
@@ -16,7 +15,7 @@ use super::{
 };
 use crate::{
     DeleteOptions,
-    machinery::{Client, Key, Object, Outcome, Queue, listen::own_keys, run_keyed},
+    machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen::own_keys},
 };
 
 /// Annotation: `truncated` when there are more addresses than the object may hold.
@@ -32,6 +31,16 @@ pub struct Controller {
     triggers: Triggers,
 }
 
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let caches = &self.client.caches;
+        let all = || [caches.services.keys(), caches.endpoints.keys()].concat();
+        worker
+            .process(&self.queue, 16, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
@@ -43,13 +52,6 @@ impl Controller {
             queue,
             triggers: Triggers::default(),
         }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        let all = || [caches.services.keys(), caches.endpoints.keys()].concat();
-        run_keyed("endpoints", queue, 16, all, stop, |key| self.reconcile(key)).await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

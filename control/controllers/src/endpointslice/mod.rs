@@ -16,12 +16,11 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::{Pod, Service};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     DeleteOptions,
     machinery::{
-        Caches, Client, Error, Key, Object, Outcome, Queue, run_keyed,
+        self, Caches, Client, Error, Key, Object, Outcome, Queue, Worker,
         selector::{self, Labels},
     },
 };
@@ -35,6 +34,15 @@ pub struct Controller {
     triggers: Triggers,
 }
 
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.services.keys();
+        worker
+            .process(&self.queue, 16, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
@@ -46,20 +54,6 @@ impl Controller {
             queue,
             triggers: Triggers::default(),
         }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        run_keyed(
-            "endpointslice",
-            queue,
-            16,
-            || caches.services.keys(),
-            stop,
-            |key| self.reconcile(key),
-        )
-        .await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

@@ -7,11 +7,10 @@ mod taints;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     DeleteOptions,
-    machinery::{Caches, Client, Error, EventType, Key, Object, Outcome, Queue, pods, run_keyed},
+    machinery::{self, Caches, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, pods},
 };
 pub use taints::tolerates;
 
@@ -20,6 +19,19 @@ pub struct Controller {
     client: Client,
     /// Pods.
     queue: Arc<Queue<Arc<Key>>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let caches = &self.client.caches;
+        let all = || {
+            let nodes = caches.nodes.all();
+            nodes.iter().flat_map(|node| of_node(caches, node)).collect()
+        };
+        worker
+            .process(&self.queue, 16, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
@@ -57,19 +69,6 @@ impl Controller {
             }
         });
         Self { client, queue }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let caches = &self.client.caches;
-        let all = || {
-            let nodes = caches.nodes.all();
-            nodes.iter().flat_map(|node| of_node(caches, node)).collect()
-        };
-        run_keyed("eviction", self.queue.clone(), 16, all, stop, |key| {
-            self.reconcile(key)
-        })
-        .await;
     }
 
     async fn reconcile(&self, key: Arc<Key>) -> Outcome {

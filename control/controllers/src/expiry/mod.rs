@@ -9,11 +9,10 @@ use futures::{StreamExt as _, stream};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{api::core::v1::Event, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::Deserialize;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     DeleteOptions, WatchEvent,
-    machinery::{Client, ROUND, resource_of},
+    machinery::{self, Client, ROUND, Worker, resource_of},
 };
 
 /// How long an event is kept after it was last written.
@@ -28,21 +27,19 @@ pub struct Controller {
     client: Client,
 }
 
+impl machinery::Controller for Controller {
+    async fn run(&self, _worker: &Worker) {
+        loop {
+            self.look().await;
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+}
+
 impl Controller {
     /// Needs no listeners.
     pub fn new(client: Client) -> Self {
         Self { client }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let looking = async {
-            loop {
-                self.look().await;
-                tokio::time::sleep(PERIOD).await;
-            }
-        };
-        stop.run_until_cancelled(looking).await;
     }
 
     async fn look(&self) {

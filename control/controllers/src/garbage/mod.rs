@@ -11,13 +11,12 @@ mod tests;
 use std::{collections::HashSet, sync::Arc};
 
 use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
 
 pub use graph::Graph;
 
 use crate::{
     DeleteOptions, PatchKind,
-    machinery::{Client, Error, Outcome, Queue, client::api_error, run_keyed},
+    machinery::{self, Client, Error, Outcome, Queue, Worker, client::api_error},
 };
 use graph::{Entry, Uid};
 use plan::{Decision, OwnerState, decide};
@@ -29,25 +28,22 @@ pub struct Controller {
     queue: Arc<Queue<Uid>>,
 }
 
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        // An owner whose kind has not been listed yet looks as if it were gone.
+        self.graph.synced().await;
+        let all = || self.graph.all();
+        worker
+            .process(&self.queue, 32, all, |uid| self.reconcile(uid))
+            .await;
+    }
+}
+
 impl Controller {
     /// Works on what `graph` queues.
     pub fn new(client: Client, graph: Arc<Graph>) -> Self {
         let queue = graph.queue();
         Self { client, graph, queue }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        // An owner whose kind has not been listed yet looks as if it were gone.
-        tokio::select! {
-            () = self.graph.synced() => {}
-            () = stop.cancelled() => return,
-        }
-        let all = || self.graph.all();
-        run_keyed("garbage", self.queue.clone(), 32, all, stop, |uid| {
-            self.reconcile(uid)
-        })
-        .await;
     }
 
     async fn reconcile(&self, uid: Uid) -> Outcome {

@@ -18,9 +18,8 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
-use tokio_util::sync::CancellationToken;
 
-use crate::machinery::{Client, EventType, Key, Object, Outcome, Queue, run_keyed};
+use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker};
 pub use pool::{Pool, Refusal};
 
 /// Label of a slice: its service.
@@ -35,6 +34,16 @@ pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
     pool: Option<Pool>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.services.keys();
+        // One at a time: the next choice of an address sees the last one.
+        worker
+            .process(&self.queue, 1, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
@@ -80,21 +89,6 @@ impl Controller {
             }
         });
         Self { client, queue, pool }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        run_keyed(
-            "loadbalancer",
-            queue,
-            // One at a time: the next choice of an address sees the last one.
-            1,
-            || caches.services.keys(),
-            stop,
-            |key| self.reconcile(key),
-        )
-        .await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

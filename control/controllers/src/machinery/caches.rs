@@ -3,12 +3,17 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::{
-    apps::v1::{Deployment, ReplicaSet},
+    apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
+    batch::v1::{CronJob, Job},
     coordination::v1::Lease,
-    core::v1::{ConfigMap, Endpoints, Namespace, Node, Pod, Service, ServiceAccount},
+    core::v1::{
+        ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+        ReplicationController, ResourceQuota, Service, ServiceAccount,
+    },
     discovery::v1::EndpointSlice,
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
+    storage::v1::StorageClass,
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -72,17 +77,27 @@ macro_rules! caches {
 }
 
 caches! {
+    claims: PersistentVolumeClaim = Cache::default();
     cluster_roles: ClusterRole = Cache::default();
     config_maps: ConfigMap = Cache::new(|json| json.contains(ROOT_CA), |_| None).in_rounds();
+    controller_revisions: ControllerRevision = Cache::default();
+    cron_jobs: CronJob = Cache::default();
+    daemon_sets: DaemonSet = Cache::default();
     deployments: Deployment = Cache::default();
     disruption_budgets: PodDisruptionBudget = Cache::default();
     endpoints: Endpoints = Cache::default();
     endpoint_slices: EndpointSlice = Cache::default();
+    jobs: Job = Cache::default();
     leases: Lease = Cache::new(|json| json.contains(OF_NODES), |_| None);
     namespaces: Namespace = Cache::default();
     nodes: Node = Cache::default();
     pods: Pod = Cache::new(|_| true, |p| p.spec.as_ref()?.node_name.as_deref().filter(|n| !n.is_empty()));
     replica_sets: ReplicaSet = Cache::default();
+    replication_controllers: ReplicationController = Cache::default();
+    resource_quotas: ResourceQuota = Cache::default();
     service_accounts: ServiceAccount = Cache::default();
     services: Service = Cache::default();
+    stateful_sets: StatefulSet = Cache::default();
+    storage_classes: StorageClass = Cache::default();
+    volumes: PersistentVolume = Cache::default();
 }

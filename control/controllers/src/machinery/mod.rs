@@ -9,11 +9,13 @@ pub mod cache;
 mod caches;
 pub mod client;
 mod clock;
+mod controller;
 pub mod events;
 pub mod listen;
 mod meta;
 pub mod object;
 pub mod ownership;
+pub mod podcontrol;
 pub mod pods;
 pub mod queue;
 pub mod runner;
@@ -24,11 +26,12 @@ use std::time::Duration;
 pub use caches::{Cached, Caches, NODE_LEASES};
 pub use client::{Client, Error};
 pub use clock::{Clock, seconds};
+pub use controller::{Controller, supervise};
 pub use events::{EventType, Recorder};
 pub use meta::Meta;
 pub use object::{Key, Object, resource_of};
 pub use queue::Queue;
-pub use runner::{Outcome, run_keyed};
+pub use runner::{Outcome, Worker};
 
 /// How long changes gather where nobody waits for what follows from them. The first after a quiet while is looked at at once.
 pub const ROUND: Duration = Duration::from_millis(20);

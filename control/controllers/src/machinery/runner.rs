@@ -1,10 +1,9 @@
 //! Runs a reconcile function over a queue.
 
-use std::{fmt::Display, hash::Hash, sync::Arc, time::Duration};
+use std::{fmt::Display, hash::Hash, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior};
-use tokio_util::sync::CancellationToken;
 
 use super::{Error, Queue};
 
@@ -14,34 +13,48 @@ pub type Outcome = Result<Option<Duration>, Error>;
 /// Even when no event is missed, everything is looked at again this often.
 const RESYNC: Duration = Duration::from_secs(10 * 60);
 
-/// Works on the keys of `queue`, up to `parallel` at a time and never one key twice at once, until `stop`. All keys
-/// that `all` names are added at the start and on a slow timer.
-pub async fn run_keyed<K, F, Fut>(
-    controller: &'static str,
-    queue: Arc<Queue<K>>,
-    parallel: usize,
-    all: impl Fn() -> Vec<K>,
-    stop: CancellationToken,
-    reconcile: F,
-) where
-    K: Clone + Eq + Hash + Display,
-    F: Fn(K) -> Fut,
-    Fut: Future<Output = Outcome>,
-{
-    let mut running = FuturesUnordered::new();
-    let mut resync = tokio::time::interval(RESYNC);
-    resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            Some((key, started, outcome)) = running.next(), if !running.is_empty() => {
-                finish(controller, &queue, key, started, outcome);
+/// Runs the reconciles of one controller.
+pub struct Worker {
+    name: &'static str,
+}
+
+impl Worker {
+    /// The worker of the controller with this name.
+    pub fn new(name: &'static str) -> Self {
+        Self { name }
+    }
+
+    /// The controller's name in logs and metrics.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Reconciles the keys of `queue`, up to `parallel` at a time and never one key twice at once. The keys that `all` returns are
+    /// added at the start and on a slow timer.
+    pub async fn process<K, Fut>(
+        &self,
+        queue: &Queue<K>,
+        parallel: usize,
+        all: impl Fn() -> Vec<K>,
+        reconcile: impl Fn(K) -> Fut,
+    ) where
+        K: Clone + Eq + Hash + Display,
+        Fut: Future<Output = Outcome>,
+    {
+        let mut running = FuturesUnordered::new();
+        let mut resync = tokio::time::interval(RESYNC);
+        resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                Some((key, started, outcome)) = running.next(), if !running.is_empty() => {
+                    finish(self.name, queue, key, started, outcome);
+                }
+                key = queue.next(), if running.len() < parallel => {
+                    let run = reconcile(key.clone());
+                    running.push(async move { let started = Instant::now(); (key, started, run.await) });
+                }
+                _ = resync.tick() => all().into_iter().for_each(|key| queue.add(key)),
             }
-            key = queue.next(), if running.len() < parallel => {
-                let run = reconcile(key.clone());
-                running.push(async move { let started = Instant::now(); (key, started, run.await) });
-            }
-            _ = resync.tick() => all().into_iter().for_each(|key| queue.add(key)),
         }
     }
 }

@@ -7,12 +7,11 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     DeleteOptions, ResourceKind,
     garbage::Graph,
-    machinery::{Client, Error, Key, Object, Outcome, Queue, client::api_error, resource_of, run_keyed},
+    machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker, client::api_error, resource_of},
 };
 use plan::{Content, Plan, plan};
 
@@ -28,6 +27,15 @@ pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
     kinds: Vec<ResourceKind>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.namespaces.keys();
+        worker
+            .process(&self.queue, 8, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
@@ -53,20 +61,6 @@ impl Controller {
             queue,
             kinds: kinds.into_iter().filter(|k| k.namespaced).collect(),
         }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        run_keyed(
-            "namespace",
-            queue,
-            8,
-            || caches.namespaces.keys(),
-            stop,
-            |key| self.reconcile(key),
-        )
-        .await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

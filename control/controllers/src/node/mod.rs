@@ -14,9 +14,8 @@ use k8s_openapi::{
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use crate::machinery::{Client, Error, EventType, Key, Object, Outcome, Queue, pods, run_keyed};
+use crate::machinery::{self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, pods};
 use cidr::Ranges;
 use plan::{Observed, Plan, plan, ready};
 
@@ -48,6 +47,15 @@ struct Pulse {
     marked: bool,
 }
 
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.nodes.keys();
+        worker
+            .process(&self.queue, 16, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client, settings: Settings) -> Self {
@@ -74,20 +82,6 @@ impl Controller {
             ranges,
             pulse: Mutex::default(),
         }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        run_keyed(
-            "node",
-            queue,
-            16,
-            || caches.nodes.keys(),
-            stop,
-            |key| self.reconcile(key),
-        )
-        .await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

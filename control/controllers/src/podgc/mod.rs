@@ -7,11 +7,10 @@ use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     DeleteOptions,
-    machinery::{Client, Error, Outcome, Queue, pods, run_keyed},
+    machinery::{self, Client, Error, Outcome, Queue, Worker, pods},
 };
 use plan::{Reason, Watched, is_never_bound};
 
@@ -39,6 +38,14 @@ pub struct Controller {
     missing: Mutex<HashMap<String, Instant>>,
 }
 
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        worker
+            .process(&self.queue, 1, || vec![All], |_| self.look())
+            .await;
+    }
+}
+
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
@@ -63,19 +70,6 @@ impl Controller {
             watched,
             missing: Mutex::default(),
         }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        run_keyed(
-            "podgc",
-            self.queue.clone(),
-            1,
-            || vec![All],
-            stop,
-            |_| self.look(),
-        )
-        .await;
     }
 
     async fn look(&self) -> Outcome {

@@ -7,32 +7,30 @@ mod tests;
 
 use std::sync::Arc;
 
-use futures::future::join_all;
-use k8s_openapi::{
-    api::{
-        apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus},
-        core::v1::Pod,
-    },
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+use k8s_openapi::api::{
+    apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus},
+    core::v1::Pod,
 };
-use tokio_util::sync::CancellationToken;
 
-use crate::{
-    DeleteOptions,
-    machinery::{
-        Client, Error, EventType, Key, Object, Outcome, Queue, listen, ownership, pods, run_keyed,
-        runner::chain, selector,
-    },
+use crate::machinery::{
+    self, Client, Key, Object, Outcome, Queue, Worker, listen, ownership, podcontrol, pods, runner::chain,
+    selector,
 };
 use plan::{Observed, Plan, plan};
-
-/// Pods made or deleted at the same time; the next ones wait for these, and stop at an error.
-const BATCH: usize = 64;
 
 /// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.replica_sets.keys();
+        worker
+            .process(&self.queue, 16, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
@@ -42,20 +40,6 @@ impl Controller {
         listen::own_keys::<ReplicaSet>(&client.caches, &queue);
         listen::keys_of_parents::<ReplicaSet, Pod>(&client.caches, &queue, |s| &s.spec.selector);
         Self { client, queue }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        run_keyed(
-            "replicaset",
-            queue,
-            16,
-            || caches.replica_sets.keys(),
-            stop,
-            |key| self.reconcile(key),
-        )
-        .await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {
@@ -116,9 +100,21 @@ impl Controller {
     }
 
     async fn act(&self, set: &Arc<ReplicaSet>, plan: Plan) -> Outcome {
-        let failed = match self.create(set, plan.create).await {
+        let pod = set
+            .spec
+            .template
+            .as_ref()
+            .map(|template| podcontrol::from_template(&**set, template));
+        let pods = pod.iter().cycle().take(plan.create);
+        let failed = match self
+            .client
+            .create_pods(&**set, pods.collect())
+            .await
+            .into_result()
+        {
             Ok(()) => self
-                .delete(set, plan.delete)
+                .client
+                .delete_pods(&**set, &plan.delete)
                 .await
                 .err()
                 .map(|e| ("FailedDelete", e)),
@@ -137,63 +133,6 @@ impl Controller {
             Some((_, error)) if !error.is_namespace_terminating() => Err(error),
             _ => Ok(plan.again),
         }
-    }
-
-    async fn create(&self, set: &ReplicaSet, count: usize) -> Result<(), Error> {
-        let Some(pod) = pod_of(set) else { return Ok(()) };
-        let mut left = count;
-        while left > 0 {
-            let batch = left.min(BATCH);
-            let results = join_all((0..batch).map(|_| self.client.create(&pod))).await;
-            let mut failure = None;
-            for result in results {
-                match result {
-                    Ok(pod) => {
-                        let text = format!("Created pod: {}", pod.name());
-                        self.client
-                            .event(set, EventType::Normal, "SuccessfulCreate", text);
-                    }
-                    Err(error) => failure = Some(error),
-                }
-            }
-            if let Some(error) = failure {
-                if !error.is_namespace_terminating() {
-                    let cause = error.api().map_or_else(|| chain(&error), |e| e.message.clone());
-                    let text = format!("Error creating: {cause}");
-                    self.client.event(set, EventType::Warning, "FailedCreate", text);
-                }
-                return Err(error);
-            }
-            left -= batch;
-        }
-        Ok(())
-    }
-
-    async fn delete(&self, set: &ReplicaSet, pods: Vec<Arc<Pod>>) -> Result<(), Error> {
-        let mut failure = Ok(());
-        let mut results = Vec::new();
-        for batch in pods.chunks(BATCH) {
-            let deleted = batch
-                .iter()
-                .map(|pod| self.client.delete(&**pod, DeleteOptions::default()));
-            results.extend(join_all(deleted).await);
-        }
-        for (pod, result) in pods.iter().zip(results) {
-            match result {
-                Ok(()) => {
-                    let text = format!("Deleted pod: {}", pod.name());
-                    self.client
-                        .event(set, EventType::Normal, "SuccessfulDelete", text);
-                }
-                Err(error) => {
-                    let cause = error.api().map_or_else(|| chain(&error), |e| e.message.clone());
-                    let text = format!("Error deleting: {cause}");
-                    self.client.event(set, EventType::Warning, "FailedDelete", text);
-                    failure = Err(error);
-                }
-            }
-        }
-        failure
     }
 
     fn failure_condition(
@@ -225,23 +164,4 @@ impl Controller {
             status.conditions = None;
         }
     }
-}
-
-/// A pod from the template.
-fn pod_of(set: &ReplicaSet) -> Option<Pod> {
-    let template = set.spec.template.as_ref()?;
-    let from = template.metadata.clone().unwrap_or_default();
-    Some(Pod {
-        metadata: ObjectMeta {
-            namespace: set.metadata.namespace.clone(),
-            generate_name: Some(format!("{}-", set.name())),
-            labels: from.labels,
-            annotations: from.annotations,
-            finalizers: from.finalizers,
-            owner_references: Some(vec![set.controller_reference()]),
-            ..ObjectMeta::default()
-        },
-        spec: template.spec.clone(),
-        status: None,
-    })
 }

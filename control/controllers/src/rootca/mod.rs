@@ -4,9 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
-use crate::machinery::{Client, Key, Object, Outcome, Queue, listen, run_keyed};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen};
 
 const NAME: &str = "kube-root-ca.crt";
 const DATA: &str = "ca.crt";
@@ -22,6 +21,22 @@ pub struct Controller {
     ca: watch::Receiver<String>,
 }
 
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.namespaces.keys();
+        let mut ca = self.ca.clone();
+        let following = async {
+            while ca.changed().await.is_ok() {
+                all().into_iter().for_each(|key| self.queue.add(key));
+            }
+        };
+        tokio::join!(
+            worker.process(&self.queue, 8, all, |key| self.reconcile(key)),
+            following
+        );
+    }
+}
+
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client, ca: watch::Receiver<String>) -> Self {
@@ -34,34 +49,6 @@ impl Controller {
                 .for_each(|m| q.add(Key::new("", m.namespace())));
         });
         Self { client, queue, ca }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        let mut ca = self.ca.clone();
-        let following = async {
-            while ca.changed().await.is_ok() {
-                caches
-                    .namespaces
-                    .keys()
-                    .into_iter()
-                    .for_each(|key| self.queue.add(key));
-            }
-            std::future::pending::<()>().await;
-        };
-        let working = run_keyed(
-            "rootca",
-            queue,
-            8,
-            || caches.namespaces.keys(),
-            stop,
-            |key| self.reconcile(key),
-        );
-        tokio::select! {
-            () = working => {}
-            () = following => {}
-        }
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

@@ -32,11 +32,10 @@ use tokio::{
     task::JoinSet,
     time::Instant,
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     ApiError, Binding,
-    machinery::{Client, EventType, Key, Object, pods, selector},
+    machinery::{self, Client, EventType, Key, Object, Worker, pods, selector},
 };
 use filter::{Reason, Wanted};
 use pending::Pending;
@@ -71,6 +70,52 @@ struct Bound {
     results: Vec<Result<(), ApiError>>,
 }
 
+impl machinery::Controller for Scheduler {
+    async fn run(&self, _worker: &Worker) {
+        let mut work = Work {
+            client: self.client.clone(),
+            snapshot: Snapshot::default(),
+            pending: Pending::default(),
+            assumed: HashMap::new(),
+            reports: Arc::new(Semaphore::new(PARALLEL)),
+            binding: JoinSet::new(),
+            reporting: JoinSet::new(),
+        };
+        // After a panic the snapshot starts empty again.
+        let caches = &self.client.caches;
+        let pods = caches.pods.all().into_iter();
+        self.changes
+            .pods
+            .lock()
+            .extend(pods.map(|pod| (pod.uid().to_owned(), pod.key())));
+        self.changes
+            .nodes
+            .lock()
+            .extend(caches.nodes.keys().into_iter().map(|key| key.name));
+        loop {
+            work.take_in(&self.changes);
+            work.place_due();
+            let next = work.pending.next();
+            let timer = async {
+                match next {
+                    Some(at) => tokio::time::sleep_until(at).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = self.changes.notify.notified() => {}
+                Some(bound) = work.binding.join_next(), if !work.binding.is_empty() => {
+                    if let Ok(bound) = bound {
+                        work.finish(bound);
+                    }
+                }
+                Some(_) = work.reporting.join_next(), if !work.reporting.is_empty() => {}
+                () = timer => {}
+            }
+        }
+    }
+}
+
 impl Scheduler {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
@@ -90,41 +135,6 @@ impl Scheduler {
             c.notify.notify_one();
         });
         Self { client, changes }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let mut work = Work {
-            client: self.client,
-            snapshot: Snapshot::default(),
-            pending: Pending::default(),
-            assumed: HashMap::new(),
-            reports: Arc::new(Semaphore::new(PARALLEL)),
-            binding: JoinSet::new(),
-            reporting: JoinSet::new(),
-        };
-        loop {
-            work.take_in(&self.changes);
-            work.place_due();
-            let next = work.pending.next();
-            let timer = async {
-                match next {
-                    Some(at) => tokio::time::sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = self.changes.notify.notified() => {}
-                Some(bound) = work.binding.join_next(), if !work.binding.is_empty() => {
-                    if let Ok(bound) = bound {
-                        work.finish(bound);
-                    }
-                }
-                Some(_) = work.reporting.join_next(), if !work.reporting.is_empty() => {}
-                () = timer => {}
-            }
-        }
     }
 }
 

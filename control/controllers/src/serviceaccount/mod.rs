@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::{api::core::v1::ServiceAccount, apimachinery::pkg::apis::meta::v1::ObjectMeta};
-use tokio_util::sync::CancellationToken;
 
-use crate::machinery::{Client, Key, Object, Outcome, Queue, listen, run_keyed};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen};
 
 const NAME: &str = "default";
 
@@ -13,6 +12,15 @@ const NAME: &str = "default";
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.namespaces.keys();
+        worker
+            .process(&self.queue, 8, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
@@ -26,20 +34,6 @@ impl Controller {
             gone.into_iter().for_each(|a| q.add(Key::new("", a.namespace())));
         });
         Self { client, queue }
-    }
-
-    /// Works until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let (queue, caches) = (self.queue.clone(), self.client.caches.clone());
-        run_keyed(
-            "serviceaccount",
-            queue,
-            8,
-            || caches.namespaces.keys(),
-            stop,
-            |key| self.reconcile(key),
-        )
-        .await;
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {

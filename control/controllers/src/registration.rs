@@ -1,0 +1,72 @@
+//! The list of all controllers.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{FutureExt as _, future::BoxFuture};
+
+use crate::{
+    Config, accounttoken, aggregation, cronjob, daemonset, deployment, disruption, endpointslice, eviction,
+    expiry, garbage, job, jobttl, loadbalancer, localvolume,
+    machinery::{Client, Controller, Worker, supervise},
+    namespace, node, podgc, replicaset, replicationcontroller, resourcequota, rootca, scheduler,
+    serviceaccount, statefulset, volume,
+};
+
+/// Controllers that have registered their listeners and not started yet.
+pub struct Registered<'a> {
+    client: &'a dyn Fn(&'static str) -> Client,
+    /// One future per controller.
+    pub controllers: Vec<BoxFuture<'static, ()>>,
+}
+
+impl Registered<'_> {
+    /// Adds a controller: its name in logs and metrics, the name of its ServiceAccount and bootstrap role, and its constructor.
+    fn add<C: Controller>(
+        &mut self,
+        name: &'static str,
+        identity: &'static str,
+        new: impl FnOnce(Client) -> C,
+    ) {
+        let controller = new((self.client)(identity));
+        self.controllers
+            .push(supervise(controller, Worker::new(name)).boxed());
+    }
+}
+
+/// Constructs every controller. Call it before the caches are fed, so that no listener misses an object.
+#[rustfmt::skip]
+pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config, graph: &Arc<garbage::Graph>) -> Registered<'a> {
+    let mut list = Registered { client, controllers: Vec::new() };
+    let node_settings = node::Settings { pod_cidr: config.pod_cidr.clone(), grace: Duration::from_secs(config.node_grace_seconds) };
+    list.add("deployment", "deployment-controller", deployment::Controller::new);
+    list.add("replicaset", "replicaset-controller", replicaset::Controller::new);
+    list.add("cronjob", "cronjob-controller", cronjob::Controller::new);
+    list.add("daemonset", "daemon-set-controller", daemonset::Controller::new);
+    list.add("job", "job-controller", job::Controller::new);
+    list.add("ttl-after-finished", "ttl-after-finished-controller", jobttl::Controller::new);
+    list.add("local-volume", "local-volume-provisioner", localvolume::Controller::new);
+    list.add("resourcequota", "resourcequota-controller", |client| resourcequota::Controller::new(client, &config.resources, graph));
+    list.add("statefulset", "statefulset-controller", statefulset::Controller::new);
+    list.add("replicationcontroller", "replication-controller", replicationcontroller::Controller::new);
+    list.add("persistentvolume-binder", "persistent-volume-binder", volume::binder::Controller::new);
+    list.add("pvc-protection", "pvc-protection-controller", volume::claimprotection::Controller::new);
+    list.add("pv-protection", "pv-protection-controller", volume::volumeprotection::Controller::new);
+    list.add("ephemeral-volume", "ephemeral-volume-controller", volume::ephemeral::Controller::new);
+    list.add("endpointslice", "endpointslice-controller", endpointslice::Controller::new);
+    list.add("endpoints", "endpoint-controller", endpointslice::mirror::Controller::new);
+    list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::Controller::new);
+    list.add("namespace", "namespace-controller", |client| namespace::Controller::new(client, config.resources.clone(), graph));
+    list.add("serviceaccount", "service-account-controller", serviceaccount::Controller::new);
+    list.add("accounttoken", "service-account-controller", |client| accounttoken::Controller::new(client, config.root_ca.clone()));
+    list.add("rootca", "root-ca-cert-publisher", |client| rootca::Controller::new(client, config.root_ca.clone()));
+    list.add("garbage", "generic-garbage-collector", |client| garbage::Controller::new(client, graph.clone()));
+    list.add("expiry", "generic-garbage-collector", expiry::Controller::new);
+    list.add("node", "node-controller", |client| node::Controller::new(client, node_settings));
+    list.add("eviction", "node-controller", eviction::Controller::new);
+    list.add("disruption", "disruption-controller", disruption::Controller::new);
+    list.add("loadbalancer", "service-controller", |client| loadbalancer::Controller::new(client, config.load_balancer_pool.clone()));
+    list.add("podgc", "pod-garbage-collector", podgc::Controller::new);
+    list.add("aggregation", "clusterrole-aggregation-controller", aggregation::Controller::new);
+    list.add("scheduler", "kube-scheduler", scheduler::Scheduler::new);
+    list
+}

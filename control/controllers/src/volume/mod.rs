@@ -1,0 +1,6 @@
+//! Controllers of PersistentVolumes and their claims.
+
+pub mod binder;
+pub mod claimprotection;
+pub mod ephemeral;
+pub mod volumeprotection;
