@@ -200,12 +200,21 @@ static TABLE: &[Resource] = &[
             core("resize", "Pod", CHANGE),
             core("status", "Pod", CHANGE),
         ]),
-    unmanaged(
+    row(
+        CORE,
+        "PodTemplate",
+        "podtemplates",
+        "podtemplate",
+        &kinds::pod_template::PodTemplate,
+    ),
+    row(
         CORE,
         "ReplicationController",
         "replicationcontrollers",
         "replicationcontroller",
+        &kinds::replication_controller::ReplicationController,
     )
+    .subs(&[SCALE, sub("status", ("", "v1", "ReplicationController"), CHANGE)])
     .short(&["rc"])
     .all(),
     row(
@@ -254,9 +263,16 @@ static TABLE: &[Resource] = &[
         "controllerrevision",
         &kinds::controller_revision::ControllerRevision,
     ),
-    unmanaged(APPS, "DaemonSet", "daemonsets", "daemonset")
-        .short(&["ds"])
-        .all(),
+    row(
+        APPS,
+        "DaemonSet",
+        "daemonsets",
+        "daemonset",
+        &kinds::daemon_set::DaemonSet,
+    )
+    .subs(&[sub("status", ("apps", "v1", "DaemonSet"), CHANGE)])
+    .short(&["ds"])
+    .all(),
     row(
         APPS,
         "Deployment",
@@ -277,9 +293,16 @@ static TABLE: &[Resource] = &[
     .short(&["rs"])
     .all()
     .subs(&[SCALE, sub("status", ("apps", "v1", "ReplicaSet"), CHANGE)]),
-    unmanaged(APPS, "StatefulSet", "statefulsets", "statefulset")
-        .short(&["sts"])
-        .all(),
+    row(
+        APPS,
+        "StatefulSet",
+        "statefulsets",
+        "statefulset",
+        &kinds::stateful_set::StatefulSet,
+    )
+    .subs(&[SCALE, sub("status", ("apps", "v1", "StatefulSet"), CHANGE)])
+    .short(&["sts"])
+    .all(),
     row(
         ("events.k8s.io", "v1"),
         "Event",
@@ -342,10 +365,13 @@ static TABLE: &[Resource] = &[
     )
     .cluster()
     .verbs(CREATE),
-    unmanaged(BATCH, "CronJob", "cronjobs", "cronjob")
+    row(BATCH, "CronJob", "cronjobs", "cronjob", &kinds::cron_job::CronJob)
+        .subs(&[sub("status", ("batch", "v1", "CronJob"), CHANGE)])
         .short(&["cj"])
         .all(),
-    unmanaged(BATCH, "Job", "jobs", "job").all(),
+    row(BATCH, "Job", "jobs", "job", &kinds::job::Job)
+        .subs(&[sub("status", ("batch", "v1", "Job"), CHANGE)])
+        .all(),
     unmanaged(("networking.k8s.io", "v1"), "Ingress", "ingresses", "ingress").short(&["ing"]),
     row(
         ("networking.k8s.io", "v1"),
@@ -395,6 +421,15 @@ static TABLE: &[Resource] = &[
         &kinds::rbac::Role { cluster: false },
     ),
     row(
+        ("storage.k8s.io", "v1"),
+        "StorageClass",
+        "storageclasses",
+        "storageclass",
+        &kinds::storage_class::StorageClass,
+    )
+    .cluster()
+    .short(&["sc"]),
+    row(
         ("scheduling.k8s.io", "v1"),
         "PriorityClass",
         "priorityclasses",
@@ -410,6 +445,14 @@ static TABLE: &[Resource] = &[
         "lease",
         &kinds::lease::Lease,
     ),
+    row(
+        ("node.k8s.io", "v1"),
+        "RuntimeClass",
+        "runtimeclasses",
+        "runtimeclass",
+        &kinds::runtime_class::RuntimeClass,
+    )
+    .cluster(),
     row(
         ("discovery.k8s.io", "v1"),
         "EndpointSlice",

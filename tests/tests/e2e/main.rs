@@ -7,7 +7,9 @@ mod lifecycle;
 mod members;
 mod nodes;
 mod pods;
+mod storage;
 mod upgrade;
+mod workloads;
 
 /// Fails unless the text has all these parts.
 fn has(text: &str, parts: &[&str]) -> anyhow::Result<()> {

@@ -1,0 +1,20 @@
+//! DaemonSet.
+
+use serde_json::Value;
+
+use crate::{
+    Column, Strategy,
+    print::{self, PLAIN},
+};
+
+pub(crate) struct DaemonSet;
+
+impl Strategy for DaemonSet {
+    fn columns(&self) -> &'static [Column] {
+        PLAIN
+    }
+
+    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        print::plain(object)
+    }
+}

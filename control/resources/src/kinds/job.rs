@@ -1,0 +1,20 @@
+//! Job.
+
+use serde_json::Value;
+
+use crate::{
+    Column, Strategy,
+    print::{self, PLAIN},
+};
+
+pub(crate) struct Job;
+
+impl Strategy for Job {
+    fn columns(&self) -> &'static [Column] {
+        PLAIN
+    }
+
+    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        print::plain(object)
+    }
+}

@@ -1,0 +1,20 @@
+//! ReplicationController.
+
+use serde_json::Value;
+
+use crate::{
+    Column, Strategy,
+    print::{self, PLAIN},
+};
+
+pub(crate) struct ReplicationController;
+
+impl Strategy for ReplicationController {
+    fn columns(&self) -> &'static [Column] {
+        PLAIN
+    }
+
+    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        print::plain(object)
+    }
+}

@@ -1,0 +1,20 @@
+//! StatefulSet.
+
+use serde_json::Value;
+
+use crate::{
+    Column, Strategy,
+    print::{self, PLAIN},
+};
+
+pub(crate) struct StatefulSet;
+
+impl Strategy for StatefulSet {
+    fn columns(&self) -> &'static [Column] {
+        PLAIN
+    }
+
+    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        print::plain(object)
+    }
+}

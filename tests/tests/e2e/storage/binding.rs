@@ -1,0 +1,1 @@
+//! Binding, reclaim and protection of volumes.

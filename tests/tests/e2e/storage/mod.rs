@@ -1,0 +1,4 @@
+//! PersistentVolumes and their claims.
+
+mod binding;
+mod local;

@@ -1,0 +1,9 @@
+//! Workload kinds, quota and scheduling.
+
+mod batch;
+mod canonical;
+mod daemonset;
+mod postgres;
+mod quota;
+mod scheduling;
+mod statefulset;
