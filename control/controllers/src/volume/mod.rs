@@ -3,4 +3,5 @@
 pub mod binder;
 pub mod claimprotection;
 pub mod ephemeral;
+pub mod matching;
 pub mod volumeprotection;

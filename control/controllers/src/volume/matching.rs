@@ -1,0 +1,258 @@
+//! Pure rules about claims and volumes, shared by the binder, the scheduler and provisioners.
+
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+
+use k8s_openapi::{
+    Resource as _,
+    api::{
+        core::v1::{
+            ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod,
+        },
+        storage::v1::StorageClass,
+    },
+    apimachinery::pkg::api::resource,
+};
+use skiff_resources::quantity::Quantity;
+
+use crate::machinery::{Key, Object, selector};
+
+/// Annotation of a claim: the node that the scheduler chose for its first pod.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// Annotation of a claim: the provisioner that is asked to create its volume.
+pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+/// [`STORAGE_PROVISIONER`] as older provisioners spell it.
+pub const BETA_STORAGE_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
+/// Annotation of a volume: the provisioner that created it, and that deletes it.
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Annotation of a claim that has been bound.
+pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+/// Annotation of a claim or volume whose reference to the other was set by a controller, not by its user.
+pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+/// Annotation that names the class in older manifests. It overrides `spec.storageClassName`.
+pub const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// Returns a claim's StorageClass name, or an empty string.
+pub fn claim_class(claim: &PersistentVolumeClaim) -> &str {
+    let field = claim.spec.as_ref().and_then(|s| s.storage_class_name.as_ref());
+    let class = claim.annotations().get(BETA_CLASS).or(field);
+    class.map_or("", String::as_str)
+}
+
+/// Returns a volume's StorageClass name, or an empty string.
+pub fn volume_class(volume: &PersistentVolume) -> &str {
+    let field = volume.spec.as_ref().and_then(|s| s.storage_class_name.as_ref());
+    let class = volume.annotations().get(BETA_CLASS).or(field);
+    class.map_or("", String::as_str)
+}
+
+/// Whether the class's binding mode is `WaitForFirstConsumer`. A claim whose class does not exist binds immediately.
+pub fn waits_for_consumer(class: &StorageClass) -> bool {
+    class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+}
+
+/// Returns a claim's `spec.volumeName`, or an empty string.
+pub fn volume_name(claim: &PersistentVolumeClaim) -> &str {
+    let name = claim.spec.as_ref().and_then(|s| s.volume_name.as_deref());
+    name.unwrap_or_default()
+}
+
+/// Whether the binder has bound the claim. Its `status.phase` may still be one write behind.
+pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
+    !volume_name(claim).is_empty() && claim.annotations().contains_key(BIND_COMPLETED)
+}
+
+/// Returns a claim's `status.phase`, or an empty string.
+pub fn claim_phase(claim: &PersistentVolumeClaim) -> &str {
+    let phase = claim.status.as_ref().and_then(|s| s.phase.as_deref());
+    phase.unwrap_or_default()
+}
+
+/// Returns a volume's `status.phase`, or an empty string.
+pub fn volume_phase(volume: &PersistentVolume) -> &str {
+    let phase = volume.status.as_ref().and_then(|s| s.phase.as_deref());
+    phase.unwrap_or_default()
+}
+
+/// Returns the `storage` entry of a resource list, or zero.
+pub fn storage(list: Option<&BTreeMap<String, resource::Quantity>>) -> Quantity {
+    let amount = list.and_then(|list| list.get("storage")?.0.parse().ok());
+    amount.unwrap_or(Quantity::ZERO)
+}
+
+/// Returns the size that a claim requests.
+pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {
+    let resources = claim.spec.as_ref().and_then(|s| s.resources.as_ref());
+    storage(resources.and_then(|r| r.requests.as_ref()))
+}
+
+/// Returns the size of a volume.
+pub fn capacity(volume: &PersistentVolume) -> Quantity {
+    storage(volume.spec.as_ref().and_then(|s| s.capacity.as_ref()))
+}
+
+/// Returns a volume's `spec.claimRef`.
+pub fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
+    volume.spec.as_ref()?.claim_ref.as_ref()
+}
+
+/// Whether the volume's `claimRef` names this claim. A reference without a UID matches any claim of that name.
+pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    claim_ref(volume).is_some_and(|reference| {
+        let uid = reference.uid.as_deref().unwrap_or_default();
+        reference.name == claim.metadata.name
+            && reference.namespace == claim.metadata.namespace
+            && (uid.is_empty() || uid == claim.uid())
+    })
+}
+
+/// Returns the volume with its `claimRef` set to the claim. Writing it pre-binds the volume, and the binder completes the binding.
+pub fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> PersistentVolume {
+    let mut new = volume.clone();
+    if !is_reserved_for(volume, claim) {
+        let annotations = new.metadata.annotations.get_or_insert_default();
+        annotations.insert(BOUND_BY_CONTROLLER.into(), "yes".into());
+    } else if claim_ref(volume).is_some_and(|reference| reference.uid == claim.metadata.uid) {
+        return new;
+    }
+    new.spec.get_or_insert_default().claim_ref = Some(ObjectReference {
+        api_version: Some(PersistentVolumeClaim::API_VERSION.into()),
+        kind: Some(PersistentVolumeClaim::KIND.into()),
+        namespace: claim.metadata.namespace.clone(),
+        name: claim.metadata.name.clone(),
+        uid: claim.metadata.uid.clone(),
+        resource_version: claim.metadata.resource_version.clone(),
+        field_path: None,
+    });
+    new
+}
+
+/// The reason why a volume cannot serve a claim, with the text of Kubernetes' `VolumeMismatch` event.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Mismatch {
+    /// The volume with this name is being deleted.
+    #[error("the volume is marked for deletion {0:?}")]
+    Terminating(String),
+    /// The volume is smaller than the request.
+    #[error("requested PV is too small")]
+    Size,
+    /// The VolumeAttributesClasses differ.
+    #[error("volumeAttributesClassName does not match")]
+    AttributesClass,
+    /// One is `Block`, the other `Filesystem`.
+    #[error("incompatible volumeMode")]
+    VolumeMode,
+    /// The volume lacks an access mode of the claim.
+    #[error("incompatible accessMode")]
+    AccessMode,
+    /// The StorageClasses differ.
+    #[error("storageClassName does not match")]
+    Class,
+}
+
+/// Checks that a volume can serve a claim. It ignores the claim's selector and the volume's `claimRef` and node affinity.
+pub fn check_fit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Mismatch> {
+    let (has, wants) = (volume.spec.as_ref(), claim.spec.as_ref());
+    let attributes = [
+        has.and_then(|s| s.volume_attributes_class_name.as_deref()),
+        wants.and_then(|s| s.volume_attributes_class_name.as_deref()),
+    ];
+    let modes = [
+        has.and_then(|s| s.volume_mode.as_deref()),
+        wants.and_then(|s| s.volume_mode.as_deref()),
+    ];
+    let mut wanted_access = wants.iter().flat_map(|s| s.access_modes.iter().flatten());
+    if volume.is_terminating() {
+        Err(Mismatch::Terminating(volume.name().to_owned()))
+    } else if capacity(volume) < requested(claim) {
+        Err(Mismatch::Size)
+    } else if attributes[0].unwrap_or_default() != attributes[1].unwrap_or_default() {
+        Err(Mismatch::AttributesClass)
+    } else if modes[0].unwrap_or("Filesystem") != modes[1].unwrap_or("Filesystem") {
+        Err(Mismatch::VolumeMode)
+    } else if !wanted_access.all(|mode| access_modes(volume).contains(mode)) {
+        Err(Mismatch::AccessMode)
+    } else if volume_class(volume) != claim_class(claim) {
+        // Last, because `reserved_match` accepts this mismatch alone.
+        Err(Mismatch::Class)
+    } else {
+        Ok(())
+    }
+}
+
+fn access_modes(volume: &PersistentVolume) -> &[String] {
+    let modes = volume.spec.as_ref().and_then(|s| s.access_modes.as_deref());
+    modes.unwrap_or_default()
+}
+
+/// Finds a volume that is reserved for the claim and can serve it. A reservation overrides class and selector.
+pub fn reserved_match<'a>(
+    claim: &PersistentVolumeClaim,
+    volumes: &'a [Arc<PersistentVolume>],
+) -> Option<&'a Arc<PersistentVolume>> {
+    let mut reserved = volumes.iter().filter(|volume| is_reserved_for(volume, claim));
+    reserved.find(|volume| matches!(check_fit(volume, claim), Ok(()) | Err(Mismatch::Class)))
+}
+
+/// Finds the best volume for a claim among those that `usable` accepts (the scheduler checks node affinity there).
+///
+/// A [reserved](reserved_match) volume is the only candidate. Otherwise the unclaimed volume with the fewest access modes wins, then the smallest.
+pub fn best_match<'a>(
+    claim: &PersistentVolumeClaim,
+    volumes: &'a [Arc<PersistentVolume>],
+    usable: impl Fn(&PersistentVolume) -> bool,
+) -> Option<&'a Arc<PersistentVolume>> {
+    if let Some(volume) = reserved_match(claim, volumes) {
+        return usable(volume).then_some(volume);
+    }
+    let wanted = claim.spec.as_ref().and_then(|s| s.selector.as_ref());
+    volumes
+        .iter()
+        .filter(|volume| claim_ref(volume).is_none())
+        .filter(|volume| wanted.is_none_or(|wanted| selector::matches(wanted, volume.labels())))
+        .filter(|volume| check_fit(volume, claim).is_ok() && usable(volume))
+        .min_by_key(|volume| (access_modes(volume).len(), capacity(volume)))
+}
+
+/// A claim that a pod mounts.
+pub struct PodClaim<'a> {
+    /// Name of the claim, in the pod's namespace.
+    pub name: Cow<'a, str>,
+    /// Template of a generic ephemeral volume. The pod may use such a claim only if it [controls](is_controlled_by) it.
+    pub template: Option<&'a PersistentVolumeClaimTemplate>,
+}
+
+/// Lists the claims of a pod's volumes, including generic ephemeral ones.
+pub fn pod_claims(pod: &Pod) -> impl Iterator<Item = PodClaim<'_>> {
+    let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
+    volumes.filter_map(|volume| match &volume.persistent_volume_claim {
+        Some(source) => Some(PodClaim {
+            name: source.claim_name.as_str().into(),
+            template: None,
+        }),
+        None => Some(PodClaim {
+            template: Some(volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?),
+            name: format!("{}-{}", pod.name(), volume.name).into(),
+        }),
+    })
+}
+
+/// Whether the claim was created for this pod's generic ephemeral volume.
+pub fn is_controlled_by(claim: &PersistentVolumeClaim, pod: &Pod) -> bool {
+    claim.controller().is_some_and(|owner| owner.uid == pod.uid())
+}
+
+/// Whether the pod mounts the claim.
+pub fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    pod.namespace() == claim.namespace()
+        && pod_claims(pod).any(|used| {
+            used.name == claim.name() && (used.template.is_none() || is_controlled_by(claim, pod))
+        })
+}
+
+/// Lists the keys of a pod's claims.
+pub fn claim_keys(pod: &Pod) -> Vec<Key> {
+    let claims = pod_claims(pod);
+    claims
+        .map(|claim| Key::new(pod.namespace(), claim.name))
+        .collect()
+}
