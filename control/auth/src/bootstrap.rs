@@ -234,20 +234,22 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
     (
         "persistent-volume-binder",
         &[
-            "delete R update @ core : persistentvolumes",
-            "R update @ core : persistentvolumeclaims",
-            "update @ core : persistentvolumeclaims/status persistentvolumes/status",
+            "R patch update @ core : persistentvolumeclaims persistentvolumes",
+            "patch update @ core : persistentvolumeclaims/status persistentvolumes/status",
             "R @ core : nodes pods",
             "R @ storage.k8s.io : storageclasses",
         ],
     ),
     (
         "pvc-protection-controller",
-        &["R update @ core : persistentvolumeclaims", "R @ core : pods"],
+        &[
+            "R patch update @ core : persistentvolumeclaims",
+            "R @ core : pods",
+        ],
     ),
     (
         "pv-protection-controller",
-        &["R update @ core : persistentvolumes"],
+        &["R patch update @ core : persistentvolumes"],
     ),
     (
         "ephemeral-volume-controller",

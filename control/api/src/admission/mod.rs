@@ -8,6 +8,7 @@ mod node;
 mod pod;
 mod security;
 mod service_account;
+mod storage;
 
 use serde_json::Value;
 use skiff_resources::{Part, Resource};
@@ -41,6 +42,7 @@ pub(crate) fn mutate_create(
         limits::fill(registry, object)?;
         service_account::admit(registry, resource, object)?;
     }
+    storage::mutate_create(registry, resource, object)?;
     node::check_create(ctx, resource, object)?;
     node::fill_key(ctx, resource, object);
     node::date_taints(resource, object, &Value::Null);
@@ -73,6 +75,7 @@ pub(crate) fn mutate_update(
     if is(resource, "", "pods") && part == Part::Main {
         pod::add_default_tolerations(new);
     }
+    storage::date_phase(resource, part, new, old);
     if part == Part::Main {
         node::fill_key(ctx, resource, new);
         node::date_taints(resource, new, old);
@@ -103,6 +106,7 @@ pub(crate) fn check_update(
     old: &Value,
 ) -> Result<Vec<String>, Status> {
     node::check_update(ctx, resource, part, new, old)?;
+    storage::check_resize(registry, resource, new, old)?;
     if part == Part::Other("resize") || (part == Part::Main && is(resource, "", "persistentvolumeclaims")) {
         limits::check(registry, resource, new)?;
     }

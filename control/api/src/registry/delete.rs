@@ -115,18 +115,19 @@ struct Change {
 
 /// Kinds whose delete answers with the object. Source: `ReturnDeletedObject` in Kubernetes.
 fn returns_object(resource: &Resource) -> bool {
-    resource.group.is_empty()
-        && matches!(
-            &*resource.plural,
-            "pods"
-                | "services"
-                | "serviceaccounts"
-                | "replicationcontrollers"
-                | "resourcequotas"
-                | "podtemplates"
-                | "persistentvolumes"
-                | "persistentvolumeclaims"
-        )
+    resource.plural == "storageclasses"
+        || resource.group.is_empty()
+            && matches!(
+                &*resource.plural,
+                "pods"
+                    | "services"
+                    | "serviceaccounts"
+                    | "replicationcontrollers"
+                    | "resourcequotas"
+                    | "podtemplates"
+                    | "persistentvolumes"
+                    | "persistentvolumeclaims"
+            )
 }
 
 const ORPHAN: &str = "orphan";

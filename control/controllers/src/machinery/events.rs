@@ -112,6 +112,7 @@ impl Recorder {
         // controller of their own.
         let component = match (client.name, reason) {
             ("kube-scheduler", _) => "default-scheduler",
+            ("persistent-volume-binder", _) => "persistentvolume-controller",
             (_, "TaintManagerEviction") => "taint-eviction-controller",
             (name, _) => name,
         };

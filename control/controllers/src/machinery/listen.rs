@@ -45,3 +45,17 @@ pub fn keys_of_parents<P: Cached, C: Cached>(
         }
     });
 }
+
+/// Adds the keys that `keys` derives from each change of an object, given its state before and after.
+pub fn related<T: Cached>(
+    caches: &Arc<Caches>,
+    queue: &Arc<Queue<Key>>,
+    keys: fn(&Caches, Option<&T>, Option<&T>) -> Vec<Key>,
+) {
+    let (queue, weak) = (queue.clone(), Arc::downgrade(caches));
+    T::cache(caches).listen(move |old, new| {
+        let Some(caches) = weak.upgrade() else { return };
+        let keys = keys(&caches, old.map(Arc::as_ref), new.map(Arc::as_ref));
+        keys.into_iter().for_each(|key| queue.add(key));
+    });
+}

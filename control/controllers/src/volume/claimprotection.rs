@@ -1,17 +1,79 @@
-//! Protection of claims in use.
+//! Keeps a claim from being deleted while a scheduled pod uses it.
 
-use crate::machinery::{self, Client, Worker};
+use std::sync::Arc;
 
-/// The controller.
-pub struct Controller;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use serde::Deserialize as _;
+use skiff_resources::kinds::persistent_volume_claim::PROTECTION_FINALIZER;
+
+use super::{finalizer, matching};
+use crate::machinery::{
+    self, Client, Error, Key, Object, Outcome, Queue, Worker, client::api_error, listen, pods, resource_of,
+};
+
+/// The controller of the `kubernetes.io/pvc-protection` finalizer.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+}
 
 impl machinery::Controller for Controller {
-    async fn run(&self, _worker: &Worker) {}
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.claims.keys();
+        worker
+            .process(&self.queue, 8, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
     /// Registers its listeners.
-    pub fn new(_client: Client) -> Self {
-        Self
+    pub fn new(client: Client) -> Self {
+        let queue = Arc::new(Queue::default());
+        listen::own_keys::<PersistentVolumeClaim>(&client.caches, &queue);
+        listen::related::<Pod>(&client.caches, &queue, |_, old, new| {
+            let ended = old.filter(|old| new.is_none_or(|new| new.uid() != old.uid() || is_shut_down(new)));
+            ended.map(matching::claim_keys).unwrap_or_default()
+        });
+        Self { client, queue }
     }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let Some(claim) = self.client.caches.claims.get_key(&key) else {
+            return Ok(None);
+        };
+        finalizer::reconcile(
+            &self.client,
+            &*claim,
+            PROTECTION_FINALIZER,
+            self.is_in_use(&claim),
+        )
+        .await
+    }
+
+    async fn is_in_use(&self, claim: &PersistentVolumeClaim) -> Result<bool, Error> {
+        let cached = self.client.caches.pods.in_namespace(claim.namespace());
+        if cached.iter().any(|pod| holds(pod, claim)) {
+            return Ok(true);
+        }
+        // The cache may lack a pod that has just been scheduled.
+        let resource = resource_of::<Pod>();
+        let live = self.client.api.list(resource, claim.namespace()).await;
+        let live = live.map_err(api_error("list", resource, claim.namespace(), ""))?;
+        let mut live = live.iter().filter_map(|pod| Pod::deserialize(&**pod).ok());
+        Ok(live.any(|pod| holds(&pod, claim)))
+    }
+}
+
+/// Whether the pod is deleted and only finalizers keep its object.
+fn is_shut_down(pod: &Pod) -> bool {
+    pod.is_terminating() && pod.metadata.deletion_grace_period_seconds == Some(0)
+}
+
+/// Whether the pod blocks the claim's deletion. A shut-down pod does not block a claim that it owns, because in a foreground deletion it
+/// waits for that claim.
+fn holds(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    !pods::node_name(pod).is_empty()
+        && matching::uses(pod, claim)
+        && !(is_shut_down(pod) && matching::is_controlled_by(claim, pod))
 }

@@ -12,7 +12,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::api::resource,
 };
-use skiff_resources::quantity::Quantity;
+use skiff_resources::{kinds::persistent_volume::CLASS_ANNOTATION, quantity::Quantity};
 
 use crate::machinery::{Key, Object, selector};
 
@@ -28,20 +28,18 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Annotation of a claim or volume whose reference to the other was set by a controller, not by its user.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// Annotation that names the class in older manifests. It overrides `spec.storageClassName`.
-pub const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// Returns a claim's StorageClass name, or an empty string.
 pub fn claim_class(claim: &PersistentVolumeClaim) -> &str {
     let field = claim.spec.as_ref().and_then(|s| s.storage_class_name.as_ref());
-    let class = claim.annotations().get(BETA_CLASS).or(field);
+    let class = claim.annotations().get(CLASS_ANNOTATION).or(field);
     class.map_or("", String::as_str)
 }
 
 /// Returns a volume's StorageClass name, or an empty string.
 pub fn volume_class(volume: &PersistentVolume) -> &str {
     let field = volume.spec.as_ref().and_then(|s| s.storage_class_name.as_ref());
-    let class = volume.annotations().get(BETA_CLASS).or(field);
+    let class = volume.annotations().get(CLASS_ANNOTATION).or(field);
     class.map_or("", String::as_str)
 }
 

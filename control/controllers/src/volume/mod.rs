@@ -3,5 +3,6 @@
 pub mod binder;
 pub mod claimprotection;
 pub mod ephemeral;
+mod finalizer;
 pub mod matching;
 pub mod volumeprotection;

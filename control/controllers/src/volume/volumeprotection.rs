@@ -1,17 +1,47 @@
-//! Protection of bound volumes.
+//! Keeps a volume from being deleted while it is bound to a claim.
 
-use crate::machinery::{self, Client, Worker};
+use std::{future::ready, sync::Arc};
 
-/// The controller.
-pub struct Controller;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use skiff_resources::kinds::persistent_volume::PROTECTION_FINALIZER;
+
+use super::{binder::claim_key, finalizer, matching};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen};
+
+/// The controller of the `kubernetes.io/pv-protection` finalizer.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+}
 
 impl machinery::Controller for Controller {
-    async fn run(&self, _worker: &Worker) {}
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.volumes.keys();
+        worker
+            .process(&self.queue, 8, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
     /// Registers its listeners.
-    pub fn new(_client: Client) -> Self {
-        Self
+    pub fn new(client: Client) -> Self {
+        let queue = Arc::new(Queue::default());
+        listen::own_keys::<PersistentVolume>(&client.caches, &queue);
+        Self { client, queue }
+    }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let caches = &self.client.caches;
+        let Some(volume) = caches.volumes.get_key(&key) else {
+            return Ok(None);
+        };
+        // The volume's phase is written after the claim's `volumeName`.
+        let claim = claim_key(&volume).and_then(|key| caches.claims.get_key(&key));
+        let is_bound = matching::volume_phase(&volume) == "Bound"
+            || claim.is_some_and(|claim| {
+                matching::volume_name(&claim) == volume.name() && matching::is_reserved_for(&volume, &claim)
+            });
+        finalizer::reconcile(&self.client, &*volume, PROTECTION_FINALIZER, ready(Ok(is_bound))).await
     }
 }

@@ -55,8 +55,13 @@ impl Errors {
 
     /// Has a value that is not one of a few.
     pub fn not_supported(&mut self, path: &Path<'_>, value: &str, supported: &[&str]) {
+        self.not_supported_value(path, &value.into(), supported);
+    }
+
+    /// Like [`not_supported`](Self::not_supported), for a value of any type.
+    pub fn not_supported_value(&mut self, path: &Path<'_>, value: &Value, supported: &[&str]) {
         let supported: Vec<String> = supported.iter().map(|s| format!("{s:?}")).collect();
-        let title = format!("Unsupported value: {value:?}");
+        let title = format!("Unsupported value: {}", shown(value));
         let detail = format!("supported values: {}", supported.join(", "));
         self.push("FieldValueNotSupported", path, &title, &detail);
     }

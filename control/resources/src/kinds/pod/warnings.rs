@@ -138,7 +138,7 @@ fn container(found: &mut Vec<String>, path: &Path<'_>, container: &Value) {
 }
 
 /// Since when a node label has another name, and which.
-fn outdated_label(key: &str) -> Option<(&'static str, &'static str)> {
+pub(crate) fn outdated_label(key: &str) -> Option<(&'static str, &'static str)> {
     Some(match key {
         "beta.kubernetes.io/arch" => ("v1.14", "kubernetes.io/arch"),
         "beta.kubernetes.io/os" => ("v1.14", "kubernetes.io/os"),

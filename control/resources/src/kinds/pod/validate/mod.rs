@@ -10,8 +10,9 @@ mod volumes;
 
 use serde_json::Value;
 
+pub(crate) use scheduling::node_selector;
 pub(crate) use spec::spec;
-pub(crate) use volumes::host_path;
+pub(crate) use volumes::{host_path, nfs};
 
 use crate::{
     validate::{
@@ -38,6 +39,7 @@ fn whole(pod: &Value) -> Errors {
     let mut errors = Errors::new();
     meta::object(&mut errors, pod, Scope::Namespaced, names::dns1123_subdomain);
     spec(&mut errors, &Path::root("spec"), get(pod, "spec").unwrap_or(NULL));
+    volumes::ephemeral_claim_names(&mut errors, pod);
     errors
 }
 

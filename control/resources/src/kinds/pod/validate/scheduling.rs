@@ -86,18 +86,22 @@ fn toleration(errors: &mut Errors, path: &Path<'_>, toleration: &Value) {
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
+/// Validates a NodeSelector.
+pub(crate) fn node_selector(errors: &mut Errors, path: &Path<'_>, selector: &Value) {
+    let terms = path.field("nodeSelectorTerms");
+    if list(selector, "nodeSelectorTerms").is_empty() {
+        errors.required(&terms, "must have at least one node selector term");
+    }
+    for (i, term) in list(selector, "nodeSelectorTerms").iter().enumerate() {
+        node_term(errors, &terms.index(i), term);
+    }
+}
+
 fn affinity(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     if let Some(node) = get(spec, "affinity.nodeAffinity") {
         let at = path.field("nodeAffinity");
         if let Some(selector) = get(node, REQUIRED) {
-            let required = at.field(REQUIRED);
-            let terms = required.field("nodeSelectorTerms");
-            if list(selector, "nodeSelectorTerms").is_empty() {
-                errors.required(&terms, "must have at least one node selector term");
-            }
-            for (i, term) in list(selector, "nodeSelectorTerms").iter().enumerate() {
-                node_term(errors, &terms.index(i), term);
-            }
+            node_selector(errors, &at.field(REQUIRED), selector);
         }
         let preferred = at.field(PREFERRED);
         for (i, term) in list(node, PREFERRED).iter().enumerate() {

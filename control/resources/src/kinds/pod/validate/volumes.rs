@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{super::defaults::source_names, env};
 use crate::{
+    kinds::persistent_volume_claim::validate as claim,
     validate::{Errors, Path, file_mode, names, no_backsteps, quantity, required_text, volume_path},
     value::{get, has, int, list, text},
 };
@@ -82,16 +83,7 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
         "persistentVolumeClaim" => {
             required_text(errors, &at, source, "claimName");
         }
-        "nfs" => {
-            required_text(errors, &at, source, "server");
-            if required_text(errors, &at, source, "path") && !text(source, "path").starts_with('/') {
-                errors.invalid(
-                    &at.field("path"),
-                    text(source, "path"),
-                    "must be an absolute path",
-                );
-            }
-        }
+        "nfs" => nfs(errors, &at, source),
         "csi" => {
             required_text(errors, &at, source, "driver");
         }
@@ -106,10 +98,42 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
                 false,
             );
         }
-        "ephemeral" if !has(source, "volumeClaimTemplate") => {
-            errors.required(&at.field("volumeClaimTemplate"), "");
-        }
+        "ephemeral" => match get(source, "volumeClaimTemplate") {
+            Some(template) => claim::template(errors, &at.field("volumeClaimTemplate"), template),
+            None => errors.required(&at.field("volumeClaimTemplate"), ""),
+        },
         _ => {}
+    }
+}
+
+/// Validates the names `<pod>-<volume>` that the claims of a pod's generic ephemeral volumes get.
+pub(super) fn ephemeral_claim_names(errors: &mut Errors, pod: &Value) {
+    let path = Path::root("spec.volumes");
+    let (pod_name, volumes) = (text(pod, "metadata.name"), list(pod, "spec.volumes"));
+    for (i, volume) in volumes.iter().enumerate().filter(|(_, v)| has(v, "ephemeral")) {
+        let name = text(volume, "name");
+        let claim = format!("{pod_name}-{name}");
+        for problem in names::dns1123_subdomain(&claim) {
+            let detail = format!("PVC name {claim:?}: {problem}");
+            errors.invalid(&path.index(i).field("name"), name, &detail);
+        }
+        let field = "persistentVolumeClaim.claimName";
+        if let Some(other) = volumes.iter().position(|v| text(v, field) == claim) {
+            let detail = "must not reference a PVC that gets created for an ephemeral volume";
+            errors.invalid(&path.index(other).field(field), claim, detail);
+        }
+    }
+}
+
+/// Validates an NFS volume source.
+pub(crate) fn nfs(errors: &mut Errors, path: &Path<'_>, source: &Value) {
+    required_text(errors, path, source, "server");
+    if required_text(errors, path, source, "path") && !text(source, "path").starts_with('/') {
+        errors.invalid(
+            &path.field("path"),
+            text(source, "path"),
+            "must be an absolute path",
+        );
     }
 }
 

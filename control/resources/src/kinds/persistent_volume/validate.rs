@@ -1,0 +1,226 @@
+//! Validation of PersistentVolumes, and the rules they share with claims.
+
+use serde_json::Value;
+
+use crate::{
+    FieldError,
+    kinds::pod,
+    quantity::{FORMAT_ERROR, Quantity},
+    validate::{
+        Errors, Path,
+        meta::{self, Scope},
+        names, no_backsteps, required_text,
+    },
+    value::{entries, get, has, list, same, text},
+};
+
+/// Fields of the spec that are not a volume source.
+const OTHER_FIELDS: &[&str] = &[
+    "accessModes",
+    "capacity",
+    "claimRef",
+    "mountOptions",
+    "nodeAffinity",
+    "persistentVolumeReclaimPolicy",
+    "storageClassName",
+    "volumeAttributesClassName",
+    "volumeMode",
+];
+
+/// Validates a new volume.
+pub(super) fn create(object: &Value) -> Vec<FieldError> {
+    let mut errors = Errors::new();
+    meta::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+    volume_spec(&mut errors, &Path::root("spec"), &object["spec"]);
+    errors.into_vec()
+}
+
+/// Validates a change of a volume.
+pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
+    let mut errors = Errors::new();
+    meta::update(&mut errors, new, old);
+    let (spec, before) = (&new["spec"], &old["spec"]);
+    let mut all_sources = sources(spec).chain(sources(before));
+    if all_sources
+        .any(|(name, _)| has(spec, name) != has(before, name) || !same(get(spec, name), get(before, name)))
+    {
+        errors.forbidden(
+            &Path::root("spec.persistentvolumesource"),
+            "spec.persistentvolumesource is immutable after creation",
+        );
+    }
+    for field in ["volumeMode", "nodeAffinity"] {
+        if has(before, field) {
+            errors.immutable(&Path::root(field), get(spec, field), get(before, field));
+        }
+    }
+    with_new_errors(errors, create, new, old)
+}
+
+/// Appends the errors that `validate` finds in `new` but not in `old`.
+///
+/// Release 0.1.0 validated less. An object that it stored must still accept a status and lose its finalizer.
+pub(crate) fn with_new_errors(
+    errors: Errors,
+    validate: fn(&Value) -> Vec<FieldError>,
+    new: &Value,
+    old: &Value,
+) -> Vec<FieldError> {
+    let mut found = validate(new);
+    if !found.is_empty() {
+        let known = validate(old);
+        found.retain(|error| !known.contains(error));
+    }
+    [errors.into_vec(), found].concat()
+}
+
+/// Validates `accessModes`. `missing` is the detail of the error for an empty list.
+pub(crate) fn access_modes(errors: &mut Errors, path: &Path<'_>, spec: &Value, missing: &str) {
+    const MODES: &[&str] = &[
+        "ReadOnlyMany",
+        "ReadWriteMany",
+        "ReadWriteOnce",
+        "ReadWriteOncePod",
+    ];
+    let path = path.field("accessModes");
+    let modes: Vec<&str> = list(spec, "accessModes")
+        .iter()
+        .filter_map(Value::as_str)
+        .collect();
+    if modes.is_empty() {
+        errors.required(&path, missing);
+    }
+    for mode in modes.iter().filter(|mode| !MODES.contains(mode)) {
+        errors.not_supported(&path, mode, MODES);
+    }
+    if modes.contains(&"ReadWriteOncePod") && modes.iter().any(|mode| MODES[..3].contains(mode)) {
+        errors.forbidden(&path, "may not use ReadWriteOncePod with other access modes");
+    }
+}
+
+/// Validates a size, which must be greater than zero.
+pub(crate) fn size(errors: &mut Errors, path: &Path<'_>, value: &Value) {
+    match Quantity::from_value(value) {
+        Ok(size) if size > Quantity::ZERO => {}
+        Ok(size) => errors.invalid(path, size.to_string(), "must be greater than zero"),
+        Err(_) => errors.invalid(path, value.clone(), FORMAT_ERROR),
+    }
+}
+
+/// Validates an optional field that names another object.
+pub(crate) fn optional_name(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str) {
+    let name = text(object, field);
+    if !name.is_empty() {
+        errors.invalid_each(&path.field(field), name, names::dns1123_subdomain(name));
+    }
+}
+
+/// Validates `storageClassName` and `volumeMode`.
+pub(crate) fn class_and_mode(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    const MODES: &[&str] = &["Block", "Filesystem"];
+    optional_name(errors, path, spec, "storageClassName");
+    let mode = spec["volumeMode"].as_str();
+    if let Some(mode) = mode.filter(|mode| !MODES.contains(mode)) {
+        errors.not_supported(&path.field("volumeMode"), mode, MODES);
+    }
+}
+
+fn sources(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    entries(spec, "").filter(|(name, value)| !OTHER_FIELDS.contains(name) && !value.is_null())
+}
+
+fn volume_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    access_modes(errors, path, spec, "");
+    capacity(errors, &path.field("capacity"), &spec["capacity"]);
+    let policy_path = path.field("persistentVolumeReclaimPolicy");
+    let policy = text(spec, "persistentVolumeReclaimPolicy");
+    errors.one_of(&policy_path, policy, &["Delete", "Recycle", "Retain"], true);
+    if let Some(affinity) = get(spec, "nodeAffinity") {
+        let at = path.field("nodeAffinity.required");
+        match get(affinity, "required") {
+            Some(selector) => pod::validate::node_selector(errors, &at, selector),
+            None => errors.required(&at, "must specify required node constraints"),
+        }
+    }
+    source(errors, path, spec);
+    let host_path = text(spec, "hostPath.path");
+    if policy == "Recycle"
+        && !host_path.is_empty()
+        && host_path.split('/').all(|part| matches!(part, "" | "."))
+    {
+        errors.forbidden(&policy_path, "may not be 'recycle' for a hostPath mount of '/'");
+    }
+    class_and_mode(errors, path, spec);
+    if let Some(name) = spec["volumeAttributesClassName"].as_str() {
+        if name.is_empty() {
+            errors.required(
+                &path.field("volumeAttributesClassName"),
+                "an empty string is disallowed",
+            );
+        }
+        optional_name(errors, path, spec, "volumeAttributesClassName");
+        if !has(spec, "csi") {
+            errors.required(
+                &path.field("csi"),
+                "has to be specified when using volumeAttributesClassName",
+            );
+        }
+    }
+}
+
+fn capacity(errors: &mut Errors, path: &Path<'_>, capacity: &Value) {
+    let count = entries(capacity, "").count();
+    if count == 0 {
+        errors.required(path, "");
+    }
+    if count > 1 || !has(capacity, "storage") {
+        errors.not_supported_value(path, capacity, &["storage"]);
+    }
+    for (name, value) in entries(capacity, "") {
+        size(errors, &path.key(name), value);
+    }
+}
+
+fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    let mut sources = sources(spec);
+    let Some((name, source)) = sources.next() else {
+        return errors.required(path, "must specify a volume type");
+    };
+    let at = path.field(name);
+    match name {
+        "hostPath" => pod::validate::host_path(errors, &at, source),
+        "nfs" => pod::validate::nfs(errors, &at, source),
+        "csi" => csi(errors, &at, source),
+        "local" => {
+            if required_text(errors, &at, source, "path") {
+                no_backsteps(errors, &at.field("path"), text(source, "path"));
+            }
+            if !has(spec, "nodeAffinity") {
+                errors.required(&path.field("nodeAffinity"), "Local volume requires node affinity");
+            }
+        }
+        _ => {}
+    }
+    for (extra, _) in sources {
+        errors.forbidden(&path.field(extra), "may not specify more than 1 volume type");
+    }
+}
+
+fn csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
+    if required_text(errors, path, source, "driver") {
+        let (at, driver) = (path.field("driver"), text(source, "driver"));
+        if driver.len() > 63 {
+            errors.too_long(&at, 63);
+        }
+        errors.invalid_each(&at, driver, names::dns1123_subdomain(&driver.to_lowercase()));
+    }
+    required_text(errors, path, source, "volumeHandle");
+    for (field, secret) in entries(source, "") {
+        if field.ends_with("SecretRef") && !secret.is_null() {
+            for part in ["name", "namespace"] {
+                required_text(errors, &path.field(field), secret, part);
+                optional_name(errors, &path.field(field), secret, part);
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! PersistentVolumeClaim.
+
+pub(crate) mod validate;
+
+use serde_json::{Value, json};
+
+use super::{
+    persistent_volume::{CLASS_ANNOTATION, class, class_annotation, phase},
+    pod::resources,
+};
+use crate::{
+    Column, FieldError, Part, Strategy, meta,
+    print::{self, AGE, NAME, column, wide},
+    quantity::Quantity,
+    value::{get, get_mut, has, remove, set, set_default, set_default_text, text},
+};
+
+/// Finalizer that keeps a claim while a pod uses it.
+pub const PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
+
+/// Returns the size that a claim requests, if it is a quantity.
+pub fn requested(claim: &Value) -> Option<Quantity> {
+    Quantity::from_value(get(claim, "spec.resources.requests.storage")?).ok()
+}
+
+pub(crate) struct PersistentVolumeClaim;
+
+impl Strategy for PersistentVolumeClaim {
+    fn default(&self, object: &mut Value) {
+        if let Some(spec) = get_mut(object, "spec") {
+            set_default(spec, "volumeMode", "Filesystem");
+        }
+        for path in [
+            "spec.resources.requests",
+            "spec.resources.limits",
+            "status.capacity",
+            "status.allocatedResources",
+        ] {
+            if let Some(amounts) = get_mut(object, path) {
+                resources::canonicalize(amounts);
+            }
+        }
+        if let Some(status) = get_mut(object, "status") {
+            set_default_text(status, "phase", "Pending");
+        }
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        set(object, "status", json!({"phase": "Pending"}));
+        meta::without_generation(object);
+        mirror_data_source(object);
+    }
+
+    fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
+        meta::separate_status(part, new, old);
+        meta::keep_generation(new, old);
+        // Release 0.1.0 stored either field alone, and the spec is immutable.
+        if has(old, "spec.dataSource") == has(old, "spec.dataSourceRef") {
+            mirror_data_source(new);
+        }
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        validate::create(object)
+    }
+
+    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+        validate::update(new, old)
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let mut found = Vec::from_iter(class_annotation(object).map(|_| {
+            format!("metadata.annotations[{CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead")
+        }));
+        for field in ["requests", "limits"] {
+            let size = Quantity::from_value(&object["spec"]["resources"][field]["storage"]).ok();
+            found.extend(size.filter(|size| !size.is_whole()).map(|size| {
+                format!("spec.resources.{field}[storage]: fractional byte value \"{size}\" is invalid, must be an integer")
+            }));
+        }
+        found
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const COLUMNS: &[Column] = &[
+            NAME,
+            column("Status", "string", "Phase of the claim."),
+            column("Volume", "string", "The volume it is bound to."),
+            column("Capacity", "string", "Size of the volume."),
+            column("Access Modes", "string", "How the volume can be mounted."),
+            column("StorageClass", "string", "Storage class."),
+            column("VolumeAttributesClass", "string", "Volume attributes class."),
+            AGE,
+            wide("VolumeMode", "string", "Filesystem or Block."),
+        ];
+        COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+        let bound = !text(object, "spec.volumeName").is_empty();
+        let (capacity, modes) = if bound {
+            (
+                print::text_or(object, "status.capacity.storage", "0"),
+                print::access_modes(get(object, "status.accessModes")),
+            )
+        } else {
+            ("".into(), String::new())
+        };
+        vec![
+            print::name(object),
+            phase(object).into(),
+            text(object, "spec.volumeName").into(),
+            capacity,
+            modes.into(),
+            class(object).into(),
+            print::text_or(object, "spec.volumeAttributesClassName", "<unset>"),
+            print::age(object, now),
+            print::text_or(object, "spec.volumeMode", "<unset>"),
+        ]
+    }
+}
+
+/// Copies `dataSource` to `dataSourceRef` or the reverse. Like Kubernetes, drops a lone `dataSource` that is neither a claim nor a snapshot.
+fn mirror_data_source(claim: &mut Value) {
+    match (
+        get(claim, "spec.dataSource").cloned(),
+        get(claim, "spec.dataSourceRef").cloned(),
+    ) {
+        (Some(source), None) => match (text(&source, "apiGroup"), text(&source, "kind")) {
+            ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot") => {
+                set(claim, "spec.dataSourceRef", source);
+            }
+            _ => drop(remove(claim, "spec.dataSource")),
+        },
+        (None, Some(mut reference)) => {
+            // Sources in other namespaces are an alpha feature that is off.
+            remove(&mut reference, "namespace");
+            set(claim, "spec.dataSource", reference.clone());
+            set(claim, "spec.dataSourceRef", reference);
+        }
+        _ => {}
+    }
+}
