@@ -44,18 +44,21 @@ impl ControllerApi {
         }
     }
 
-    fn row(&self, r: ResourceName) -> Result<&'static Resource, ApiError> {
-        self.registry
-            .resource(r.group, r.version, r.plural)
-            .ok_or_else(|| error(Status::no_such_path()))
+    fn row(&self, r: ResourceName) -> Result<Arc<Resource>, ApiError> {
+        let row = self
+            .registry
+            .catalog()
+            .find(r.group, r.version, r.plural)
+            .cloned();
+        row.ok_or_else(|| error(Status::no_such_path()))
     }
+}
 
-    fn target<'a>(&self, r: ResourceName, namespace: &'a str, name: &'a str) -> Result<Target<'a>, ApiError> {
-        Ok(Target {
-            resource: self.row(r)?,
-            namespace,
-            name,
-        })
+fn target<'a>(resource: &'a Resource, namespace: &'a str, name: &'a str) -> Target<'a> {
+    Target {
+        resource,
+        namespace,
+        name,
     }
 }
 
@@ -63,14 +66,14 @@ impl ControllerApi {
 impl Api for ControllerApi {
     async fn get(&self, r: ResourceName, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
         self.registry
-            .get_value(&self.target(r, namespace, name)?)
+            .get_value(&target(&*self.row(r)?, namespace, name))
             .await
             .map_err(error)
     }
 
     async fn list(&self, r: ResourceName, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
         self.registry
-            .list_values(self.row(r)?, namespace)
+            .list_values(&*self.row(r)?, namespace)
             .await
             .map_err(error)
     }
@@ -80,7 +83,7 @@ impl Api for ControllerApi {
         let Ok(row) = self.row(r) else {
             return stream::empty().boxed();
         };
-        let changes = stream::unfold(self.registry.follow(row, wanted), |mut follower| async move {
+        let changes = stream::unfold(self.registry.follow(&row, wanted), |mut follower| async move {
             let changes = follower.next().await?;
             Some((changes.into_iter().map(event).collect(), follower))
         });
@@ -95,7 +98,7 @@ impl Api for ControllerApi {
             .to_owned();
         let written = self
             .registry
-            .create(&self.ctx, self.row(r)?, &namespace, object.clone())
+            .create(&self.ctx, &*self.row(r)?, &namespace, object.clone())
             .await;
         written.map(|w| w.value).map_err(error)
     }
@@ -112,7 +115,8 @@ impl Api for ControllerApi {
                 .and_then(Value::as_str)
                 .unwrap_or_default()
         };
-        let target = self.target(r, text("/metadata/namespace"), text("/metadata/name"))?;
+        let row = self.row(r)?;
+        let target = target(&row, text("/metadata/namespace"), text("/metadata/name"));
         let written = self
             .registry
             .update(&self.ctx, &target, part(subresource), object.clone())
@@ -139,7 +143,8 @@ impl Api for ControllerApi {
             body: patch.to_string().into(),
             force: false,
         };
-        let target = self.target(r, namespace, name)?;
+        let row = self.row(r)?;
+        let target = target(&row, namespace, name);
         let written = self
             .registry
             .patch(&self.ctx, &target, part(subresource), &patch)
@@ -167,7 +172,8 @@ impl Api for ControllerApi {
             },
             ..DeleteOptions::default()
         };
-        let target = self.target(r, namespace, name)?;
+        let row = self.row(r)?;
+        let target = target(&row, namespace, name);
         self.registry
             .delete(&self.ctx, &target, &options)
             .await
@@ -228,7 +234,7 @@ pub fn stored_kinds() -> Vec<ResourceKind> {
         .iter()
         // Events of both groups are one: looked at once. What can't be deleted is not stored.
         .filter(|row| {
-            row.verbs.contains(&"delete") && row.verbs.contains(&"list") && seen.insert(row.storage)
+            row.verbs.contains(&"delete") && row.verbs.contains(&"list") && seen.insert(row.storage())
         })
         .filter_map(|row| {
             let name = ResourceName {

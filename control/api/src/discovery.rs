@@ -1,5 +1,7 @@
 //! What is served: `/version`, `/api` and `/apis` in the old form and aggregated (`APIGroupDiscoveryList`), with
-//! entity tags. Built once: the table does not change.
+//! entity tags. Built once per catalog.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -12,11 +14,10 @@ use crate::{
         accept::{self, Accepted},
         query::Query,
     },
-    server::{
-        body::Body,
-        respond::{self, Answer},
-    },
+    response::Body,
+    response::{self, Answer},
     status::Status,
+    storage::Catalog,
 };
 
 /// `/version`.
@@ -56,6 +57,7 @@ impl Document {
 
 /// The documents.
 pub(crate) struct Discovery {
+    catalog: Arc<Catalog>,
     core: [Document; 2],
     groups: [Document; 2],
     names: Vec<(String, Vec<String>)>,
@@ -65,9 +67,9 @@ pub(crate) struct Discovery {
 const AGGREGATED: [&str; 2] = ["v2", "v2beta1"];
 
 impl Discovery {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(catalog: Arc<Catalog>) -> Self {
         let mut names: Vec<(String, Vec<String>)> = Vec::new();
-        for row in skiff_resources::table() {
+        for row in catalog.resources() {
             match names.iter_mut().find(|(group, _)| *group == row.group) {
                 Some((_, versions)) if versions.iter().any(|v| *v == row.version) => {}
                 Some((_, versions)) => versions.push(row.version.to_string()),
@@ -79,7 +81,7 @@ impl Discovery {
                 let items: Vec<Value> = names
                     .iter()
                     .filter(|(group, _)| group.is_empty() == core)
-                    .map(|(group, versions)| aggregated_group(group, versions))
+                    .map(|(group, versions)| aggregated_group(&catalog, group, versions))
                     .collect();
                 Document::new(&json!({
                     "kind": "APIGroupDiscoveryList",
@@ -93,6 +95,7 @@ impl Discovery {
             core: aggregate(true),
             groups: aggregate(false),
             names,
+            catalog,
         }
     }
 
@@ -130,7 +133,7 @@ impl Discovery {
                 {
                     return Ok(None);
                 }
-                resource_list(group, version)
+                resource_list(&self.catalog, group, version)
             }
             _ => return Ok(None),
         };
@@ -224,7 +227,7 @@ fn aggregated(document: &Document, form: usize, headers: &HeaderMap) -> Response
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response
     } else {
-        respond::with_type(200, document.bytes.clone(), kinds[form], headers)
+        response::with_type(200, document.bytes.clone(), kinds[form], headers)
     };
     if let Ok(etag) = HeaderValue::from_str(&document.etag) {
         response.headers_mut().insert(header::ETAG, etag);
@@ -238,9 +241,11 @@ fn aggregated(document: &Document, form: usize, headers: &HeaderMap) -> Response
     response
 }
 
-fn rows<'a>(group: &'a str, version: &'a str) -> impl Iterator<Item = &'static Resource> + 'a {
-    skiff_resources::table()
+fn rows<'a>(catalog: &'a Catalog, group: &'a str, version: &'a str) -> impl Iterator<Item = &'a Resource> {
+    catalog
+        .resources()
         .iter()
+        .map(Arc::as_ref)
         .filter(move |row| row.group == group && row.version == version)
 }
 
@@ -259,9 +264,9 @@ fn group_version(group: &str, version: &str) -> String {
 }
 
 /// `APIResourceList`, the old form.
-fn resource_list(group: &str, version: &str) -> Value {
+fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Value {
     let mut resources = Vec::new();
-    for row in rows(group, version) {
+    for row in rows(catalog, group, version) {
         let mut value = json!({
             "name": row.plural,
             "singularName": row.singular,
@@ -280,7 +285,7 @@ fn resource_list(group: &str, version: &str) -> Value {
         }
         resources.push(value);
         for sub in row.subresources {
-            let (group, version, kind) = sub.gvk;
+            let (group, version, kind) = row.kind_of(sub);
             let mut value = json!({
                 "name": format!("{}/{}", row.plural, sub.name),
                 "singularName": "",
@@ -306,11 +311,11 @@ fn storage_hash(row: &Resource) -> String {
 }
 
 /// One item of the aggregated form.
-fn aggregated_group(group: &str, versions: &[String]) -> Value {
+fn aggregated_group(catalog: &Catalog, group: &str, versions: &[String]) -> Value {
     let versions: Vec<Value> = versions
         .iter()
         .map(|version| {
-            let resources: Vec<Value> = rows(group, version).map(aggregated_resource).collect();
+            let resources: Vec<Value> = rows(catalog, group, version).map(aggregated_resource).collect();
             json!({"version": version, "resources": resources, "freshness": "Current"})
         })
         .collect();
@@ -321,7 +326,7 @@ fn aggregated_group(group: &str, versions: &[String]) -> Value {
     json!({"metadata": metadata, "versions": versions})
 }
 
-fn aggregated_resource(row: &'static Resource) -> Value {
+fn aggregated_resource(row: &Resource) -> Value {
     let kind = |(group, version, kind): (&str, &str, &str)| json!({"group": group, "version": version, "kind": kind});
     let mut value = json!({
         "resource": row.plural,
@@ -340,7 +345,7 @@ fn aggregated_resource(row: &'static Resource) -> Value {
         let subs: Vec<Value> = row
             .subresources
             .iter()
-            .map(|sub| json!({"subresource": sub.name, "responseKind": kind(sub.gvk), "verbs": sub.verbs}))
+            .map(|sub| json!({"subresource": sub.name, "responseKind": kind(row.kind_of(sub)), "verbs": sub.verbs}))
             .collect();
         value["subresources"] = json!(subs);
     }

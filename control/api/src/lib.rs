@@ -1,17 +1,23 @@
 //! The Kubernetes API server: HTTP over TLS in, transactions on the store out.
 //!
-//! The way of a request: [`server`] (accept, TLS) → `request` (what is asked) → `authn` (who is it) → `authz` (may
-//! they) → `server/route` → `registry` (defaults, admission, validation, store) → bytes out. `watch`, `table`,
-//! `discovery`, `openapi`, `review` and `stream` (the way to the nodes) hang off the same router. Errors are
-//! [`status::Status`] everywhere.
+//! The way of a request, each step importing only later ones:
+//!
+//! 1. `listener`: accept, TLS, HTTP.
+//! 2. `filters`: audit, authentication, authorization.
+//! 3. `router`: path to handler.
+//! 4. `handlers`: request to registry call, and result to response.
+//! 5. [`registry`]: writes, with `admission`.
+//! 6. [`storage`]: the catalog of resources, and reads.
+//!
+//! [`server`] starts and stops it all. Errors are [`status::Status`] everywhere.
 
 mod admission;
+mod app;
 pub mod audit;
-mod authn;
-mod authz;
 mod discovery;
-mod health;
-mod join;
+mod filters;
+mod handlers;
+mod listener;
 pub mod members;
 mod metrics;
 mod openapi;
@@ -19,13 +25,14 @@ mod range;
 mod redact;
 pub mod registry;
 mod request;
-mod review;
+mod response;
+mod router;
 mod selector;
 pub mod server;
-mod snapshot;
 pub mod status;
-mod stream;
+pub mod storage;
 mod table;
+mod tunnels;
 mod watch;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
@@ -35,10 +42,11 @@ use skiff_store::Store;
 
 pub use members::Members;
 pub use range::{DualRange, ParseRangeError};
-pub use registry::{FORMER_SECRETS_KEYS, Registry, RequestContext, Target};
+pub use registry::{Registry, RequestContext, Target};
 pub use request::query::{FieldValidation, ListOptions, VersionMatch};
 pub use server::{Server, StartError, Timeouts};
 pub use status::Status;
+pub use storage::{Catalog, FORMER_SECRETS_KEYS};
 
 /// How to serve.
 pub struct Config {

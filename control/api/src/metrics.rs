@@ -1,7 +1,8 @@
 //! What Prometheus sees, under the names Kubernetes uses.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{borrow::Cow, fmt, sync::Arc, time::Duration};
 
+use parking_lot::RwLock;
 use prometheus_client::{
     encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder},
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
@@ -15,9 +16,9 @@ use crate::request::RequestInfo;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
     verb: Verb,
-    group: &'static str,
-    version: &'static str,
-    resource: &'static str,
+    group: Cow<'static, str>,
+    version: Cow<'static, str>,
+    resource: Cow<'static, str>,
     subresource: &'static str,
     code: u16,
 }
@@ -25,14 +26,14 @@ struct RequestLabels {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct DurationLabels {
     verb: Verb,
-    resource: &'static str,
+    resource: Cow<'static, str>,
     subresource: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct WatchLabels {
-    group: &'static str,
-    resource: &'static str,
+    group: Cow<'static, str>,
+    resource: Cow<'static, str>,
 }
 
 /// Shown in capitals.
@@ -52,7 +53,7 @@ pub(crate) struct Metrics {
 }
 
 struct Inner {
-    prometheus: Prometheus,
+    prometheus: RwLock<Prometheus>,
     requests: Family<RequestLabels, Counter>,
     durations: Family<DurationLabels, Histogram, fn() -> Histogram>,
     watches: Family<WatchLabels, Gauge>,
@@ -158,7 +159,7 @@ impl Default for Metrics {
         }
         Self {
             inner: Arc::new(Inner {
-                prometheus,
+                prometheus: RwLock::new(prometheus),
                 requests,
                 durations,
                 watches,
@@ -170,16 +171,10 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Notes an answered request. Only resources and sub-resources that exist become labels: clients must not make up series.
-    pub(crate) fn answered(
-        &self,
-        info: &RequestInfo,
-        row: Option<&'static Resource>,
-        code: u16,
-        took: Duration,
-    ) {
+    pub(crate) fn answered(&self, info: &RequestInfo, row: Option<&Resource>, code: u16, took: Duration) {
         let verb = Verb(info.verb);
         let (group, version, resource) = row
-            .map(|row| (&*row.group, &*row.version, &*row.plural))
+            .map(|row| (row.group.clone(), row.version.clone(), row.plural.clone()))
             .unwrap_or_default();
         let mut subresources = row.into_iter().flat_map(|row| row.subresources);
         let subresource = subresources.find(|known| known.name == info.subresource);
@@ -190,7 +185,7 @@ impl Metrics {
                 verb,
                 group,
                 version,
-                resource,
+                resource: resource.clone(),
                 subresource,
                 code,
             })
@@ -208,14 +203,18 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn watch_started(&self, resource: &'static Resource) -> Running {
+    pub(crate) fn watch_started(&self, resource: &Resource) -> Running {
         let labels = WatchLabels {
-            group: &resource.group,
-            resource: &resource.plural,
+            group: resource.group.clone(),
+            resource: resource.plural.clone(),
         };
         let gauge = self.inner.watches.get_or_create_owned(&labels);
         gauge.inc();
         Running(gauge)
+    }
+
+    pub(crate) fn register(&self, add: impl FnOnce(&mut Prometheus)) {
+        add(&mut self.inner.prometheus.write());
     }
 
     /// The text form.
@@ -223,7 +222,7 @@ impl Metrics {
         self.inner.store.show(stats);
         let mut out = String::new();
         // Writing into a string does not fail.
-        let _ = prometheus_client::encoding::text::encode(&mut out, &self.inner.prometheus);
+        let _ = prometheus_client::encoding::text::encode(&mut out, &self.inner.prometheus.read());
         out
     }
 }

@@ -1,6 +1,6 @@
 //! `/openapi/v2` and `/openapi/v3`: documents of `skiff-schema`, built when first asked for and kept.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -8,8 +8,10 @@ use skiff_schema::openapi::{self, Row, Subresource};
 
 use crate::{
     request::{accept, query::Query},
-    server::{body::Body, respond},
+    response,
+    response::Body,
     status::Status,
+    storage::Catalog,
 };
 
 /// A document and the hash clients cache it under.
@@ -27,15 +29,15 @@ impl Document {
 }
 
 /// The documents.
-#[derive(Default)]
 pub(crate) struct OpenApi {
+    catalog: Arc<Catalog>,
     v3: OnceLock<Vec<Document>>,
     v2: OnceLock<Document>,
     v2_protobuf: OnceLock<Document>,
 }
 
-fn rows() -> Vec<Row<'static>> {
-    let row = |r: &'static skiff_resources::Resource| Row {
+fn rows<'a>(catalog: &'a Catalog) -> Vec<Row<'a>> {
+    let row = |r: &'a Arc<skiff_resources::Resource>| Row {
         group: &r.group,
         version: &r.version,
         kind: &r.kind,
@@ -47,16 +49,16 @@ fn rows() -> Vec<Row<'static>> {
             .iter()
             .map(|s| Subresource {
                 name: s.name,
-                gvk: s.gvk,
+                gvk: r.kind_of(s),
                 verbs: s.verbs,
             })
             .collect(),
     };
-    skiff_resources::table().iter().map(row).collect()
+    catalog.resources().iter().map(row).collect()
 }
 
-fn v3_documents() -> Vec<Document> {
-    let rows = rows();
+fn v3_documents(catalog: &Catalog) -> Vec<Document> {
+    let rows = rows(catalog);
     let mut done: Vec<Document> = Vec::new();
     for row in &rows {
         let path = openapi::group_path(row.group, row.version);
@@ -69,7 +71,16 @@ fn v3_documents() -> Vec<Document> {
 }
 
 impl OpenApi {
-    /// Answers a path under `/openapi/`. Building a document takes a while: once per process, off the event loop.
+    pub(crate) fn new(catalog: Arc<Catalog>) -> Self {
+        Self {
+            catalog,
+            v3: OnceLock::new(),
+            v2: OnceLock::new(),
+            v2_protobuf: OnceLock::new(),
+        }
+    }
+
+    /// Answers a path under `/openapi/`. Building a document takes a while: once per catalog, off the event loop.
     pub(crate) fn answer(
         &self,
         path: &str,
@@ -83,19 +94,19 @@ impl OpenApi {
                     first.contains(openapi::V2_PROTOBUF_ACCEPTED) || first.contains(openapi::V2_PROTOBUF)
                 });
                 let (document, kind) = if protobuf {
-                    let build = || Document::new(String::new(), openapi::v2_protobuf(&rows()));
+                    let build = || Document::new(String::new(), openapi::v2_protobuf(&rows(&self.catalog)));
                     (
                         self.v2_protobuf.get_or_init(|| off_loop(build)),
                         openapi::V2_PROTOBUF,
                     )
                 } else {
-                    let build = || Document::new(String::new(), openapi::v2(&rows()));
+                    let build = || Document::new(String::new(), openapi::v2(&rows(&self.catalog)));
                     (self.v2.get_or_init(|| off_loop(build)), "application/json")
                 };
                 Ok(cached(document, kind, headers))
             }
             "/openapi/v3" => {
-                let documents = self.v3.get_or_init(|| off_loop(v3_documents));
+                let documents = self.v3.get_or_init(|| off_loop(|| v3_documents(&self.catalog)));
                 let index = openapi::v3_index(documents.iter().map(|d| (&*d.path, &*d.hash)));
                 let document = Document::new(String::new(), Bytes::from(index.to_string()));
                 Ok(cached(&document, "application/json", headers))
@@ -104,7 +115,7 @@ impl OpenApi {
                 let name = path
                     .strip_prefix("/openapi/v3/")
                     .ok_or_else(Status::no_such_path)?;
-                let documents = self.v3.get_or_init(|| off_loop(v3_documents));
+                let documents = self.v3.get_or_init(|| off_loop(|| v3_documents(&self.catalog)));
                 let document = documents
                     .iter()
                     .find(|d| d.path == name)
@@ -138,7 +149,7 @@ fn cached(document: &Document, kind: &'static str, headers: &HeaderMap) -> Respo
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response
     } else {
-        respond::with_type(200, document.bytes.clone(), kind, headers)
+        response::with_type(200, document.bytes.clone(), kind, headers)
     };
     if let Ok(etag) = HeaderValue::from_str(&etag) {
         response.headers_mut().insert(header::ETAG, etag);

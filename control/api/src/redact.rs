@@ -6,16 +6,12 @@
 use serde_json::{Map, Value, json};
 use skiff_resources::{Resource, selector::FieldSelector};
 
-use crate::{registry::Registry, server::Call};
+use crate::{request::Call, storage::Storage};
 
 /// The name of the node that makes a call, if it may see only its own pods whole.
-pub(crate) fn restricted_node<'a>(
-    registry: &Registry,
-    call: &'a Call,
-    resource: &Resource,
-) -> Option<&'a str> {
-    let node = call.user.node().filter(|_| resource.kind == "Pod")?;
-    let by_role = registry
+pub(crate) fn restricted_node<'a>(storage: &Storage, call: &'a Call, resource: &Resource) -> Option<&'a str> {
+    let node = call.user.node().filter(|_| resource.is("", "pods"))?;
+    let by_role = storage
         .authorizer()
         .policy()
         .authorize(&call.user, &call.info.attributes());
@@ -23,8 +19,8 @@ pub(crate) fn restricted_node<'a>(
 }
 
 /// Whether a list or watch with this field selector is to be redacted.
-pub(crate) fn applies(registry: &Registry, call: &Call, resource: &Resource, field_selector: &str) -> bool {
-    restricted_node(registry, call, resource).is_some_and(|node| {
+pub(crate) fn applies(storage: &Storage, call: &Call, resource: &Resource, field_selector: &str) -> bool {
+    restricted_node(storage, call, resource).is_some_and(|node| {
         !FieldSelector::parse(field_selector).is_ok_and(|fields| fields.exact("spec.nodeName") == Some(node))
     })
 }

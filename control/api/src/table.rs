@@ -7,9 +7,9 @@ use skiff_resources::Resource;
 
 use crate::{
     redact,
-    registry::{List, Object, Registry, api_version_of, meta},
     request::{accept::Shape, query::Query},
     status::Status,
+    storage::{List, Object, Storage, api_version_of, meta},
 };
 
 /// What each row carries of its object.
@@ -144,13 +144,13 @@ impl View {
     /// A list in this view.
     pub(crate) fn list(
         &self,
-        registry: &Registry,
-        resource: &'static Resource,
+        storage: &Storage,
+        resource: &Resource,
         mut list: List,
     ) -> Result<Bytes, Status> {
         if self.redacted {
             for item in &mut list.items {
-                item.bytes = redact::pod(&*registry.parse(&item.entry)?).to_string().into();
+                item.bytes = redact::pod(&*storage.parse(&item.entry)?).to_string().into();
             }
         }
         match self.shape {
@@ -167,7 +167,7 @@ impl View {
             Shape::Table { beta } => {
                 let now = meta::now();
                 let show = |item: &Object| {
-                    let mut value = registry.parse(&item.entry)?;
+                    let mut value = storage.parse(&item.entry)?;
                     if self.redacted {
                         value = redact::pod(&value).into();
                     }

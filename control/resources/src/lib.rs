@@ -14,6 +14,7 @@ mod meta;
 pub mod names;
 mod print;
 pub mod quantity;
+mod resource;
 pub mod security;
 pub mod selector;
 mod table;
@@ -22,52 +23,11 @@ mod tests;
 pub mod validate;
 pub mod value;
 
-use std::borrow::Cow;
-
 pub use kinds::pod::qos_class;
+pub use resource::{Resource, Rules, Subresource};
 pub use table::{find, find_kind, table};
 
 use serde_json::Value;
-
-/// One served kind in one version.
-#[derive(Clone)]
-pub struct Resource {
-    /// API group, empty for core.
-    pub group: Cow<'static, str>,
-    /// Version, e.g. `v1`.
-    pub version: Cow<'static, str>,
-    /// Kind, e.g. `Deployment`; the list kind is this with `List`.
-    pub kind: Cow<'static, str>,
-    /// Plural name in paths.
-    pub plural: Cow<'static, str>,
-    /// Singular name.
-    pub singular: Cow<'static, str>,
-    /// Short names for kubectl.
-    pub short_names: &'static [&'static str],
-    /// Categories such as `all`.
-    pub categories: &'static [&'static str],
-    /// Lives in a namespace.
-    pub namespaced: bool,
-    /// Verbs as discovery shows them.
-    pub verbs: &'static [&'static str],
-    /// Sub-resources as discovery shows them.
-    pub subresources: &'static [Subresource],
-    /// Key segments under which objects are stored (`events` of both groups share one place).
-    pub storage: (&'static str, &'static str),
-    /// Behaviour.
-    pub strategy: &'static dyn Strategy,
-}
-
-/// A sub-resource row for discovery.
-#[derive(Clone, Copy, Debug)]
-pub struct Subresource {
-    /// Name, e.g. `status`.
-    pub name: &'static str,
-    /// Group, version and kind of what is sent and returned, e.g. `("autoscaling", "v1", "Scale")`.
-    pub gvk: (&'static str, &'static str, &'static str),
-    /// Verbs.
-    pub verbs: &'static [&'static str],
-}
 
 /// Which part of an object a write addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +38,17 @@ pub enum Part {
     Status,
     /// Another sub-resource that writes the object (`ephemeralcontainers`, `resize`, `binding`, `finalize`).
     Other(&'static str),
+}
+
+impl Part {
+    /// The name of the subresource; empty for the object itself.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Main => "",
+            Self::Status => "status",
+            Self::Other(name) => name,
+        }
+    }
 }
 
 /// One validation error; the API turns a list of them into a 422 `Status` with causes.
@@ -171,6 +142,14 @@ pub trait Strategy: Send + Sync + 'static {
     /// Grace period for a delete when the client gives none; `None`: deleted at once.
     fn default_grace_seconds(&self, _object: &Value) -> Option<i64> {
         None
+    }
+
+    /// Marks an object whose deletion begins, beyond the metadata that every kind gets.
+    fn begin_deletion(&self, _object: &mut Value) {}
+
+    /// Whether something other than `metadata.finalizers` keeps a deleted object in the store.
+    fn blocks_removal(&self, _object: &Value) -> bool {
+        false
     }
 
     /// What `/scale` reads and writes: JSON pointers of replicas in spec and status and of the selector.

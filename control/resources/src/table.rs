@@ -1,8 +1,13 @@
 //! The rows, in discovery order. Compare with `kubectl api-resources -o wide`.
 
-use std::borrow::Cow;
+use std::{
+    borrow::Cow,
+    sync::{Arc, LazyLock},
+};
 
-use crate::{Resource, Strategy, Subresource, kinds};
+use skiff_schema::Schema;
+
+use crate::{Resource, Rules, Strategy, Subresource, kinds};
 
 const ALL: &[&str] = &[
     "create",
@@ -29,6 +34,7 @@ const RBAC: (&str, &str) = ("rbac.authorization.k8s.io", "v1");
 const AUTHENTICATION: (&str, &str) = ("authentication.k8s.io", "v1");
 const AUTHORIZATION: (&str, &str) = ("authorization.k8s.io", "v1");
 
+const STATUS: Subresource = own("status", CHANGE);
 const SCALE: Subresource = sub("scale", ("autoscaling", "v1", "Scale"), CHANGE);
 
 const fn sub(
@@ -36,7 +42,20 @@ const fn sub(
     gvk: (&'static str, &'static str, &'static str),
     verbs: &'static [&'static str],
 ) -> Subresource {
-    Subresource { name, gvk, verbs }
+    Subresource {
+        name,
+        gvk: Some(gvk),
+        verbs,
+    }
+}
+
+/// A subresource whose body is the object itself.
+const fn own(name: &'static str, verbs: &'static [&'static str]) -> Subresource {
+    Subresource {
+        name,
+        gvk: None,
+        verbs,
+    }
 }
 
 /// A sub-resource of the core group.
@@ -46,438 +65,386 @@ const fn core(name: &'static str, kind: &'static str, verbs: &'static [&'static 
 
 /// A row of a kind that nothing acts on yet: it can be looked for, and there is none. `kubectl apply --prune` and `kubectl cluster-info dump` fail
 /// without.
-const fn unmanaged(
-    group: (&'static str, &'static str),
-    kind: &'static str,
-    plural: &'static str,
-    singular: &'static str,
-) -> Resource {
-    row(group, kind, plural, singular, &kinds::review::Virtual).verbs(READ)
+fn unmanaged(group: (&'static str, &'static str), kind: &'static str, plural: &'static str) -> Resource {
+    row(group, kind, plural, kinds::review::Virtual).verbs(READ)
 }
 
 /// A row with all verbs, in a namespace, stored under its group and plural.
-const fn row(
+fn row(
     (group, version): (&'static str, &'static str),
     kind: &'static str,
     plural: &'static str,
-    singular: &'static str,
-    strategy: &'static dyn Strategy,
+    strategy: impl Strategy,
 ) -> Resource {
     Resource {
         group: Cow::Borrowed(group),
         version: Cow::Borrowed(version),
         kind: Cow::Borrowed(kind),
         plural: Cow::Borrowed(plural),
-        singular: Cow::Borrowed(singular),
-        short_names: &[],
-        categories: &[],
+        singular: kind.to_lowercase().into(),
+        short_names: Vec::new(),
+        categories: Vec::new(),
         namespaced: true,
         verbs: ALL,
         subresources: &[],
-        storage: (group, plural),
-        strategy,
+        storage_group: Cow::Borrowed(group),
+        rules: Rules::default(),
+        schema: Schema::built_in(format!("{group}/{version}").trim_start_matches('/'), kind),
+        strategy: Arc::new(strategy),
     }
 }
 
 impl Resource {
-    const fn cluster(mut self) -> Self {
+    fn cluster(mut self) -> Self {
         self.namespaced = false;
         self
     }
 
-    const fn short(mut self, names: &'static [&'static str]) -> Self {
-        self.short_names = names;
+    fn short(mut self, names: &[&str]) -> Self {
+        self.short_names = names.iter().map(ToString::to_string).collect();
         self
     }
 
-    const fn all(mut self) -> Self {
-        self.categories = &["all"];
+    fn all(mut self) -> Self {
+        self.categories.push("all".to_owned());
         self
     }
 
-    const fn verbs(mut self, verbs: &'static [&'static str]) -> Self {
+    fn verbs(mut self, verbs: &'static [&'static str]) -> Self {
         self.verbs = verbs;
         self
     }
 
-    const fn subs(mut self, subresources: &'static [Subresource]) -> Self {
+    fn subs(mut self, subresources: &'static [Subresource]) -> Self {
         self.subresources = subresources;
         self
     }
 
-    const fn stored(mut self, group: &'static str, plural: &'static str) -> Self {
-        self.storage = (group, plural);
+    fn stored_in(mut self, group: &'static str) -> Self {
+        self.storage_group = Cow::Borrowed(group);
+        self
+    }
+
+    fn create_on_update(mut self) -> Self {
+        self.rules.create_on_update = true;
+        self
+    }
+
+    fn update_needs_version(mut self) -> Self {
+        self.rules.update_needs_version = true;
+        self
+    }
+
+    fn delete_returns_object(mut self) -> Self {
+        self.rules.delete_returns_object = true;
         self
     }
 }
 
-static TABLE: &[Resource] = &[
-    row(CORE, "Binding", "bindings", "binding", &kinds::review::Virtual).verbs(CREATE),
-    row(
-        CORE,
-        "ConfigMap",
-        "configmaps",
-        "configmap",
-        &kinds::config_map::ConfigMap,
-    )
-    .short(&["cm"]),
-    row(
-        CORE,
-        "Endpoints",
-        "endpoints",
-        "endpoints",
-        &kinds::endpoints::Endpoints,
-    )
-    .short(&["ep"]),
-    row(
-        CORE,
-        "Event",
-        "events",
-        "event",
-        &kinds::event::Event { modern: false },
-    )
-    .short(&["ev"]),
-    row(
-        CORE,
-        "LimitRange",
-        "limitranges",
-        "limitrange",
-        &kinds::limit_range::LimitRange,
-    )
-    .short(&["limits"]),
-    row(
-        CORE,
-        "Namespace",
-        "namespaces",
-        "namespace",
-        &kinds::namespace::Namespace,
-    )
-    .cluster()
-    .short(&["ns"])
-    .verbs(NO_COLLECTION)
-    .subs(&[
-        core("finalize", "Namespace", &["update"]),
-        core("status", "Namespace", CHANGE),
-    ]),
-    row(CORE, "Node", "nodes", "node", &kinds::node::Node)
+static TABLE: LazyLock<Vec<Arc<Resource>>> = LazyLock::new(|| rows().into_iter().map(Arc::new).collect());
+
+fn rows() -> Vec<Resource> {
+    vec![
+        row(CORE, "Binding", "bindings", kinds::review::Virtual).verbs(CREATE),
+        row(CORE, "ConfigMap", "configmaps", kinds::config_map::ConfigMap).short(&["cm"]),
+        row(CORE, "Endpoints", "endpoints", kinds::endpoints::Endpoints)
+            .create_on_update()
+            .short(&["ep"]),
+        row(CORE, "Event", "events", kinds::event::Event { modern: false })
+            .create_on_update()
+            .short(&["ev"]),
+        row(CORE, "LimitRange", "limitranges", kinds::limit_range::LimitRange)
+            .create_on_update()
+            .short(&["limits"]),
+        row(CORE, "Namespace", "namespaces", kinds::namespace::Namespace)
+            .cluster()
+            .short(&["ns"])
+            .verbs(NO_COLLECTION)
+            .subs(const { &[own("finalize", &["update"]), STATUS] }),
+        row(CORE, "Node", "nodes", kinds::node::Node)
+            .cluster()
+            .short(&["no"])
+            .subs(const { &[core("proxy", "NodeProxyOptions", PROXY), STATUS] }),
+        row(
+            CORE,
+            "PersistentVolumeClaim",
+            "persistentvolumeclaims",
+            kinds::persistent_volume_claim::PersistentVolumeClaim,
+        )
+        .delete_returns_object()
+        .short(&["pvc"])
+        .subs(&[STATUS]),
+        row(
+            CORE,
+            "PersistentVolume",
+            "persistentvolumes",
+            kinds::persistent_volume::PersistentVolume,
+        )
+        .delete_returns_object()
         .cluster()
-        .short(&["no"])
-        .subs(&[
-            core("proxy", "NodeProxyOptions", PROXY),
-            core("status", "Node", CHANGE),
-        ]),
-    row(
-        CORE,
-        "PersistentVolumeClaim",
-        "persistentvolumeclaims",
-        "persistentvolumeclaim",
-        &kinds::persistent_volume_claim::PersistentVolumeClaim,
-    )
-    .short(&["pvc"])
-    .subs(&[core("status", "PersistentVolumeClaim", CHANGE)]),
-    row(
-        CORE,
-        "PersistentVolume",
-        "persistentvolumes",
-        "persistentvolume",
-        &kinds::persistent_volume::PersistentVolume,
-    )
-    .cluster()
-    .short(&["pv"])
-    .subs(&[core("status", "PersistentVolume", CHANGE)]),
-    row(CORE, "Pod", "pods", "pod", &kinds::pod::Pod)
-        .short(&["po"])
-        .all()
-        .subs(&[
-            core("attach", "PodAttachOptions", CONNECT),
-            core("binding", "Binding", CREATE),
-            core("ephemeralcontainers", "Pod", CHANGE),
-            sub("eviction", ("policy", "v1", "Eviction"), CREATE),
-            core("exec", "PodExecOptions", CONNECT),
-            core("log", "Pod", &["get"]),
-            core("portforward", "PodPortForwardOptions", CONNECT),
-            core("proxy", "PodProxyOptions", PROXY),
-            core("resize", "Pod", CHANGE),
-            core("status", "Pod", CHANGE),
-        ]),
-    row(
-        CORE,
-        "PodTemplate",
-        "podtemplates",
-        "podtemplate",
-        &kinds::pod_template::PodTemplate,
-    ),
-    row(
-        CORE,
-        "ReplicationController",
-        "replicationcontrollers",
-        "replicationcontroller",
-        &kinds::replication_controller::ReplicationController,
-    )
-    .subs(&[SCALE, sub("status", ("", "v1", "ReplicationController"), CHANGE)])
-    .short(&["rc"])
-    .all(),
-    row(
-        CORE,
-        "ResourceQuota",
-        "resourcequotas",
-        "resourcequota",
-        &kinds::resource_quota::ResourceQuota,
-    )
-    .short(&["quota"])
-    .subs(&[core("status", "ResourceQuota", CHANGE)]),
-    row(CORE, "Secret", "secrets", "secret", &kinds::secret::Secret),
-    row(
-        CORE,
-        "ServiceAccount",
-        "serviceaccounts",
-        "serviceaccount",
-        &kinds::service_account::ServiceAccount,
-    )
-    .short(&["sa"])
-    .subs(&[sub(
-        "token",
-        ("authentication.k8s.io", "v1", "TokenRequest"),
-        CREATE,
-    )]),
-    row(CORE, "Service", "services", "service", &kinds::service::Service)
-        .short(&["svc"])
-        .all()
-        .subs(&[
-            core("proxy", "ServiceProxyOptions", PROXY),
-            core("status", "Service", CHANGE),
-        ]),
-    // kubectl asks for them when it meets a kind that it does not know, to say so.
-    unmanaged(
-        ("apiextensions.k8s.io", "v1"),
-        "CustomResourceDefinition",
-        "customresourcedefinitions",
-        "customresourcedefinition",
-    )
-    .cluster()
-    .short(&["crd", "crds"]),
-    row(
-        APPS,
-        "ControllerRevision",
-        "controllerrevisions",
-        "controllerrevision",
-        &kinds::controller_revision::ControllerRevision,
-    ),
-    row(
-        APPS,
-        "DaemonSet",
-        "daemonsets",
-        "daemonset",
-        &kinds::daemon_set::DaemonSet,
-    )
-    .subs(&[sub("status", ("apps", "v1", "DaemonSet"), CHANGE)])
-    .short(&["ds"])
-    .all(),
-    row(
-        APPS,
-        "Deployment",
-        "deployments",
-        "deployment",
-        &kinds::deployment::Deployment,
-    )
-    .short(&["deploy"])
-    .all()
-    .subs(&[SCALE, sub("status", ("apps", "v1", "Deployment"), CHANGE)]),
-    row(
-        APPS,
-        "ReplicaSet",
-        "replicasets",
-        "replicaset",
-        &kinds::replica_set::ReplicaSet,
-    )
-    .short(&["rs"])
-    .all()
-    .subs(&[SCALE, sub("status", ("apps", "v1", "ReplicaSet"), CHANGE)]),
-    row(
-        APPS,
-        "StatefulSet",
-        "statefulsets",
-        "statefulset",
-        &kinds::stateful_set::StatefulSet,
-    )
-    .subs(&[SCALE, sub("status", ("apps", "v1", "StatefulSet"), CHANGE)])
-    .short(&["sts"])
-    .all(),
-    row(
-        ("events.k8s.io", "v1"),
-        "Event",
-        "events",
-        "event",
-        &kinds::event::Event { modern: true },
-    )
-    .short(&["ev"])
-    .stored("", "events"),
-    row(
-        AUTHENTICATION,
-        "SelfSubjectReview",
-        "selfsubjectreviews",
-        "selfsubjectreview",
-        &kinds::review::Virtual,
-    )
-    .cluster()
-    .verbs(CREATE),
-    row(
-        AUTHENTICATION,
-        "TokenReview",
-        "tokenreviews",
-        "tokenreview",
-        &kinds::review::Virtual,
-    )
-    .cluster()
-    .verbs(CREATE),
-    row(
-        AUTHORIZATION,
-        "LocalSubjectAccessReview",
-        "localsubjectaccessreviews",
-        "localsubjectaccessreview",
-        &kinds::review::Virtual,
-    )
-    .verbs(CREATE),
-    row(
-        AUTHORIZATION,
-        "SelfSubjectAccessReview",
-        "selfsubjectaccessreviews",
-        "selfsubjectaccessreview",
-        &kinds::review::Virtual,
-    )
-    .cluster()
-    .verbs(CREATE),
-    row(
-        AUTHORIZATION,
-        "SelfSubjectRulesReview",
-        "selfsubjectrulesreviews",
-        "selfsubjectrulesreview",
-        &kinds::review::Virtual,
-    )
-    .cluster()
-    .verbs(CREATE),
-    row(
-        AUTHORIZATION,
-        "SubjectAccessReview",
-        "subjectaccessreviews",
-        "subjectaccessreview",
-        &kinds::review::Virtual,
-    )
-    .cluster()
-    .verbs(CREATE),
-    row(BATCH, "CronJob", "cronjobs", "cronjob", &kinds::cron_job::CronJob)
-        .subs(&[sub("status", ("batch", "v1", "CronJob"), CHANGE)])
-        .short(&["cj"])
+        .short(&["pv"])
+        .subs(&[STATUS]),
+        row(CORE, "Pod", "pods", kinds::pod::Pod)
+            .delete_returns_object()
+            .short(&["po"])
+            .all()
+            .subs(
+                const {
+                    &[
+                        core("attach", "PodAttachOptions", CONNECT),
+                        core("binding", "Binding", CREATE),
+                        own("ephemeralcontainers", CHANGE),
+                        sub("eviction", ("policy", "v1", "Eviction"), CREATE),
+                        core("exec", "PodExecOptions", CONNECT),
+                        own("log", &["get"]),
+                        core("portforward", "PodPortForwardOptions", CONNECT),
+                        core("proxy", "PodProxyOptions", PROXY),
+                        own("resize", CHANGE),
+                        STATUS,
+                    ]
+                },
+            ),
+        row(
+            CORE,
+            "PodTemplate",
+            "podtemplates",
+            kinds::pod_template::PodTemplate,
+        )
+        .delete_returns_object(),
+        row(
+            CORE,
+            "ReplicationController",
+            "replicationcontrollers",
+            kinds::replication_controller::ReplicationController,
+        )
+        .delete_returns_object()
+        .subs(&[SCALE, STATUS])
+        .short(&["rc"])
         .all(),
-    row(BATCH, "Job", "jobs", "job", &kinds::job::Job)
-        .subs(&[sub("status", ("batch", "v1", "Job"), CHANGE)])
+        row(
+            CORE,
+            "ResourceQuota",
+            "resourcequotas",
+            kinds::resource_quota::ResourceQuota,
+        )
+        .delete_returns_object()
+        .short(&["quota"])
+        .subs(&[STATUS]),
+        row(CORE, "Secret", "secrets", kinds::secret::Secret),
+        row(
+            CORE,
+            "ServiceAccount",
+            "serviceaccounts",
+            kinds::service_account::ServiceAccount,
+        )
+        .delete_returns_object()
+        .short(&["sa"])
+        .subs(
+            const {
+                &[sub(
+                    "token",
+                    ("authentication.k8s.io", "v1", "TokenRequest"),
+                    CREATE,
+                )]
+            },
+        ),
+        row(CORE, "Service", "services", kinds::service::Service)
+            .delete_returns_object()
+            .create_on_update()
+            .short(&["svc"])
+            .all()
+            .subs(const { &[core("proxy", "ServiceProxyOptions", PROXY), STATUS] }),
+        // kubectl asks for them when it meets a kind that it does not know, to say so.
+        unmanaged(
+            ("apiextensions.k8s.io", "v1"),
+            "CustomResourceDefinition",
+            "customresourcedefinitions",
+        )
+        .cluster()
+        .short(&["crd", "crds"]),
+        row(
+            APPS,
+            "ControllerRevision",
+            "controllerrevisions",
+            kinds::controller_revision::ControllerRevision,
+        ),
+        row(APPS, "DaemonSet", "daemonsets", kinds::daemon_set::DaemonSet)
+            .subs(&[STATUS])
+            .short(&["ds"])
+            .all(),
+        row(APPS, "Deployment", "deployments", kinds::deployment::Deployment)
+            .short(&["deploy"])
+            .all()
+            .subs(&[SCALE, STATUS]),
+        row(APPS, "ReplicaSet", "replicasets", kinds::replica_set::ReplicaSet)
+            .short(&["rs"])
+            .all()
+            .subs(&[SCALE, STATUS]),
+        row(
+            APPS,
+            "StatefulSet",
+            "statefulsets",
+            kinds::stateful_set::StatefulSet,
+        )
+        .subs(&[SCALE, STATUS])
+        .short(&["sts"])
         .all(),
-    unmanaged(("networking.k8s.io", "v1"), "Ingress", "ingresses", "ingress").short(&["ing"]),
-    row(
-        ("networking.k8s.io", "v1"),
-        "NetworkPolicy",
-        "networkpolicies",
-        "networkpolicy",
-        &kinds::network_policy::NetworkPolicy,
-    )
-    .short(&["netpol"]),
-    row(
-        ("policy", "v1"),
-        "PodDisruptionBudget",
-        "poddisruptionbudgets",
-        "poddisruptionbudget",
-        &kinds::pod_disruption_budget::PodDisruptionBudget,
-    )
-    .short(&["pdb"])
-    .subs(&[sub("status", ("policy", "v1", "PodDisruptionBudget"), CHANGE)]),
-    row(
-        RBAC,
-        "ClusterRoleBinding",
-        "clusterrolebindings",
-        "clusterrolebinding",
-        &kinds::rbac::RoleBinding { cluster: true },
-    )
-    .cluster(),
-    row(
-        RBAC,
-        "ClusterRole",
-        "clusterroles",
-        "clusterrole",
-        &kinds::rbac::Role { cluster: true },
-    )
-    .cluster(),
-    row(
-        RBAC,
-        "RoleBinding",
-        "rolebindings",
-        "rolebinding",
-        &kinds::rbac::RoleBinding { cluster: false },
-    ),
-    row(
-        RBAC,
-        "Role",
-        "roles",
-        "role",
-        &kinds::rbac::Role { cluster: false },
-    ),
-    row(
-        ("storage.k8s.io", "v1"),
-        "StorageClass",
-        "storageclasses",
-        "storageclass",
-        &kinds::storage_class::StorageClass,
-    )
-    .cluster()
-    .short(&["sc"]),
-    row(
-        ("scheduling.k8s.io", "v1"),
-        "PriorityClass",
-        "priorityclasses",
-        "priorityclass",
-        &kinds::priority_class::PriorityClass,
-    )
-    .cluster()
-    .short(&["pc"]),
-    row(
-        ("coordination.k8s.io", "v1"),
-        "Lease",
-        "leases",
-        "lease",
-        &kinds::lease::Lease,
-    ),
-    row(
-        ("node.k8s.io", "v1"),
-        "RuntimeClass",
-        "runtimeclasses",
-        "runtimeclass",
-        &kinds::runtime_class::RuntimeClass,
-    )
-    .cluster(),
-    row(
-        ("discovery.k8s.io", "v1"),
-        "EndpointSlice",
-        "endpointslices",
-        "endpointslice",
-        &kinds::endpoint_slice::EndpointSlice,
-    ),
-];
+        row(
+            ("events.k8s.io", "v1"),
+            "Event",
+            "events",
+            kinds::event::Event { modern: true },
+        )
+        .create_on_update()
+        .short(&["ev"])
+        .stored_in(""),
+        row(
+            AUTHENTICATION,
+            "SelfSubjectReview",
+            "selfsubjectreviews",
+            kinds::review::Virtual,
+        )
+        .cluster()
+        .verbs(CREATE),
+        row(
+            AUTHENTICATION,
+            "TokenReview",
+            "tokenreviews",
+            kinds::review::Virtual,
+        )
+        .cluster()
+        .verbs(CREATE),
+        row(
+            AUTHORIZATION,
+            "LocalSubjectAccessReview",
+            "localsubjectaccessreviews",
+            kinds::review::Virtual,
+        )
+        .verbs(CREATE),
+        row(
+            AUTHORIZATION,
+            "SelfSubjectAccessReview",
+            "selfsubjectaccessreviews",
+            kinds::review::Virtual,
+        )
+        .cluster()
+        .verbs(CREATE),
+        row(
+            AUTHORIZATION,
+            "SelfSubjectRulesReview",
+            "selfsubjectrulesreviews",
+            kinds::review::Virtual,
+        )
+        .cluster()
+        .verbs(CREATE),
+        row(
+            AUTHORIZATION,
+            "SubjectAccessReview",
+            "subjectaccessreviews",
+            kinds::review::Virtual,
+        )
+        .cluster()
+        .verbs(CREATE),
+        row(BATCH, "CronJob", "cronjobs", kinds::cron_job::CronJob)
+            .subs(&[STATUS])
+            .short(&["cj"])
+            .all(),
+        row(BATCH, "Job", "jobs", kinds::job::Job).subs(&[STATUS]).all(),
+        unmanaged(("networking.k8s.io", "v1"), "Ingress", "ingresses").short(&["ing"]),
+        row(
+            ("networking.k8s.io", "v1"),
+            "NetworkPolicy",
+            "networkpolicies",
+            kinds::network_policy::NetworkPolicy,
+        )
+        .short(&["netpol"]),
+        row(
+            ("policy", "v1"),
+            "PodDisruptionBudget",
+            "poddisruptionbudgets",
+            kinds::pod_disruption_budget::PodDisruptionBudget,
+        )
+        .short(&["pdb"])
+        .subs(&[STATUS]),
+        row(
+            RBAC,
+            "ClusterRoleBinding",
+            "clusterrolebindings",
+            kinds::rbac::RoleBinding { cluster: true },
+        )
+        .create_on_update()
+        .cluster(),
+        row(
+            RBAC,
+            "ClusterRole",
+            "clusterroles",
+            kinds::rbac::Role { cluster: true },
+        )
+        .create_on_update()
+        .cluster(),
+        row(
+            RBAC,
+            "RoleBinding",
+            "rolebindings",
+            kinds::rbac::RoleBinding { cluster: false },
+        )
+        .create_on_update(),
+        row(RBAC, "Role", "roles", kinds::rbac::Role { cluster: false }).create_on_update(),
+        row(
+            ("storage.k8s.io", "v1"),
+            "StorageClass",
+            "storageclasses",
+            kinds::storage_class::StorageClass,
+        )
+        .delete_returns_object()
+        .cluster()
+        .short(&["sc"]),
+        row(
+            ("scheduling.k8s.io", "v1"),
+            "PriorityClass",
+            "priorityclasses",
+            kinds::priority_class::PriorityClass,
+        )
+        .cluster()
+        .short(&["pc"]),
+        row(
+            ("coordination.k8s.io", "v1"),
+            "Lease",
+            "leases",
+            kinds::lease::Lease,
+        )
+        .update_needs_version()
+        .create_on_update(),
+        row(
+            ("node.k8s.io", "v1"),
+            "RuntimeClass",
+            "runtimeclasses",
+            kinds::runtime_class::RuntimeClass,
+        )
+        .cluster(),
+        row(
+            ("discovery.k8s.io", "v1"),
+            "EndpointSlice",
+            "endpointslices",
+            kinds::endpoint_slice::EndpointSlice,
+        ),
+    ]
+}
 
 /// Every built-in resource, in discovery order.
-pub fn table() -> &'static [Resource] {
-    TABLE
+pub fn table() -> &'static [Arc<Resource>] {
+    &TABLE
 }
 
-/// The row of a group, version and plural.
+/// The built-in resource with this group, version and plural.
 pub fn find(group: &str, version: &str, plural: &str) -> Option<&'static Resource> {
-    TABLE
-        .iter()
-        .find(|r| r.group == group && r.version == version && r.plural == plural)
+    let mut rows = TABLE.iter().map(Arc::as_ref);
+    rows.find(|row| row.is(group, plural) && row.version == version)
 }
 
-/// The row of an `apiVersion` and `kind`.
+/// The built-in resource with this `apiVersion` and `kind`.
 pub fn find_kind(api_version: &str, kind: &str) -> Option<&'static Resource> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    TABLE
-        .iter()
-        .find(|r| r.group == group && r.version == version && r.kind == kind)
+    let mut rows = TABLE.iter().map(Arc::as_ref);
+    rows.find(|row| row.kind == kind && row.group == group && row.version == version)
 }

@@ -55,6 +55,22 @@ pub fn lookup(api_version: &str, kind: &str) -> Option<Type> {
     facts::kind(api_version, kind).map(Type)
 }
 
+/// The schema that a served resource owns.
+#[derive(Clone, Debug)]
+pub struct Schema(Option<Type>);
+
+impl Schema {
+    /// The published schema of a built-in kind.
+    pub fn built_in(api_version: &str, kind: &str) -> Self {
+        Self(lookup(api_version, kind))
+    }
+
+    /// The type of the resource's objects; `None` for a kind without a published schema.
+    pub fn ty(&self) -> Option<Type> {
+        self.0
+    }
+}
+
 /// A problem found while decoding an object strictly, as Kubernetes words it
 /// (`unknown field "spec.foo"`, `duplicate field "spec.replicas"`).
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,15 +6,15 @@ use serde_json::{Value, json};
 use skiff_auth::token::Request;
 
 use crate::{
-    registry::{Registry, meta},
     status::Status,
+    storage::{Storage, meta},
 };
 
 /// Longer than anybody waits: what ends such a token is the end of its Secret, its account or its key.
 const SECONDS: i64 = 1 << 32;
 
 /// Puts a token into the Secret unless it has one that is good, and of the key that signs now.
-pub(super) fn fill(registry: &Registry, secret: &mut Value) -> Result<(), Status> {
+pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> {
     if secret["type"] != "kubernetes.io/service-account-token" || secret["immutable"] == true {
         return Ok(());
     }
@@ -25,7 +25,7 @@ pub(super) fn fill(registry: &Registry, secret: &mut Value) -> Result<(), Status
             .unwrap_or_default()
     };
     let (namespace, account) = (meta::namespace(secret), noted("name"));
-    let known = registry.peek("", "serviceaccounts", namespace, account);
+    let known = storage.peek("", "serviceaccounts", namespace, account);
     if known.is_none_or(|known| meta::uid(&known) != noted("uid")) {
         return Ok(());
     }
@@ -37,7 +37,7 @@ pub(super) fn fill(registry: &Registry, secret: &mut Value) -> Result<(), Status
         secret: Some((meta::name(secret).to_owned(), meta::uid(secret).to_owned())),
         ..Request::default()
     };
-    let (tokens, now) = (registry.tokens(), meta::now());
+    let (tokens, now) = (storage.tokens(), meta::now());
     let is_good = |token: Vec<u8>| {
         let verified = tokens.verify(std::str::from_utf8(&token).ok()?, now).ok()?;
         let is_same = verified.request.service_account_uid == request.service_account_uid

@@ -5,14 +5,15 @@ use skiff_auth::Attributes;
 use skiff_resources::Resource;
 
 use crate::{
-    registry::{Registry, RequestContext, meta},
+    request::RequestContext,
     status::Status,
+    storage::{Storage, meta},
 };
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub(super) fn check(
-    registry: &Registry,
+    storage: &Storage,
     ctx: &RequestContext,
     resource: &Resource,
     new: &Value,
@@ -25,7 +26,7 @@ pub(super) fn check(
         return Ok(());
     }
     let namespace = meta::namespace(new);
-    let policy = registry.authorizer().policy();
+    let policy = storage.authorizer().policy();
     let (verb, wanted, asked) = match &*resource.plural {
         "roles" | "clusterroles" => {
             let mut rules = new["rules"].as_array().cloned().unwrap_or_default();
@@ -60,13 +61,13 @@ pub(super) fn check(
         name: &asked.1,
         ..Attributes::default()
     };
-    if registry.authorize(&ctx.user, &what).is_allowed() {
+    if storage.authorize(&ctx.user, &what).is_allowed() {
         return Ok(());
     }
     let Some(wanted) = wanted else {
         // What a role that is not there yet will allow, nobody knows.
         let (plural, name) = &asked;
-        let role = registry.resource(GROUP, "v1", plural).unwrap_or(resource);
+        let role = storage.resource(GROUP, "v1", plural).unwrap_or(resource);
         return Err(Status::not_found(role, name));
     };
     let Some(rule) = policy.escalates(&ctx.user, namespace, &wanted) else {

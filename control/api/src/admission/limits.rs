@@ -5,37 +5,36 @@ use std::sync::Arc;
 use serde_json::Value;
 use skiff_resources::{Resource, limits};
 
-use super::is;
 use crate::{
-    registry::{Registry, meta},
     status::Status,
+    storage::{Storage, meta},
 };
 
 /// The LimitRanges of a namespace.
-fn ranges(registry: &Registry, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
-    match registry.resource("", "v1", "limitranges") {
-        Some(row) => Ok(registry.all(row, namespace)?.1),
+fn ranges(storage: &Storage, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
+    match storage.resource("", "v1", "limitranges") {
+        Some(row) => Ok(storage.all(row, namespace)?.1),
         None => Ok(Vec::new()),
     }
 }
 
 /// Gives a new pod's containers the defaults of its namespace.
-pub(super) fn fill(registry: &Registry, pod: &mut Value) -> Result<(), Status> {
-    let ranges = ranges(registry, meta::namespace(pod))?;
+pub(super) fn fill(storage: &Storage, pod: &mut Value) -> Result<(), Status> {
+    let ranges = ranges(storage, meta::namespace(pod))?;
     limits::fill(pod, &ranges);
     Ok(())
 }
 
 /// Refuses a pod or claim outside the bounds of its namespace.
-pub(super) fn check(registry: &Registry, resource: &Resource, object: &Value) -> Result<(), Status> {
-    let check = if is(resource, "", "pods") {
+pub(super) fn check(storage: &Storage, resource: &Resource, object: &Value) -> Result<(), Status> {
+    let check = if resource.is("", "pods") {
         limits::check_pod
-    } else if is(resource, "", "persistentvolumeclaims") {
+    } else if resource.is("", "persistentvolumeclaims") {
         limits::check_claim
     } else {
         return Ok(());
     };
-    let found = check(object, &ranges(registry, meta::namespace(object))?);
+    let found = check(object, &ranges(storage, meta::namespace(object))?);
     let why = match found.as_slice() {
         [] => return Ok(()),
         [one] => one.clone(),

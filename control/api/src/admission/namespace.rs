@@ -4,10 +4,9 @@ use serde_json::Value;
 use skiff_resources::Resource;
 use skiff_store::Compare;
 
-use super::is;
 use crate::{
-    registry::{Registry, key, meta},
     status::{Cause, Status},
+    storage::{Storage, key, meta},
 };
 
 /// Namespaces that always exist.
@@ -15,7 +14,7 @@ const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
 
 /// Checks the namespace of an object to be created; returns the condition under which that stays true.
 pub(crate) fn guard(
-    registry: &Registry,
+    storage: &Storage,
     resource: &Resource,
     namespace: &str,
     name: &str,
@@ -23,15 +22,15 @@ pub(crate) fn guard(
     if !resource.namespaced {
         return Ok(None);
     }
-    let Some(row) = registry.resource("", "v1", "namespaces") else {
+    let Some(row) = storage.resource("", "v1", "namespaces") else {
         return Ok(None);
     };
     let key = key(row, "", namespace);
-    let entry = registry
+    let entry = storage
         .store()
         .get(&key)
         .ok_or_else(|| Status::not_found(row, namespace))?;
-    let object = registry.parse(&entry)?;
+    let object = storage.parse(&entry)?;
     if meta::deleting(&object) || object["status"]["phase"] == "Terminating" {
         let why =
             format!("unable to create new content in namespace {namespace} because it is being terminated");
@@ -49,7 +48,7 @@ pub(crate) fn guard(
 /// Refuses to delete the namespaces the cluster stands on.
 pub(crate) fn check_delete(resource: &Resource, object: &Value) -> Result<(), Status> {
     let name = meta::name(object);
-    if is(resource, "", "namespaces") && IMMORTAL.contains(&name) {
+    if resource.is("", "namespaces") && IMMORTAL.contains(&name) {
         return Err(Status::forbidden(
             resource,
             name,

@@ -9,12 +9,8 @@ use skiff_resources::{
     value::{get, list, same, text},
 };
 
-use super::{is, name_or_prefix};
-use crate::{
-    NODE_KEY,
-    registry::{RequestContext, meta},
-    status::Status,
-};
+use super::attributes::name_or_prefix;
+use crate::{NODE_KEY, request::RequestContext, status::Status, storage::meta};
 
 /// Labels by which administrators keep nodes apart.
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
@@ -49,7 +45,7 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
     };
     let name = meta::name(object);
     let refuse = |why: String| Err(Status::forbidden(resource, name_or_prefix(object), &why));
-    if is(resource, "", "nodes") {
+    if resource.is("", "nodes") {
         if name != node {
             return refuse(format!(
                 "node \"{node}\" is not allowed to create node \"{name}\""
@@ -63,7 +59,7 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
         }
     }
     // Whatever its role says: it could read what a pod of its own making refers to.
-    if is(resource, "", "pods") {
+    if resource.is("", "pods") {
         return refuse(format!("node \"{node}\" is not allowed to create pods"));
     }
     check_lease(node, resource, object)
@@ -77,7 +73,7 @@ fn check_lease(node: &str, resource: &Resource, object: &Value) -> Result<(), St
         "kube-system" => name.starts_with(BALANCER_LEASES),
         _ => false,
     };
-    if is(resource, "coordination.k8s.io", "leases") && !is_allowed {
+    if resource.is("coordination.k8s.io", "leases") && !is_allowed {
         let why = format!("can only access node lease with the same name as the requesting node: {node}");
         return Err(Status::forbidden(resource, name_or_prefix(object), &why));
     }
@@ -94,14 +90,14 @@ fn changed_field(fields: &[&'static str], new: &Value, old: &Value) -> Option<&'
 
 /// Which key a node has is for its certificate to say: whoever could name another one would have that refused in place of its own.
 pub(super) fn fill_key(ctx: &RequestContext, resource: &Resource, object: &mut Value) {
-    if is(resource, "", "nodes") && ctx.user.node().is_some() && !ctx.key.is_empty() {
+    if resource.is("", "nodes") && ctx.user.node().is_some() && !ctx.key.is_empty() {
         object["metadata"]["annotations"][NODE_KEY] = ctx.key.as_str().into();
     }
 }
 
 /// Pods tolerate a taint for a time, which begins when the taint is there.
 pub(super) fn date_taints(resource: &Resource, new: &mut Value, old: &Value) {
-    if !is(resource, "", "nodes") {
+    if !resource.is("", "nodes") {
         return;
     }
     let evicting = list(old, "spec.taints")
@@ -131,7 +127,7 @@ pub(super) fn check_update(
     };
     let name = meta::name(old);
     let refuse = |why: String| Err(Status::forbidden(resource, name, &why));
-    if is(resource, "", "nodes") {
+    if resource.is("", "nodes") {
         if name != node {
             return refuse(format!(
                 "node \"{node}\" is not allowed to modify node \"{name}\""
@@ -147,7 +143,7 @@ pub(super) fn check_update(
             return refuse(format!("node \"{node}\" is not allowed to modify {field}"));
         }
     }
-    if is(resource, "", "pods") {
+    if resource.is("", "pods") {
         let bound = meta::text(old, &["spec", "nodeName"]);
         if part != Part::Status {
             return refuse(format!("node \"{node}\" can only update the status of pods"));
@@ -171,11 +167,11 @@ pub(super) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Valu
     let Some(node) = ctx.user.node() else {
         return Ok(());
     };
-    if is(resource, "", "pods") && meta::text(old, &["spec", "nodeName"]) != node {
+    if resource.is("", "pods") && meta::text(old, &["spec", "nodeName"]) != node {
         let why = format!("node \"{node}\" can only delete pods with spec.nodeName set to itself");
         return Err(Status::forbidden(resource, meta::name(old), &why));
     }
-    if is(resource, "", "nodes") && meta::name(old) != node {
+    if resource.is("", "nodes") && meta::name(old) != node {
         let why = format!("node \"{node}\" is not allowed to delete another node");
         return Err(Status::forbidden(resource, meta::name(old), &why));
     }

@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 use skiff_resources::Resource;
 
-use super::name_or_prefix;
+use super::attributes::name_or_prefix;
 use crate::{
-    registry::{Registry, meta},
     status::Status,
+    storage::{Storage, meta},
 };
 
 const CRITICAL: [(&str, i64); 2] = [
@@ -40,15 +40,15 @@ pub(super) fn add_default_tolerations(pod: &mut Value) {
 
 /// Fills in `spec.priority` from the class.
 pub(super) fn resolve_priority(
-    registry: &Registry,
+    storage: &Storage,
     resource: &Resource,
     pod: &mut Value,
 ) -> Result<(), Status> {
     let class = meta::text(pod, &["spec", "priorityClassName"]).to_owned();
-    let row = registry.resource("scheduling.k8s.io", "v1", "priorityclasses");
+    let row = storage.resource("scheduling.k8s.io", "v1", "priorityclasses");
     let (value, policy) = if class.is_empty() {
         let default = match row {
-            Some(row) => registry
+            Some(row) => storage
                 .all(row, "")?
                 .1
                 .into_iter()
@@ -69,7 +69,7 @@ pub(super) fn resolve_priority(
     } else if let Some((_, value)) = CRITICAL.iter().find(|(name, _)| *name == class) {
         (*value, Value::Null)
     } else {
-        let found = registry.peek("scheduling.k8s.io", "priorityclasses", "", &class);
+        let found = storage.peek("scheduling.k8s.io", "priorityclasses", "", &class);
         let found = found.ok_or_else(|| {
             let why = format!("no PriorityClass with name {class} was found");
             Status::forbidden(resource, name_or_prefix(pod), &why)

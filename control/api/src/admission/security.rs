@@ -3,30 +3,29 @@
 use serde_json::Value;
 use skiff_resources::{Resource, security::Policy};
 
-use super::is;
 use crate::{
-    registry::{Registry, meta},
     status::Status,
+    storage::{Storage, meta},
 };
 
 /// Refuses a pod that breaks what is enforced; returns warnings about pods, and about what makes them.
 pub(super) fn check(
-    registry: &Registry,
+    storage: &Storage,
     resource: &Resource,
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Status> {
-    if is(resource, "", "namespaces") {
-        return check_namespace(registry, resource, new, old);
+    if resource.is("", "namespaces") {
+        return check_namespace(storage, resource, new, old);
     }
-    let is_pod = is(resource, "", "pods");
+    let is_pod = resource.is("", "pods");
     let pod = if is_pod { new } else { &new["spec"]["template"] };
     // Of a pod that is there little changes that matters here.
     let is_known = is_pod && old.is_some_and(|old| images(old) == images(new));
     if !pod["spec"].is_object() || is_known {
         return Ok(Vec::new());
     }
-    let Some(namespace) = registry.try_peek("", "namespaces", "", meta::namespace(new))? else {
+    let Some(namespace) = storage.try_peek("", "namespaces", "", meta::namespace(new))? else {
         return Ok(Vec::new());
     };
     let (policy, _) = Policy::of(&namespace);
@@ -53,7 +52,7 @@ fn images(pod: &Value) -> Vec<(&Value, &Value)> {
 
 /// Refuses labels that mean nothing; warns about pods that would be refused from now on.
 fn check_namespace(
-    registry: &Registry,
+    storage: &Storage,
     resource: &Resource,
     new: &Value,
     old: Option<&Value>,
@@ -65,10 +64,10 @@ fn check_namespace(
         return Err(Status::invalid(resource, meta::name(new), &errors));
     }
     let is_stricter = policy.enforce.level > before.enforce.level;
-    let Some(pods) = registry.resource("", "v1", "pods").filter(|_| is_stricter) else {
+    let Some(pods) = storage.resource("", "v1", "pods").filter(|_| is_stricter) else {
         return Ok(Vec::new());
     };
-    let pods = registry.all(pods, meta::name(new))?.1;
+    let pods = storage.all(pods, meta::name(new))?.1;
     Ok(policy
         .enforce
         .broken_by_all(meta::name(new), pods.iter().map(|pod| &**pod)))

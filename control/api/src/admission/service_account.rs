@@ -4,17 +4,17 @@
 use serde_json::{Value, json};
 use skiff_resources::Resource;
 
-use super::name_or_prefix;
+use super::attributes::name_or_prefix;
 use crate::{
-    registry::{Registry, meta},
     status::Status,
+    storage::{Storage, meta},
 };
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Kubernetes asks for an hour and seven seconds, so that such tokens can be told from others.
 const TOKEN_SECONDS: i64 = 3607;
 
-pub(super) fn admit(registry: &Registry, resource: &Resource, pod: &mut Value) -> Result<(), Status> {
+pub(super) fn admit(storage: &Storage, resource: &Resource, pod: &mut Value) -> Result<(), Status> {
     let namespace = meta::namespace(pod).to_owned();
     let spec = meta::child(pod, "spec");
     let name = match spec.get("serviceAccountName").and_then(Value::as_str) {
@@ -26,7 +26,7 @@ pub(super) fn admit(registry: &Registry, resource: &Resource, pod: &mut Value) -
     };
     spec.insert("serviceAccountName".into(), json!(name));
     spec.insert("serviceAccount".into(), json!(name));
-    let Some(account) = registry.peek("", "serviceaccounts", &namespace, &name) else {
+    let Some(account) = storage.peek("", "serviceaccounts", &namespace, &name) else {
         let why = format!(
             "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found"
         );

@@ -19,7 +19,7 @@ use skiff_auth::User;
 pub use log::Rotation;
 pub use policy::PolicyError;
 
-use crate::{request::RequestInfo, server::body::Body};
+use crate::{request::RequestInfo, response::Body};
 use log::Log;
 use policy::{Level, Policy, Verdict};
 

@@ -46,7 +46,7 @@ impl Allocation {
 const RANDOM_TRIES: usize = 16;
 
 pub(super) fn is_service(resource: &Resource) -> bool {
-    resource.group.is_empty() && resource.plural == "services"
+    resource.is("", "services")
 }
 
 /// An address may be written in several ways.
@@ -133,7 +133,7 @@ impl Registry {
             return Ok(());
         }
         let owner = format!("{}/{}", meta::namespace(new), meta::name(new));
-        families::settle(self.inner.parts.service_cidr.v6.is_some(), old, new)
+        families::settle(self.ranges.service_cidr.v6.is_some(), old, new)
             .map_err(|errors| Status::invalid(resource, meta::name(new), &errors))?;
         self.allocate_addresses(resource, old, new, &owner, allocation)?;
         self.allocate_ports(resource, old, new, &owner, allocation)
@@ -186,7 +186,7 @@ impl Registry {
         let mut used = ports_of(new);
         let name = meta::name(new).to_owned();
         for (index, port) in used.iter().filter(|p| !held.contains(p)).enumerate() {
-            let range = &self.inner.parts.node_ports;
+            let range = &self.ranges.node_ports;
             let why = if !range.contains(port) {
                 format!(
                     "provided port is not in the valid range. The range of valid ports is {}-{}",
@@ -269,7 +269,7 @@ impl Registry {
 
     /// The range of a family's service addresses.
     fn service_range(&self, family: &str) -> Option<IpNet> {
-        let both = self.inner.parts.service_cidr;
+        let both = self.ranges.service_cidr;
         if family == "IPv6" {
             both.v6.map(IpNet::V6)
         } else {
@@ -323,7 +323,7 @@ impl Registry {
     }
 
     fn free_port(&self, used: &BTreeSet<u16>) -> Result<u16, Status> {
-        let range = self.inner.parts.node_ports.clone();
+        let range = self.ranges.node_ports.clone();
         let given_away = dynamic_ports(&range);
         let free = |port: &u16| !used.contains(port) && self.store().get(&port_key(*port)).is_none();
         let mut rng = rand::rng();

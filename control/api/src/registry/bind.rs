@@ -5,10 +5,7 @@ use serde_json::{Value, json};
 use skiff_resources::Part;
 use skiff_store::{Compare, Op, Txn};
 
-use super::{
-    Registry, RequestContext, Target, meta,
-    write::{Preconditions, Tracking, check_uid},
-};
+use super::{Preconditions, Registry, RequestContext, Target, identity::check_uid, managed::Tracking, meta};
 use crate::status::Status;
 
 /// A scheduling decision.
@@ -119,7 +116,7 @@ impl Registry {
             .ok_or_else(|| Status::not_found(target.resource, target.name))?;
         let old = self.parse(&entry)?;
         let pod = bound(target, &old, binding)?;
-        let value = self.inner.parts.codec.encode(target.resource, &key, &pod)?;
+        let value = self.codec().encode(target.resource, &key, &pod)?;
         Ok((Compare::At(key.clone(), entry.mod_revision), Op::Put(key, value)))
     }
 }

@@ -121,7 +121,7 @@ async fn ensure(registry: &Registry, object: Value, update: bool) -> Result<(), 
 
 /// The service `kubernetes` at the first service address, and, on a member that is alone, its endpoint.
 async fn ensure_service(registry: &Registry, advertise: SocketAddr) -> Result<(), Status> {
-    let cidr = registry.inner.parts.service_cidr.v4;
+    let cidr = registry.ranges.service_cidr.v4;
     let first = std::net::Ipv4Addr::from(u32::from(cidr.network()) + 1);
     let labels = json!({"component": "apiserver", "provider": "kubernetes"});
     let service = json!({"apiVersion": "v1", "kind": "Service",
@@ -264,11 +264,7 @@ async fn put(registry: &Registry, target: &Target<'_>, mut object: Value) -> Res
             metadata.insert("creationTimestamp".into(), json!(meta::rfc3339(meta::now())));
         }
     }
-    let value = registry
-        .inner
-        .parts
-        .codec
-        .encode(target.resource, &key, &object)?;
+    let value = registry.codec().encode(target.resource, &key, &object)?;
     let txn = Txn {
         compare: vec![compare],
         ops: vec![Op::Put(key, value)],

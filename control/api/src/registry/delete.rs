@@ -9,17 +9,20 @@ use skiff_resources::{FieldError, Resource};
 use skiff_store::{Compare, Entry, Op, Txn};
 
 use super::{
-    Registry, RequestContext, Target,
+    Preconditions, Registry, RequestContext, Target,
     allocate::Allocation,
+    commit::{Attempts, Outcome, Plan, is_to_be_removed},
     meta,
-    unreadable::{self, Location},
-    write::{Outcome, Plan, Preconditions, is_to_be_removed},
 };
 use crate::{
-    admission,
+    admission::{self, Attributes},
     request::query::ListOptions,
     selector::Selector,
     status::{Status, success},
+    storage::{
+        unreadable::{self, Location},
+        wire,
+    },
 };
 
 /// What happens to the objects that an object owns.
@@ -113,23 +116,6 @@ struct Change {
     gone: bool,
 }
 
-/// Kinds whose delete answers with the object. Source: `ReturnDeletedObject` in Kubernetes.
-fn returns_object(resource: &Resource) -> bool {
-    resource.plural == "storageclasses"
-        || resource.group.is_empty()
-            && matches!(
-                &*resource.plural,
-                "pods"
-                    | "services"
-                    | "serviceaccounts"
-                    | "replicationcontrollers"
-                    | "resourcequotas"
-                    | "podtemplates"
-                    | "persistentvolumes"
-                    | "persistentvolumeclaims"
-            )
-}
-
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 /// How many objects of a collection are deleted at a time: they share log writes.
@@ -147,62 +133,54 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {
         let resource = target.resource;
-        let plan = || self.plan_delete(ctx, target, options);
-        let (committed, change) = match self.carry_out(target, plan).await? {
-            Outcome::Nothing(deleted) => return Ok(deleted),
-            Outcome::Written(committed, change) => (committed, change),
+        let mut attempts = Attempts::new(self, target);
+        let (committed, change) = loop {
+            let plan = self.plan_delete(ctx, target, options, attempts.entry()).await;
+            match attempts.commit(plan).await? {
+                None => {}
+                Some(Outcome::Nothing(deleted)) => return Ok(deleted),
+                Some(Outcome::Written(committed, change)) => break (committed, change),
+            }
         };
         let bytes = match committed.entries.into_iter().next().flatten() {
-            Some(entry) => self
-                .inner
-                .parts
-                .codec
-                .bytes(resource, &entry, committed.revision)
-                .ok(),
+            Some(entry) => self.codec().bytes(resource, &entry, committed.revision).ok(),
             None => None,
         };
-        let bytes = bytes.unwrap_or_else(|| super::wire(resource, change.new));
+        let bytes = bytes.unwrap_or_else(|| wire(resource, change.new));
         Ok(answer(resource, &change.old, bytes, change.gone))
     }
 
     /// What a delete comes to, as far as this member knows.
-    fn plan_delete(
+    async fn plan_delete(
         &self,
         ctx: &RequestContext,
         target: &Target<'_>,
         options: &DeleteOptions,
+        entry: Result<Entry, Status>,
     ) -> Result<Plan<Deleted, Change>, Status> {
         let resource = target.resource;
         let object_key = target.key();
-        let entry = self
-            .store()
-            .get(&object_key)
-            .ok_or_else(|| Status::not_found(resource, target.name))?;
+        let entry = entry?;
         let Ok(old) = self.parse(&entry) else {
             let (txn, new) = self.plan_unreadable_delete(ctx, target, options, &entry)?;
             let (old, gone) = (Arc::new(new.clone()), !meta::deleting(&new));
             if ctx.dry_run {
-                return Ok(Plan::Nothing(answer(
-                    resource,
-                    &old,
-                    super::wire(resource, new),
-                    gone,
-                )));
+                return Ok(Plan::Nothing(answer(resource, &old, wire(resource, new), gone)));
             }
             return Ok(Plan::Write(txn, Change { old, new, gone }));
         };
         options.preconditions.check(target, &old, entry.mod_revision)?;
-        admission::check_delete(self, ctx, resource, &old)?;
+        admission::validate(&Attributes::delete(self, ctx, resource, &old), &old).await?;
         let mut new = (*old).clone();
         mark(resource, &mut new, options);
         let gone = is_to_be_removed(resource, &new);
-        let codec = &self.inner.parts.codec;
+        let codec = self.codec();
         if !gone && new == *old {
             let bytes = codec.bytes(resource, &entry, entry.mod_revision)?;
             return Ok(Plan::Nothing(Deleted { bytes, gone }));
         }
         if ctx.dry_run {
-            let bytes = super::wire(resource, (*old).clone());
+            let bytes = wire(resource, (*old).clone());
             return Ok(Plan::Nothing(answer(resource, &old, bytes, gone)));
         }
         let mut txn = Txn {
@@ -232,7 +210,7 @@ impl Registry {
     pub async fn delete_collection(
         &self,
         ctx: &RequestContext,
-        resource: &'static Resource,
+        resource: &Resource,
         namespace: &str,
         list: &ListOptions,
         options: &DeleteOptions,
@@ -262,7 +240,7 @@ impl Registry {
     async fn delete_listed(
         &self,
         ctx: &RequestContext,
-        resource: &'static Resource,
+        resource: &Resource,
         entry: &Entry,
         options: &DeleteOptions,
     ) -> Result<(), Status> {
@@ -278,7 +256,7 @@ impl Registry {
 }
 
 fn answer(resource: &Resource, old: &Value, bytes: Bytes, gone: bool) -> Deleted {
-    let bytes = if gone && !returns_object(resource) {
+    let bytes = if gone && !resource.rules.delete_returns_object {
         Bytes::from(success(200, Some((resource, meta::name(old), meta::uid(old)))).to_string())
     } else {
         bytes
@@ -323,10 +301,7 @@ fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
     if generation > 0 {
         metadata.insert("generation".into(), json!(generation + 1));
     }
-    if resource.kind == "Namespace" && resource.group.is_empty() {
-        metadata.remove("deletionGracePeriodSeconds");
-        meta::child(object, "status").insert("phase".into(), json!("Terminating"));
-    }
+    resource.strategy.begin_deletion(object);
 }
 
 /// How long the object is given. Only kinds with a default know grace at all.
@@ -334,7 +309,7 @@ fn grace(resource: &Resource, object: &Value, asked: Option<i64>) -> i64 {
     let Some(default) = resource.strategy.default_grace_seconds(object) else {
         return 0;
     };
-    if resource.kind == "Pod" {
+    if resource.is("", "pods") {
         let scheduled = !meta::text(object, &["spec", "nodeName"]).is_empty();
         let ended = matches!(meta::text(object, &["status", "phase"]), "Succeeded" | "Failed");
         if !scheduled || ended {

@@ -3,10 +3,7 @@
 use serde_json::{Value, json};
 use skiff_resources::{Part, selector::LabelSelector};
 
-use super::{
-    DeleteOptions, Registry, RequestContext, Target, meta,
-    write::{Preconditions, Tracking},
-};
+use super::{DeleteOptions, Preconditions, Registry, RequestContext, Target, managed::Tracking, meta};
 use crate::{
     admission,
     status::{Cause, Status},
@@ -34,7 +31,7 @@ impl Registry {
                 .unwrap_or_default();
             options.preconditions.check(target, &pod, revision)?;
             // Before the budget is charged: who may not delete the pod takes nothing from it.
-            admission::check_delete(self, ctx, target.resource, &pod)?;
+            admission::check_eviction(ctx, target.resource, &pod)?;
             // Not another one of that name.
             let uid = || meta::uid(&pod).to_owned();
             options.preconditions.uid.get_or_insert_with(uid);
@@ -227,7 +224,7 @@ mod tests {
     use skiff_store::{Op, Store, Txn};
 
     use super::*;
-    use crate::registry::{Codec, Parts};
+    use crate::storage::{Codec, Storage};
 
     #[tokio::test]
     async fn a_pod_that_has_become_ready_does_not_go_as_one_that_is_not() {
@@ -235,15 +232,9 @@ mod tests {
         let config = skiff_store::Config::new(dir.path().join("store"));
         let store = Store::open(config).await.unwrap();
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
-        let registry = Registry::new(Parts {
-            codec: Codec::open(&dir.path().join("secrets.key"), store.clone()).unwrap(),
-            store,
-            service_cidr: "10.96.0.0/24".parse().unwrap(),
-            node_ports: 30000..=32767,
-            tokens: Tokens::new(&[key], "https://issuer").unwrap(),
-            metrics: Default::default(),
-            watches: Default::default(),
-        });
+        let codec = Codec::open(&dir.path().join("secrets.key"), store.clone()).unwrap();
+        let storage = Storage::new(store, codec, Tokens::new(&[key], "https://issuer").unwrap());
+        let registry = Registry::new(storage, "10.96.0.0/24".parse().unwrap(), 30000..=32767);
         let target = Target {
             resource: registry.resource("", "v1", "pods").unwrap(),
             namespace: "default",
@@ -256,7 +247,7 @@ mod tests {
                 "spec": {"containers": [{"name": "c", "image": "i"}]},
                 "status": {"phase": "Pending", "conditions": [{"type": "Ready", "status": ready}]},
             });
-            let codec = &registry.inner.parts.codec;
+            let codec = registry.codec();
             let value = codec.encode(target.resource, &target.key(), &pod).unwrap();
             let txn = Txn {
                 compare: vec![],

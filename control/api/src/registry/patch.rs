@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Part};
-use skiff_schema::Writer;
+use skiff_schema::{Type, Writer};
 
 use super::{
-    Registry, RequestContext, Target, Written, api_version_of, meta,
-    write::{Preconditions, Tracking, part_name, to_storage},
+    Preconditions, Registry, RequestContext, Target, Written, api_version_of, identity::to_storage,
+    managed::Tracking, meta,
 };
 use crate::{request::body, status::Status};
 
@@ -59,7 +59,7 @@ pub struct Patch {
 
 /// A stored object in the shape of the request's version.
 fn from_storage<'a>(target: &Target<'_>, object: &'a Value) -> Cow<'a, Value> {
-    let strategy = target.resource.strategy;
+    let strategy = &target.resource.strategy;
     if strategy.is_storage_form() {
         return Cow::Borrowed(object);
     }
@@ -74,11 +74,10 @@ fn from_storage<'a>(target: &Target<'_>, object: &'a Value) -> Cow<'a, Value> {
 /// 422 for a value of the wrong type.
 pub(super) fn check_fields(
     ctx: &RequestContext,
-    api_version: &str,
-    kind: &str,
+    ty: Option<Type>,
     object: &mut Value,
 ) -> Result<Vec<String>, Status> {
-    let Some(ty) = skiff_schema::lookup(api_version, kind) else {
+    let Some(ty) = ty else {
         return Ok(Vec::new());
     };
     // Kubernetes puts the whole patched object before the reason.
@@ -141,7 +140,7 @@ impl Registry {
         }
         let resource = target.resource;
         let parsed = body::json(&patch.body)?;
-        let ty = skiff_schema::lookup(&api_version_of(resource), &resource.kind);
+        let ty = resource.schema.ty();
         let mut warnings = Vec::new();
         let mut written = self
             .modify(
@@ -165,8 +164,7 @@ impl Registry {
                             skiff_schema::merge_patch(&old, &parsed)
                         }
                     };
-                    let check =
-                        |new: &mut Value| check_fields(ctx, &api_version_of(resource), &resource.kind, new);
+                    let check = |new: &mut Value| check_fields(ctx, ty, new);
                     warnings = without_unchanged(&old, &mut new, check)?;
                     to_storage(resource, &mut new)?;
                     Ok(new)
@@ -221,7 +219,7 @@ impl Registry {
         if resource.namespaced && !metadata.contains_key("namespace") {
             metadata.insert("namespace".into(), json!(target.namespace));
         }
-        self.apply_value(ctx, target, part, part_name(part), applied, patch.force)
+        self.apply_value(ctx, target, part, part.name(), applied, patch.force)
             .await
     }
 
@@ -230,7 +228,7 @@ impl Registry {
     fn declared(&self, target: &Target<'_>, applied: &mut Value) -> Result<(), Status> {
         let resource = target.resource;
         let api_version = api_version_of(resource);
-        let Some(ty) = skiff_schema::lookup(&api_version, &resource.kind) else {
+        let Some(ty) = resource.schema.ty() else {
             return Ok(());
         };
         let problems = skiff_schema::prune(applied, ty).map_err(Status::patch)?;
@@ -275,7 +273,7 @@ impl Registry {
             return Err(Status::invalid_kind("meta.k8s.io", "PatchOptions", "", &[error]));
         }
         let api_version = api_version_of(resource);
-        let Some(ty) = skiff_schema::lookup(&api_version, &resource.kind) else {
+        let Some(ty) = resource.schema.ty() else {
             return Err(Status::unsupported_media_type(ACCEPTED));
         };
         let metadata = &applied["metadata"];

@@ -4,9 +4,8 @@ use serde_json::{Value, json};
 use skiff_resources::{FieldError, Part, ScalePaths, selector::LabelSelector};
 
 use super::{
-    Patch, PatchFormat, Registry, RequestContext, Target, Written, meta,
+    Patch, PatchFormat, Preconditions, Registry, RequestContext, Target, Written, managed::Tracking, meta,
     patch::check_fields,
-    write::{Preconditions, Tracking},
 };
 use crate::{request::body, status::Status};
 
@@ -89,7 +88,7 @@ impl Registry {
                 // Scale has no lists: the strategic patch means the same as the merge patch.
                 _ => skiff_schema::merge_patch(scale, &parsed),
             };
-            check_fields(ctx, "autoscaling/v1", "Scale", &mut new)?;
+            check_fields(ctx, skiff_schema::lookup("autoscaling/v1", "Scale"), &mut new)?;
             Ok(new)
         })
         .await

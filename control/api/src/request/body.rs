@@ -7,7 +7,7 @@ use http::{HeaderMap, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde_json::Value;
-use skiff_schema::{Literal, PatchError};
+use skiff_schema::{Literal, PatchError, Type};
 
 use super::{protobuf, query::FieldValidation};
 use crate::status::Status;
@@ -120,11 +120,11 @@ impl Syntax {
 pub fn parse(
     bytes: &[u8],
     syntax: Syntax,
+    ty: Option<Type>,
     api_version: &str,
     kind: &str,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), Status> {
-    let ty = skiff_schema::lookup(api_version, kind);
     let version = api_version.rsplit('/').next().unwrap_or_default();
     let cannot = |why: &str| {
         Status::bad_request(format!(

@@ -2,8 +2,13 @@
 
 pub mod accept;
 pub mod body;
+mod call;
+mod context;
 pub(crate) mod protobuf;
 pub mod query;
+
+pub(crate) use call::Call;
+pub use context::RequestContext;
 
 use http::Method;
 

@@ -7,19 +7,20 @@ use serde_json::Value;
 use skiff_resources::Resource;
 use skiff_store::{Entry, Event, Revision};
 
-use super::shared::{FeedKey, FrameKey};
+use super::shared::{FeedKey, FrameKey, Shared};
 use crate::{
-    registry::Registry,
     request::{protobuf, query::ListOptions},
     selector::Selector,
     status::Status,
+    storage::Storage,
     table::View,
 };
 
 /// The form of a watch's frames.
 pub(super) struct Form {
-    registry: Registry,
-    resource: &'static Resource,
+    storage: Storage,
+    shared: Arc<Shared>,
+    resource: Arc<Resource>,
     selector: Selector,
     view: View,
     /// Frames in protobuf, else lines of JSON.
@@ -30,14 +31,16 @@ pub(super) struct Form {
 
 impl Form {
     pub(super) fn new(
-        registry: Registry,
-        resource: &'static Resource,
+        storage: Storage,
+        shared: Arc<Shared>,
+        resource: Arc<Resource>,
         selector: Selector,
         view: View,
         protobuf: bool,
     ) -> Self {
         Self {
-            registry,
+            storage,
+            shared,
             resource,
             selector,
             view,
@@ -58,19 +61,21 @@ impl Form {
     }
 
     fn row(&self) -> usize {
-        std::ptr::from_ref(self.resource).addr()
+        Arc::as_ptr(&self.resource).addr()
     }
 
     /// Appends what is to be seen of an object that is there at the beginning.
     pub(super) fn initial(&mut self, out: &mut BytesMut, entry: &Entry) {
-        let codec = &self.registry.inner.parts.codec;
-        let Ok(bytes) = codec.bytes(self.resource, entry, entry.mod_revision) else {
+        let codec = self.storage.codec();
+        let Ok(bytes) = codec.bytes(&self.resource, entry, entry.mod_revision) else {
             return;
         };
-        let parsed = || self.registry.parse(entry).unwrap_or_default();
-        if self.selector.matches(self.resource, &bytes, parsed) {
+        let parsed = || self.storage.parse(entry).unwrap_or_default();
+        if self.selector.matches(&self.resource, &bytes, parsed) {
             let value = || (*parsed()).clone();
-            let object = self.view.object(self.resource, &bytes, value, !self.headers_sent);
+            let object = self
+                .view
+                .object(&self.resource, &bytes, value, !self.headers_sent);
             self.headers_sent = true;
             self.frame(out, "ADDED", &object);
         }
@@ -78,8 +83,8 @@ impl Form {
 
     /// Appends what is to be seen of a change, if anything. An unreadable object is in no selection.
     pub(super) fn change(&mut self, out: &mut BytesMut, event: &Event) {
-        let codec = &self.registry.inner.parts.codec;
-        let read = codec.bytes(self.resource, &event.entry, event.revision);
+        let codec = self.storage.codec();
+        let read = codec.bytes(&self.resource, &event.entry, event.revision);
         let is_readable = read.is_ok();
         let now = read.unwrap_or_default();
         let parse_now = || codec.value(&event.entry, event.revision).unwrap_or_default();
@@ -87,11 +92,11 @@ impl Form {
         let (is, was) = if self.selector.is_empty() && is_readable {
             (!event.deleted, before.is_some())
         } else {
-            let is = is_readable && !event.deleted && self.selector.matches(self.resource, &now, parse_now);
+            let is = is_readable && !event.deleted && self.selector.matches(&self.resource, &now, parse_now);
             let was = before.is_some_and(|entry| {
                 let parsed = || codec.value(entry, entry.mod_revision).unwrap_or_default();
-                let bytes = codec.bytes(self.resource, entry, entry.mod_revision);
-                bytes.is_ok_and(|bytes| self.selector.matches(self.resource, &bytes, parsed))
+                let bytes = codec.bytes(&self.resource, entry, entry.mod_revision);
+                bytes.is_ok_and(|bytes| self.selector.matches(&self.resource, &bytes, parsed))
             });
             (is, was)
         };
@@ -108,7 +113,7 @@ impl Form {
                 value["metadata"]["resourceVersion"] = event.revision.to_string().into();
                 (
                     "DELETED",
-                    crate::registry::wire(self.resource, value.clone()),
+                    crate::storage::wire(&self.resource, value.clone()),
                     Some(Arc::new(value)),
                 )
             }
@@ -122,26 +127,21 @@ impl Form {
                 revision: event.revision,
                 key: event.entry.key.clone(),
             };
-            let frame = self
-                .registry
-                .inner
-                .parts
-                .watches
-                .frame(key, || frame(true, kind, &bytes));
+            let frame = self.shared.frame(key, || frame(true, kind, &bytes));
             out.extend_from_slice(&frame);
             return;
         }
         let parsed = || (*value.unwrap_or_else(parse_now)).clone();
         let object = self
             .view
-            .object(self.resource, &bytes, parsed, !self.headers_sent);
+            .object(&self.resource, &bytes, parsed, !self.headers_sent);
         self.headers_sent = true;
         self.frame(out, kind, &object);
     }
 
     /// How far this watcher has come.
     pub(super) fn bookmark(&self, revision: Revision, initial_end: bool) -> Bytes {
-        let object = self.view.bookmark(self.resource, revision, initial_end);
+        let object = self.view.bookmark(&self.resource, revision, initial_end);
         frame(self.protobuf, "BOOKMARK", object.to_string().as_bytes())
     }
 

@@ -25,11 +25,11 @@ pub(crate) use shared::Shared;
 use shared::{Feed, Span};
 
 use crate::{
-    registry::{Registry, is_secret, narrowed},
     request::query::ListOptions,
+    response::unsent::Unsent,
     selector::Selector,
-    server::unsent::Unsent,
     status::Status,
+    storage::{Storage, is_secret, narrowed},
     table::View,
 };
 
@@ -46,7 +46,7 @@ const LOOKED_AT: usize = 256;
 
 /// What to watch.
 pub(crate) struct Request {
-    pub(crate) resource: &'static Resource,
+    pub(crate) resource: Arc<Resource>,
     pub(crate) namespace: String,
     pub(crate) options: ListOptions,
     pub(crate) view: View,
@@ -65,7 +65,7 @@ pub(crate) struct Started<S> {
 }
 
 struct Running {
-    registry: Registry,
+    shared: Arc<Shared>,
     form: Form,
     /// Who sees the same.
     feed: Option<Arc<Feed>>,
@@ -92,7 +92,8 @@ struct Running {
 /// 400 for selectors that can't be read, 504 for a revision that lies ahead. A revision that is too old is an
 /// `ERROR` frame, as in Kubernetes.
 pub(crate) async fn start(
-    registry: &Registry,
+    storage: &Storage,
+    shared: &Arc<Shared>,
     request: Request,
     stop: CancellationToken,
 ) -> Result<Started<impl Stream<Item = Bytes> + Send + use<>>, Status> {
@@ -104,16 +105,17 @@ pub(crate) async fn start(
         protobuf,
         gzip,
     } = request;
+    let resource = &resource;
     let selector = Selector::parse(&options.label_selector, &options.field_selector, resource)?;
     let send_all = match options.send_initial_events {
         Some(wanted) => wanted,
         None => matches!(options.resource_version, None | Some(0)),
     };
-    registry.fresh(options.resource_version).await?;
+    storage.fresh(options.resource_version).await?;
     let prefix = narrowed(resource, &namespace, &selector);
     let mut initial = Vec::new();
     let after = if send_all {
-        let page = registry.store().range(&Range {
+        let page = storage.store().range(&Range {
             prefix: prefix.clone(),
             ..Range::default()
         })?;
@@ -122,28 +124,35 @@ pub(crate) async fn start(
     } else {
         match options.resource_version {
             Some(revision) if revision > 0 => revision,
-            _ => registry.store().revision(),
+            _ => storage.store().revision(),
         }
     };
     let timeout = match options.timeout_seconds {
         Some(seconds) if seconds > 0 => Duration::from_secs(seconds),
         _ => DEFAULT_TIMEOUT.mul_f64(1.0 + rand::random::<f64>()),
     };
-    let form = Form::new(registry.clone(), resource, selector, view, protobuf);
+    let form = Form::new(
+        storage.clone(),
+        shared.clone(),
+        resource.clone(),
+        selector,
+        view,
+        protobuf,
+    );
     let feed = form.feed(&prefix, &options);
-    let feed = feed.map(|key| registry.inner.parts.watches.join(key));
+    let feed = feed.map(|key| shared.join(key));
     // Lengths of what is compressed may tell of what is secret in it.
     let gzip = gzip && !is_secret(resource) && feed.as_ref().is_some_and(Shared::is_packed);
     let now = Instant::now();
     let mut running = Running {
-        registry: registry.clone(),
+        shared: shared.clone(),
         feed,
         packed: gzip.then(packed::Stream::default),
         form,
         bookmarks: options.bookmarks,
         initial: (!initial.is_empty()).then(|| Unsent::new(initial.into_iter())),
         initial_end: (options.send_initial_events == Some(true) && options.bookmarks).then_some(after),
-        watch: registry
+        watch: storage
             .store()
             .watch_in_rounds(&prefix, after)
             .map_err(Status::from),
@@ -152,7 +161,7 @@ pub(crate) async fn start(
         alarm: Box::pin(sleep_until(now)),
         stopped: Box::pin(stop.cancelled_owned()),
         ended: false,
-        _count: registry.metrics().watch_started(resource),
+        _count: storage.metrics().watch_started(resource),
     };
     running.set_alarm();
     let pieces = futures::stream::unfold(running, |mut running| async move {
@@ -260,7 +269,7 @@ impl Running {
             return Ok(Bytes::new());
         };
         let from = watch.position();
-        let shared = &self.registry.inner.parts.watches;
+        let shared = &self.shared;
         let packed = self.packed.is_some();
         let known = || (self.feed.as_ref()).and_then(|feed| shared.span(feed, from, packed));
         let mut span = known();

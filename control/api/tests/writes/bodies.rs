@@ -278,7 +278,10 @@ async fn kinds_without_a_controller_can_be_looked_for_and_not_made() -> anyhow::
             "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
             "CustomResourceDefinition",
         ),
-        ("/apis/batch/v1/namespaces/default/jobs", "Job"),
+        (
+            "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
+            "Ingress",
+        ),
     ] {
         assert_eq!(client.get(path).await?.json()["items"], json!([]));
         let made = client.post(path, &json!({"metadata": {"name": "a"}})).await?;

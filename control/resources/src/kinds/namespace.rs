@@ -50,6 +50,17 @@ impl Strategy for Namespace {
         meta::keep_generation(new, old);
     }
 
+    fn begin_deletion(&self, object: &mut Value) {
+        if let Some(metadata) = object["metadata"].as_object_mut() {
+            metadata.remove("deletionGracePeriodSeconds");
+        }
+        set(object, "status.phase", "Terminating");
+    }
+
+    fn blocks_removal(&self, object: &Value) -> bool {
+        !list(object, "spec.finalizers").is_empty()
+    }
+
     fn field(&self, object: &Value, path: &str) -> Option<String> {
         match path {
             "status.phase" => Some(text(object, path).to_owned()),

@@ -19,7 +19,7 @@ fn created(object: Value) -> Value {
 #[test]
 fn defaults_are_idempotent_over_samples() {
     for mut object in super::samples() {
-        let strategy = super::row(&object).strategy;
+        let strategy = &super::row(&object).strategy;
         strategy.to_storage(&mut object);
         strategy.default(&mut object);
         strategy.prepare_create(&mut object);
@@ -291,7 +291,7 @@ proptest! {
     #[test]
     fn nothing_a_client_sends_makes_a_strategy_panic(new in object(), old in object()) {
         for row in table() {
-            let strategy = row.strategy;
+            let strategy = &row.strategy;
             let mut object = new.clone();
             strategy.to_storage(&mut object);
             strategy.default(&mut object);

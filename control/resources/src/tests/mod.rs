@@ -22,7 +22,7 @@ fn row(object: &Value) -> &'static Resource {
 
 /// The errors of a new object after defaults, as `field: message`.
 fn errors(mut object: Value) -> Vec<String> {
-    let strategy = row(&object).strategy;
+    let strategy = &row(&object).strategy;
     strategy.to_storage(&mut object);
     strategy.default(&mut object);
     strategy.prepare_create(&mut object);

@@ -80,10 +80,10 @@ fn every_row_is_a_kind_of_the_published_api() {
         let (_, _, plural) = found.unwrap_or_else(|| panic!("{api_version} {} is not published", row.kind));
         // Bindings and reviews have no collection path in the generated types' view of a namespace.
         assert_eq!(*plural, row.plural);
-        assert!(std::ptr::eq(find_kind(&api_version, &row.kind).unwrap(), row));
+        assert!(std::ptr::eq(find_kind(&api_version, &row.kind).unwrap(), &**row));
         assert!(std::ptr::eq(
             find(&row.group, &row.version, &row.plural).unwrap(),
-            row
+            &**row
         ));
     }
 }
@@ -100,7 +100,7 @@ fn names_are_consistent() {
         );
         assert!(row.verbs.is_sorted(), "{}", row.plural);
         assert!(row.subresources.is_sorted_by_key(|s| s.name), "{}", row.plural);
-        for name in row.short_names {
+        for name in &row.short_names {
             let clash = table()
                 .iter()
                 .any(|r| r.plural == *name || (r.kind != row.kind && r.short_names.contains(name)));
@@ -126,7 +126,7 @@ fn names_are_consistent() {
 #[test]
 fn columns_and_cells_have_the_same_length() {
     for object in super::samples() {
-        let strategy = super::row(&object).strategy;
+        let strategy = &super::row(&object).strategy;
         let columns = strategy.columns();
         assert_eq!(
             strategy.cells(&object, 0).len(),
@@ -154,7 +154,7 @@ fn every_stored_kind_has_a_sample() {
         .filter(|r| r.verbs.contains(&"create") && r.verbs.contains(&"list"))
     {
         assert!(
-            samples.iter().any(|s| std::ptr::eq(super::row(s), row)),
+            samples.iter().any(|s| std::ptr::eq(super::row(s), &**row)),
             "{} {}",
             row.group,
             row.kind

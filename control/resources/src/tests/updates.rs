@@ -6,7 +6,7 @@ use crate::Part;
 
 fn sample(kind: &str) -> Value {
     let mut object = super::samples().into_iter().find(|s| s["kind"] == kind).unwrap();
-    let strategy = super::row(&object).strategy;
+    let strategy = &super::row(&object).strategy;
     strategy.default(&mut object);
     strategy.prepare_create(&mut object);
     object
@@ -16,7 +16,7 @@ fn sample(kind: &str) -> Value {
 fn update(part: Part, old: &Value, change: impl FnOnce(&mut Value)) -> (Value, Vec<String>) {
     let mut new = old.clone();
     change(&mut new);
-    let strategy = super::row(old).strategy;
+    let strategy = &super::row(old).strategy;
     strategy.default(&mut new);
     strategy.prepare_update(part, &mut new, old);
     let errors = super::shown(strategy.validate_update(part, &new, old));

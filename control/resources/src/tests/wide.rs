@@ -52,7 +52,7 @@ fn an_update_is_compared_in_linear_time() {
     pod["metadata"]["finalizers"] = wide(|name| json!(format!("x/{name}")));
     pod["spec"]["schedulingGates"] = wide(|name| json!({"name": name}));
     pod["spec"]["tolerations"] = wide(|key| json!({"key": key}));
-    let strategy = row(&pod).strategy;
+    let strategy = &row(&pod).strategy;
     strategy.default(&mut pod);
     assert_eq!(strategy.validate_update(Part::Main, &pod, &pod), []);
 }

@@ -1,0 +1,86 @@
+//! The built-in admission plugins, in the order in which they run.
+
+use serde_json::Value;
+use skiff_resources::Part;
+
+use super::{
+    account_token,
+    attributes::{Attributes, Operation, name_or_prefix},
+    escalation, limits, namespace, node, pod, security, service_account, volumes,
+};
+use crate::{status::Status, storage::meta};
+
+/// Completes a new or changed object. Every plugin is idempotent, because this may run again.
+pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
+    let Attributes {
+        storage,
+        ctx,
+        resource,
+        operation,
+        old,
+    } = *attributes;
+    if operation == Operation::Create {
+        // First, so that a create in a terminating namespace is told that and nothing else.
+        namespace::guard(storage, resource, meta::namespace(object), name_or_prefix(object))?;
+    }
+    if attributes.creates("pods") {
+        limits::fill(storage, object)?;
+        service_account::admit(storage, resource, object)?;
+        pod::resolve_priority(storage, resource, object)?;
+        pod::check_runtime_class(resource, object)?;
+    }
+    if attributes.creates("pods") || attributes.updates("pods") {
+        pod::add_default_tolerations(object);
+    }
+    if attributes.creates("nodes") || attributes.updates("nodes") {
+        node::fill_key(ctx, resource, object);
+        node::date_taints(resource, object, old.unwrap_or(&Value::Null));
+    }
+    match (operation, old) {
+        (Operation::Update(part), Some(old)) => volumes::date_phase(resource, part, object, old),
+        _ => volumes::mutate_create(storage, resource, object)?,
+    }
+    if attributes.updates("secrets") {
+        account_token::fill(storage, object)?;
+    }
+    Ok(())
+}
+
+/// Refuses the final object, or returns warnings about it.
+pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<String>, Status> {
+    let Attributes {
+        storage,
+        ctx,
+        resource,
+        operation,
+        old,
+    } = *attributes;
+    match operation {
+        Operation::Create => node::check_create(ctx, resource, object)?,
+        Operation::Update(part) => {
+            node::check_update(ctx, resource, part, object, old.unwrap_or(&Value::Null))?
+        }
+        Operation::Delete => {
+            namespace::check_delete(resource, object)?;
+            node::check_delete(ctx, resource, object)?;
+            return Ok(Vec::new());
+        }
+    }
+    if let Some(old) = old {
+        volumes::check_resize(storage, resource, object, old)?;
+    }
+    escalation::check(storage, ctx, resource, object, old)?;
+    if matches!(
+        operation,
+        Operation::Create | Operation::Update(Part::Other("resize"))
+    ) || attributes.updates("persistentvolumeclaims")
+    {
+        limits::check(storage, resource, object)?;
+    }
+    match operation {
+        Operation::Create | Operation::Update(Part::Main | Part::Other("ephemeralcontainers")) => {
+            security::check(storage, resource, object, old)
+        }
+        _ => Ok(Vec::new()),
+    }
+}

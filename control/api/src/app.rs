@@ -1,0 +1,84 @@
+//! The state that filters and handlers share.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Join, Members, audit,
+    discovery::Discovery,
+    filters::authn::TokenCache,
+    listener::{shards::Shards, timeouts::Timeouts},
+    members::Certificate,
+    openapi::OpenApi,
+    registry::Registry,
+    storage::Catalog,
+    tunnels::Tunnels,
+    watch,
+};
+
+/// What all requests share.
+pub(crate) struct App {
+    pub(crate) registry: Registry,
+    pub(crate) tokens: TokenCache,
+    pub(crate) tunnels: Tunnels,
+    pub(crate) watches: Arc<watch::Shared>,
+    pub(crate) discovery: PerCatalog<Discovery>,
+    pub(crate) openapi: PerCatalog<OpenApi>,
+    pub(crate) join: Option<Arc<dyn Join>>,
+    pub(crate) members: Option<Arc<dyn Members>>,
+    pub(crate) audit: Option<Arc<audit::Audit>>,
+    pub(crate) stop: CancellationToken,
+    pub(crate) shards: Shards,
+    pub(crate) timeouts: Timeouts,
+    /// The first objects are there.
+    pub(crate) ready: tokio::sync::watch::Receiver<bool>,
+}
+
+impl App {
+    /// The discovery documents of the current catalog.
+    pub(crate) fn discovery(&self) -> Arc<Discovery> {
+        self.discovery.get(self.registry.catalog(), Discovery::new)
+    }
+
+    /// The OpenAPI documents of the current catalog.
+    pub(crate) fn openapi(&self) -> Arc<OpenApi> {
+        self.openapi.get(self.registry.catalog(), OpenApi::new)
+    }
+
+    /// Resolves when a certificate is refused from now on; never for connections without one.
+    pub(crate) async fn revoked(&self, certificate: &Certificate) {
+        let (Some(members), false) = (&self.members, certificate.key.is_empty()) else {
+            return std::future::pending().await;
+        };
+        let mut revocations = members.revocations();
+        while members.refused(certificate).is_none() {
+            if revocations.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+}
+
+/// A value that is derived from the catalog, and built again on first use after a change.
+pub(crate) struct PerCatalog<T>(Mutex<Option<(u64, Arc<T>)>>);
+
+impl<T> Default for PerCatalog<T> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<T> PerCatalog<T> {
+    fn get(&self, catalog: Arc<Catalog>, build: fn(Arc<Catalog>) -> T) -> Arc<T> {
+        let mut cached = self.0.lock();
+        match &*cached {
+            Some((generation, value)) if *generation >= catalog.generation() => value.clone(),
+            _ => cached
+                .insert((catalog.generation(), Arc::new(build(catalog))))
+                .1
+                .clone(),
+        }
+    }
+}

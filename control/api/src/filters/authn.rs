@@ -1,0 +1,224 @@
+//! Who is it? The certificate of the connection, a bearer token, or nobody; then impersonation.
+
+use std::{collections::HashMap, sync::Arc};
+
+use http::{HeaderMap, header};
+use parking_lot::Mutex;
+use skiff_auth::{Attributes, User, token::Verified};
+
+use crate::{
+    status::Status,
+    storage::authz,
+    storage::{Storage, meta},
+};
+
+/// Tokens whose signature was checked: checking one costs more than the rest of a small request. They are kept whole, since a digest that stands
+/// for one costs as much as a tenth of such a request.
+#[derive(Default)]
+pub(crate) struct TokenCache {
+    known: Mutex<HashMap<Box<[u8]>, Arc<Verified>>>,
+}
+
+/// How many tokens are remembered.
+const REMEMBERED: usize = 4096;
+
+impl TokenCache {
+    /// Verifies a token: signature, times, and that what it is bound to still exists.
+    pub(crate) async fn verify(&self, storage: &Storage, token: &[u8]) -> Result<Arc<Verified>, Status> {
+        let now = meta::now();
+        let known = self.known.lock().get(token).cloned();
+        let still = |v: &Arc<Verified>| v.expires_at > now && storage.tokens().has_key(&v.key_id);
+        let verified = match known.filter(still) {
+            Some(verified) => verified,
+            None => {
+                let text = std::str::from_utf8(token).map_err(|_| Status::unauthorized())?;
+                let verified = storage.tokens().verify(text, now).map_err(|error| {
+                    tracing::debug!(%error, "a token was refused");
+                    Status::unauthorized()
+                })?;
+                let verified = Arc::new(verified);
+                let mut known = self.known.lock();
+                if known.len() >= REMEMBERED {
+                    known.clear();
+                }
+                known.insert(token.into(), verified.clone());
+                verified
+            }
+        };
+        if !still_there(storage, &verified) {
+            // Another member may have made it a moment ago.
+            storage.fresh(None).await?;
+            if !still_there(storage, &verified) {
+                tracing::debug!(user = verified.user.name, "what a token is bound to is gone");
+                return Err(Status::unauthorized());
+            }
+        }
+        Ok(verified)
+    }
+}
+
+/// Whether the service account, and the pod, secret or node a token is bound to, exist with the same uid. The node of a token that is
+/// bound to a pod is only told.
+fn still_there(storage: &Storage, verified: &Verified) -> bool {
+    let request = &verified.request;
+    let check = |plural: &str, namespace: &str, name: &str, uid: &str| {
+        let found = storage.peek("", plural, namespace, name);
+        found.is_some_and(|object| uid.is_empty() || meta::uid(&object) == uid)
+    };
+    let bound = |plural: &str, namespace: &str, to: &Option<(String, String)>| {
+        to.as_ref()
+            .is_none_or(|(name, uid)| check(plural, namespace, name, uid))
+    };
+    let namespace = &request.namespace;
+    let (account, uid) = (&request.service_account, &request.service_account_uid);
+    check("serviceaccounts", namespace, account, uid)
+        && bound("pods", namespace, &request.pod)
+        && bound("secrets", namespace, &request.secret)
+        && (request.pod.is_some() || bound("nodes", "", &request.node))
+}
+
+/// The user of a request, before impersonation. `certificate` is the user of the connection's certificate.
+///
+/// # Errors
+/// 401 for a token that is not valid.
+pub(crate) async fn authenticate(
+    storage: &Storage,
+    cache: &TokenCache,
+    headers: &HeaderMap,
+    certificate: Option<&Arc<User>>,
+) -> Result<Arc<User>, Status> {
+    if let Some(user) = certificate {
+        return Ok(user.clone());
+    }
+    let Some(authorization) = headers.get(header::AUTHORIZATION) else {
+        return Ok(Arc::new(User::anonymous()));
+    };
+    let token = authorization
+        .as_bytes()
+        .split_at_checked("bearer ".len())
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"bearer "))
+        .map(|(_, token)| token.trim_ascii())
+        .filter(|token| !token.is_empty())
+        .ok_or_else(Status::unauthorized)?;
+    let verified = cache.verify(storage, token).await?;
+    if !verified.audiences.iter().any(|a| a == storage.tokens().issuer()) {
+        return Err(Status::unauthorized());
+    }
+    Ok(verified.user.clone())
+}
+
+/// The user a request is to be treated as (`Impersonate-*`).
+///
+/// # Errors
+/// 403 when the user may not impersonate, 400 when the headers make no sense.
+pub(crate) fn impersonate(
+    storage: &Storage,
+    user: Arc<User>,
+    headers: &HeaderMap,
+) -> Result<Arc<User>, Status> {
+    if !headers.keys().any(|key| key.as_str().starts_with("impersonate-")) {
+        return Ok(user);
+    }
+    let text = |name: &str| {
+        headers
+            .get(name)
+            .and_then(|v| v.to_str().ok())
+            .unwrap_or_default()
+    };
+    let name = text("impersonate-user");
+    let groups: Vec<&str> = headers
+        .get_all("impersonate-group")
+        .iter()
+        .filter_map(|v| v.to_str().ok())
+        .collect();
+    let uid = text("impersonate-uid");
+    let extras: Vec<(String, &str)> = headers
+        .iter()
+        .filter_map(|(key, value)| {
+            let key = key.as_str().strip_prefix("impersonate-extra-")?;
+            Some((
+                crate::request::query::percent_decode(key, false),
+                value.to_str().ok()?,
+            ))
+        })
+        .collect();
+    if name.is_empty() {
+        return Err(Status::bad_request(
+            "requested impersonation without specifying a user to impersonate",
+        ));
+    }
+    let ask = |what: Attributes<'_>| {
+        let what = Attributes {
+            verb: "impersonate",
+            ..what
+        };
+        match storage.authorize(&user, &what) {
+            skiff_auth::Decision::Allow(_) => Ok(()),
+            skiff_auth::Decision::NoOpinion(why) => Err(authz::refusal_for(&user, &what, &why)),
+        }
+    };
+    let account = name
+        .strip_prefix("system:serviceaccount:")
+        .and_then(|n| n.split_once(':'));
+    match account {
+        Some((namespace, name)) => ask(Attributes {
+            resource: "serviceaccounts",
+            namespace,
+            name,
+            ..Attributes::default()
+        })?,
+        None => ask(Attributes {
+            resource: "users",
+            name,
+            ..Attributes::default()
+        })?,
+    }
+    for group in &groups {
+        ask(Attributes {
+            resource: "groups",
+            name: group,
+            ..Attributes::default()
+        })?;
+    }
+    for (key, value) in &extras {
+        ask(Attributes {
+            group: "authentication.k8s.io",
+            resource: "userextras",
+            subresource: key,
+            name: value,
+            ..Attributes::default()
+        })?;
+    }
+    if !uid.is_empty() {
+        ask(Attributes {
+            group: "authentication.k8s.io",
+            resource: "uids",
+            name: uid,
+            ..Attributes::default()
+        })?;
+    }
+    let mut impersonated = User {
+        name: name.to_owned(),
+        uid: uid.to_owned(),
+        groups: groups.iter().map(|g| (*g).to_owned()).collect(),
+        ..User::default()
+    };
+    if let (Some((namespace, _)), true) = (account, groups.is_empty()) {
+        impersonated.groups = vec![
+            "system:serviceaccounts".into(),
+            format!("system:serviceaccounts:{namespace}"),
+        ];
+    }
+    let implied = if name == "system:anonymous" {
+        "system:unauthenticated"
+    } else {
+        "system:authenticated"
+    };
+    if !impersonated.is_in(implied) && !impersonated.is_in("system:unauthenticated") {
+        impersonated.groups.push(implied.into());
+    }
+    for (key, value) in extras {
+        impersonated.extra.entry(key).or_default().push(value.to_owned());
+    }
+    Ok(Arc::new(impersonated))
+}

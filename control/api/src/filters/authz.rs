@@ -1,0 +1,65 @@
+//! The authorization filter.
+
+use skiff_auth::{Decision, User};
+
+use crate::{
+    app::App,
+    handlers::{join, members, stream},
+    request::{RequestInfo, query::Query},
+    status::Status,
+    storage::authz,
+};
+
+/// A member that has just started may not have heard yet of what was changed while it was off. Until it has, who may do what is judged by
+/// roles as new as what is asked for: reads of what is here by those that are here, everything else by those that hold now.
+pub(super) async fn learn_roles(app: &App, info: &RequestInfo, query: &Query) -> Result<(), Status> {
+    let is_read = matches!(info.verb, "get" | "list" | "watch") && info.subresource.is_empty();
+    let at_least = match info.is_resource {
+        true if is_read => query.number("resourceVersion")?,
+        true => None,
+        // Health, and what members say to each other so that there is a majority again.
+        false => Some(0),
+    };
+    app.registry.fresh(at_least).await?;
+    app.registry.rebuild_policy()
+}
+
+/// Refuses a request that `user` may not make. `member` is the id of the sender, if it is a member.
+pub(super) fn authorize(
+    app: &App,
+    user: &User,
+    info: &RequestInfo,
+    member: Option<u64>,
+) -> Result<(), Status> {
+    if members::is_ours(info) {
+        if member.is_some() {
+            return Ok(());
+        }
+        if members::is_for_members(info) {
+            return Err(authz::refusal(user, info, "only members may ask for this"));
+        }
+    }
+    if let Some(node) = stream::tunnel_node(info) {
+        return match user.node() {
+            Some(name) if name == node => Ok(()),
+            _ => Err(authz::refusal(
+                user,
+                info,
+                "only the node itself may open its tunnel",
+            )),
+        };
+    }
+    if stream::packets_node(info).is_some() {
+        return match user.node() {
+            Some(_) => Ok(()),
+            None => Err(authz::refusal(user, info, "only nodes may have packets carried")),
+        };
+    }
+    if join::is_renewal(info) && user.node().is_some() {
+        return Ok(());
+    }
+    match app.registry.authorize(user, &info.attributes()) {
+        Decision::Allow(_) => Ok(()),
+        Decision::NoOpinion(why) => Err(authz::refusal(user, info, &why)),
+    }
+}

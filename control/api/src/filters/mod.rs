@@ -1,0 +1,159 @@
+//! The filters that every request passes before the router: audit, authentication, impersonation and authorization.
+
+pub(crate) mod authn;
+mod authz;
+mod peer;
+
+use std::{sync::Arc, time::Instant};
+
+use http::{HeaderValue, Method, Request, Response, header};
+use hyper::body::Incoming;
+use skiff_resources::Resource;
+
+pub(crate) use peer::Peer;
+
+use crate::{
+    app::App,
+    audit::Trail,
+    handlers::{join, members},
+    listener::timeouts::Hold,
+    members::Certificate,
+    request::{
+        Call, RequestInfo,
+        body::{self, RequestBody},
+        query::Query,
+    },
+    response::{self, Body},
+    router,
+    status::Status,
+};
+
+/// Answers one request.
+pub(crate) async fn handle(
+    app: Arc<App>,
+    request: Request<Incoming>,
+    peer: &Peer,
+    hold: &mut Hold,
+) -> Response<Body> {
+    let begun = Instant::now();
+    let query = Query::parse(request.uri().query().unwrap_or_default());
+    let info = Arc::new(RequestInfo::parse(request.method(), request.uri().path(), &query));
+    let accept = request.headers().get(header::ACCEPT).cloned();
+    let is_head = request.method() == Method::HEAD;
+    let row = app
+        .registry
+        .catalog()
+        .find(&info.group, &info.version, &info.resource)
+        .cloned();
+    let trail = app
+        .audit
+        .as_ref()
+        .map(|audit| audit.begin(&info, request.uri(), request.headers(), peer.address));
+    let admitted = admit(
+        &app,
+        request,
+        info.clone(),
+        row.clone(),
+        query,
+        peer,
+        trail.as_ref(),
+    );
+    let answered = async {
+        let (call, member) = admitted.await?;
+        // Anonymous users reach resources only through a role that an administrator has bound to them.
+        if call.info.is_resource || !call.user.is_in("system:unauthenticated") {
+            hold.engage();
+        }
+        router::route(&app, call, member).await
+    };
+    let mut response = match answered.await {
+        Ok(response) => response,
+        Err(status) => {
+            let headers = accept.into_iter().map(|value| (header::ACCEPT, value));
+            response::failure(&status, &headers.collect())
+        }
+    };
+    let code = response.status().as_u16();
+    if let Some(trail) = trail {
+        if let Ok(id) = HeaderValue::from_str(trail.id()) {
+            response.headers_mut().insert("audit-id", id);
+        }
+        response = trail.ended(response);
+    }
+    if !response.headers().contains_key("audit-id")
+        && let Ok(id) = HeaderValue::from_str(&crate::registry::meta::new_uid())
+    {
+        response.headers_mut().insert("audit-id", id);
+    }
+    app.registry
+        .metrics()
+        .answered(&info, row.as_deref(), code, begun.elapsed());
+    tracing::debug!(verb = info.verb, path = info.path, code, "request");
+    if is_head {
+        *response.body_mut() = Body::empty();
+    }
+    response
+}
+
+/// Authenticates and authorizes a request. Returns it with the id of its sender, if that is a member.
+async fn admit(
+    app: &Arc<App>,
+    mut request: Request<Incoming>,
+    info: Arc<RequestInfo>,
+    row: Option<Arc<Resource>>,
+    query: Query,
+    peer: &Peer,
+    trail: Option<&Trail>,
+) -> Result<(Call, Option<u64>), Status> {
+    if !*app.ready.borrow() {
+        authz::learn_roles(app, &info, &query).await?;
+    }
+    let certificate = peer.user.as_ref().map_err(Clone::clone)?;
+    if let (Some(members), Some(_)) = (&app.members, certificate)
+        && let Some(why) = members.refused(&peer.certificate)
+    {
+        let mut status = Status::unauthorized();
+        status.message = why;
+        return Err(status);
+    }
+    let member = peer.member(app);
+    let user = authn::authenticate(
+        &app.registry,
+        &app.tokens,
+        request.headers(),
+        certificate.as_ref(),
+    )
+    .await?;
+    if let Some(tap) = trail.and_then(|trail| trail.identified(&user)) {
+        request.extensions_mut().insert(tap);
+    }
+    let acting_as = authn::impersonate(&app.registry, user.clone(), request.headers())?;
+    let certificate = if Arc::ptr_eq(&user, &acting_as) {
+        peer.certificate.clone()
+    } else {
+        if let Some(trail) = trail {
+            trail.acts_as(&acting_as);
+        }
+        Certificate::default()
+    };
+    let user = acting_as;
+    // Joining nodes have no identity yet: the join token in the body is theirs.
+    let is_open = join::is_open(&info) || members::is_open(&info);
+    if !is_open {
+        authz::authorize(app, &user, &info, member)?;
+    }
+    let request = request.map(|incoming| RequestBody {
+        incoming,
+        limit: if is_open { body::OPEN_LIMIT } else { body::LIMIT },
+        timeout: app.timeouts.request_body,
+    });
+    let call = Call {
+        info,
+        row,
+        query,
+        user,
+        certificate,
+        request,
+    };
+    Ok((call, member))
+}

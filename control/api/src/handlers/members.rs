@@ -1,0 +1,89 @@
+//! `/skiff/v1/raft` and `/skiff/v1/members`: streams between members, and an administrator's requests about them.
+
+use std::sync::Arc;
+
+use http::Response;
+use hyper_util::rt::TokioIo;
+
+use super::stream::{relay, require_upgrade};
+use crate::{
+    app::App,
+    members::{
+        ADDRESS_HEADER, Announcement, Asker, JOIN_PATH, MEMBERS_PATH, NODE_PATH, NODE_PROTOCOL, StreamKind,
+        VERSION_HEADER,
+    },
+    request::{Call, RequestInfo, accept::Accepted, body},
+    response::{Answer, Body, switching},
+    status::Status,
+};
+
+/// Whether a path is served here.
+pub(crate) fn is_ours(info: &RequestInfo) -> bool {
+    let below = |root: &str| {
+        info.path
+            .strip_prefix(root)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    below(StreamKind::Raft.path()) || below(MEMBERS_PATH)
+}
+
+/// Whether a request brings its own proof: a token in its body.
+pub(crate) fn is_open(info: &RequestInfo) -> bool {
+    info.path == JOIN_PATH && info.verb == "post"
+}
+
+/// Whether only members may ask for this.
+pub(crate) fn is_for_members(info: &RequestInfo) -> bool {
+    info.path.starts_with(StreamKind::Raft.path()) || info.path.starts_with(NODE_PATH)
+}
+
+/// Answers a request whose sender may ask it; `member` is the sender's id if it is a member.
+pub(crate) async fn answer(
+    app: &Arc<App>,
+    mut call: Call,
+    member: Option<u64>,
+) -> Result<Response<Body>, Status> {
+    let members = app.members.clone().ok_or_else(Status::no_such_path)?;
+    if let Some(node) = call.info.path.strip_prefix(NODE_PATH) {
+        require_upgrade(call.request.headers(), NODE_PROTOCOL)?;
+        let stream = app.tunnels.open(node).await?;
+        let upgraded = hyper::upgrade::on(&mut call.request);
+        let stop = app.stop.clone();
+        tokio::spawn(async move {
+            let Ok(io) = upgraded.await else { return };
+            // Either end may go away at any moment: both see it by their stream ending.
+            stop.run_until_cancelled(relay(TokioIo::new(io), stream)).await;
+        });
+        return Ok(switching(NODE_PROTOCOL));
+    }
+    let kinds = [StreamKind::Raft, StreamKind::Snapshot];
+    if let Some(kind) = kinds.into_iter().find(|kind| kind.path() == call.info.path) {
+        let id = member.ok_or_else(Status::unauthorized)?;
+        let headers = call.request.headers();
+        require_upgrade(headers, kind.protocol())?;
+        let text = |name| Some(headers.get(name)?.to_str().ok()?.to_owned());
+        let announced = Announcement {
+            address: text(ADDRESS_HEADER),
+            version: text(VERSION_HEADER),
+        };
+        let upgraded = hyper::upgrade::on(&mut call.request);
+        tokio::spawn(async move {
+            match upgraded.await {
+                Ok(io) => members.accept(id, kind, &announced, Box::new(TokioIo::new(io))),
+                Err(error) => tracing::debug!(id, %error, "the upgrade of a member's stream failed"),
+            }
+        });
+        return Ok(switching(kind.protocol()));
+    }
+    let asker = match member {
+        Some(id) => Asker::Member(id),
+        None if is_open(&call.info) => Asker::Anyone,
+        None => Asker::Administrator,
+    };
+    let (head, incoming) = call.request.into_parts();
+    let bytes = body::read(incoming).await?;
+    let value = members
+        .answer(asker, &head.method, &call.info.path, bytes)
+        .await?;
+    Ok(Answer::new(200, value.to_string(), Accepted::default()).into_response(&head.headers, &call.query))
+}

@@ -1,0 +1,9 @@
+//! The handlers that the router calls.
+
+pub(crate) mod health;
+pub(crate) mod join;
+pub(crate) mod members;
+pub(crate) mod resource;
+mod review;
+pub(crate) mod snapshot;
+pub(crate) mod stream;

@@ -1,0 +1,193 @@
+//! Reads the options and body of a resource request, and builds the response to a write.
+
+use bytes::Bytes;
+use http::{Response, header};
+use serde_json::Value;
+use skiff_resources::{FieldError, Resource};
+
+use crate::{
+    audit,
+    registry::{Patch, PatchFormat, RequestContext, Target, Written, api_version_of},
+    request::{
+        Call,
+        accept::{self, Accepted, Offer},
+        body::{self, Syntax},
+        protobuf,
+        query::{FieldValidation, Query, dry_run},
+    },
+    response::{Answer, Body},
+    status::Status,
+    table::{Include, View},
+};
+
+/// Longest `fieldManager`.
+const MANAGER_MAX: usize = 128;
+
+/// Where an object of a call is. A namespace is in no namespace, although its requests name one.
+pub(super) fn target<'a>(call: &'a Call, resource: &'a Resource) -> Target<'a> {
+    Target {
+        resource,
+        namespace: if resource.namespaced {
+            &call.info.namespace
+        } else {
+            ""
+        },
+        name: &call.info.name,
+    }
+}
+
+pub(super) fn context(call: &Call) -> Result<RequestContext, Status> {
+    let options = match call.info.verb {
+        "patch" => "PatchOptions",
+        "update" => "UpdateOptions",
+        "delete" | "deletecollection" => "DeleteOptions",
+        _ => "CreateOptions",
+    };
+    let manager = call.query.get("fieldManager").unwrap_or_default();
+    field_manager(manager).map_err(|error| Status::invalid_kind("meta.k8s.io", options, "", &[error]))?;
+    let agent = call
+        .request
+        .headers()
+        .get(header::USER_AGENT)
+        .and_then(|v| v.to_str().ok());
+    Ok(RequestContext {
+        user: call.user.clone(),
+        field_manager: manager.to_owned(),
+        dry_run: dry_run(&call.query, options)?,
+        field_validation: FieldValidation::from_query(&call.query)?,
+        user_agent: agent.unwrap_or_default().to_owned(),
+        key: call.certificate.key.clone(),
+    })
+}
+
+/// A name of a field manager is short and can be printed.
+fn field_manager(name: &str) -> Result<(), FieldError> {
+    let error = |reason, message| {
+        Err(FieldError {
+            reason,
+            field: "fieldManager".into(),
+            message,
+        })
+    };
+    if name.len() > MANAGER_MAX {
+        let message = format!("Too long: may not be more than {MANAGER_MAX} bytes");
+        return error("FieldValueTooLong", message);
+    }
+    match name.chars().enumerate().find(|(_, c)| c.is_control()) {
+        Some((at, odd)) => {
+            let message = format!(
+                "Invalid value: {name:?}: invalid character U+{:04X} (at position {at})",
+                u32::from(odd)
+            );
+            error("FieldValueInvalid", message)
+        }
+        None => Ok(()),
+    }
+}
+
+pub(super) fn view(call: &Call, resource: &Resource) -> Result<(Accepted, View), Status> {
+    let headers = call.request.headers();
+    let offer = Offer {
+        transforms: true,
+        protobuf: accept::header(headers).contains(protobuf::MEDIA_TYPE)
+            && protobuf::knows(&api_version_of(resource), &resource.kind),
+    };
+    let accepted = accept::negotiate(headers, offer)?;
+    let view = View {
+        shape: accepted.shape,
+        include: Include::from_query(&call.query)?,
+        redacted: false,
+    };
+    Ok((accepted, view))
+}
+
+/// The response for a written object.
+pub(super) fn written(
+    call_parts: &Parts,
+    resource: &Resource,
+    written: Written,
+    warnings: Vec<String>,
+) -> Response<Body> {
+    let code = if written.created { 201 } else { 200 };
+    let value = written.value;
+    let bytes = call_parts
+        .view
+        .object(resource, &written.bytes, || (*value).clone(), true);
+    let mut answer = Answer::new(code, bytes, call_parts.accepted);
+    answer.warnings = warnings;
+    answer.warnings.extend(written.warnings);
+    answer.into_response(&call_parts.headers, &call_parts.query)
+}
+
+/// What is left of a call when its body has been read.
+pub(super) struct Parts {
+    pub(super) headers: http::HeaderMap,
+    pub(super) query: Query,
+    pub(super) accepted: Accepted,
+    view: View,
+}
+
+/// Takes the body out of a call.
+pub(super) async fn split(call: Call, resource: &Resource) -> Result<(Parts, Bytes), Status> {
+    let (accepted, view) = view(&call, resource)?;
+    let (head, incoming) = call.request.into_parts();
+    let bytes = body::read(incoming).await?;
+    if let Some(tap) = head.extensions.get::<audit::Tap>() {
+        tap.leave(&bytes);
+    }
+    let parts = Parts {
+        headers: head.headers,
+        query: call.query,
+        accepted,
+        view,
+    };
+    Ok((parts, bytes))
+}
+
+/// Parses the body as an object of this resource.
+pub(super) fn parse(
+    ctx: &RequestContext,
+    resource: &Resource,
+    headers: &http::HeaderMap,
+    bytes: &[u8],
+) -> Result<(Value, Vec<String>), Status> {
+    let syntax = Syntax::of(body::media_type(headers))?;
+    body::parse(
+        bytes,
+        syntax,
+        resource.schema.ty(),
+        &api_version_of(resource),
+        &resource.kind,
+        ctx.field_validation,
+    )
+}
+
+/// Parses the body of a sub-resource, which has a type of its own; an empty body is an empty object.
+pub(super) fn parse_as(
+    api_version: &str,
+    kind: &str,
+    headers: &http::HeaderMap,
+    bytes: &[u8],
+) -> Result<Value, Status> {
+    if bytes.is_empty() {
+        return Ok(Value::Object(serde_json::Map::new()));
+    }
+    let syntax = Syntax::of(body::media_type(headers))?;
+    Ok(body::parse(
+        bytes,
+        syntax,
+        skiff_schema::lookup(api_version, kind),
+        api_version,
+        kind,
+        FieldValidation::Ignore,
+    )?
+    .0)
+}
+
+pub(super) fn patch_of(headers: &http::HeaderMap, query: &Query, body: Bytes) -> Result<Patch, Status> {
+    Ok(Patch {
+        format: PatchFormat::of(body::media_type(headers))?,
+        body,
+        force: query.flag("force"),
+    })
+}

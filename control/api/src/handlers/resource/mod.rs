@@ -1,0 +1,65 @@
+//! Requests for resources: verbs and subresources to calls of the registry.
+
+mod exchange;
+mod read;
+mod subresource;
+mod write;
+
+use std::sync::Arc;
+
+use http::Response;
+use skiff_resources::Part;
+
+use read::{get, list, watch};
+use subresource::{bind, subresource};
+use write::{create, delete, delete_collection, patch, review_answer, update};
+
+use super::review;
+use crate::{app::App, request::Call, response::Body, status::Status};
+
+pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
+    let info = &call.info;
+    let resource = &call.row.clone().ok_or_else(Status::no_such_path)?;
+    if resource.namespaced && info.namespace.is_empty() && !matches!(info.verb, "list" | "watch") {
+        let review = resource.is("authorization.k8s.io", "localsubjectaccessreviews");
+        if !review {
+            // The collection over all namespaces is there, to be read.
+            return Err(if info.name.is_empty() {
+                Status::method_not_allowed()
+            } else {
+                Status::no_such_path()
+            });
+        }
+    }
+    if !resource.namespaced && !info.namespace.is_empty() && !resource.is("", "namespaces") {
+        return Err(Status::no_such_path());
+    }
+    if !info.subresource.is_empty() {
+        // By itself, since the future of every request has the room of the largest.
+        return Box::pin(subresource(app, call, resource)).await;
+    }
+    if !resource.verbs.contains(&info.verb) {
+        return Err(match info.verb {
+            _ if resource.verbs.contains(&"create") => Status::method_not_allowed(),
+            // `kubectl delete --ignore-not-found` is to go on.
+            "delete" => Status::not_found(resource, &info.name),
+            _ => Status::no_controller(resource),
+        });
+    }
+    if info.verb == "create" && review::is_review(resource) {
+        return review_answer(app, call, resource).await;
+    }
+    match info.verb {
+        "create" if info.name.is_empty() && resource.is("", "bindings") => bind(app, call, resource).await,
+        "get" => get(app, call, resource).await,
+        "list" => list(app, call, resource).await,
+        "watch" => watch(app, call, resource).await,
+        "create" if info.name.is_empty() => create(app, call, resource).await,
+        "update" | "patch" | "delete" if info.name.is_empty() => Err(Status::method_not_allowed()),
+        "update" => update(app, call, resource, Part::Main).await,
+        "patch" => patch(app, call, resource, Part::Main).await,
+        "delete" => delete(app, call, resource).await,
+        "deletecollection" => delete_collection(app, call, resource).await,
+        _ => Err(Status::method_not_allowed()),
+    }
+}

@@ -1,0 +1,103 @@
+//! Get, list and watch.
+
+use std::sync::Arc;
+
+use http::Response;
+use skiff_resources::Resource;
+
+use super::exchange::{target, view};
+use crate::{
+    app::App,
+    redact,
+    registry::api_version_of,
+    request::{
+        Call,
+        accept::Format,
+        query::{ListOptions, parse_version},
+    },
+    response::{self, Answer, Body},
+    status::Status,
+    watch,
+};
+
+pub(super) async fn get(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
+    let (accepted, mut view) = view(&call, resource)?;
+    let at_least = parse_version(call.query.get("resourceVersion"))?;
+    let object = app.registry.get(&target(&call, resource), at_least).await?;
+    let value = || (*app.registry.parse(&object.entry).unwrap_or_default()).clone();
+    if let Some(node) = redact::restricted_node(&app.registry, &call, resource) {
+        view.redacted = value()["spec"]["nodeName"] != node;
+    }
+    let bytes = view.object(resource, &object.bytes, value, true);
+    let mut answer = Answer::new(200, bytes, accepted);
+    answer.warnings = stale(app, at_least);
+    Ok(answer.into_response(call.request.headers(), &call.query))
+}
+
+/// The warning of a read that took what is here although no leader can say whether it is the newest.
+fn stale(app: &App, at_least: Option<skiff_store::Revision>) -> Vec<String> {
+    let leader = app.registry.store().leadership().borrow().leader;
+    let may_be = at_least.is_some() && leader.is_none();
+    let text = "this server has no contact with a majority of the servers: what it shows may be out of date";
+    may_be.then(|| text.to_owned()).into_iter().collect()
+}
+
+/// Lists from this size on are sent piece by piece.
+const PIECES_FROM: usize = 256 << 10;
+
+pub(super) async fn list(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
+    let (accepted, mut view) = view(&call, resource)?;
+    let options = ListOptions::from_query(&call.query, false)?;
+    view.redacted = redact::applies(&app.registry, &call, resource, &options.field_selector);
+    let list = app
+        .registry
+        .list(resource, &call.info.namespace, &options)
+        .await?;
+    let mut warnings = stale(app, options.resource_version);
+    warnings.extend(list.warning());
+    let headers = call.request.headers();
+    if list.item_bytes() >= PIECES_FROM
+        && accepted.format == Format::Json
+        && view.is_plain()
+        && response::is_sent_as_it_is(headers, &call.query)
+    {
+        let (size, pieces) = list.into_pieces(&api_version_of(resource), &resource.kind);
+        return Ok(response::warned(response::pieces(size, pieces), &warnings));
+    }
+    let bytes = view.list(&app.registry, resource, list)?;
+    let mut answer = Answer::new(200, bytes, accepted);
+    answer.warnings = warnings;
+    Ok(answer.into_response(call.request.headers(), &call.query))
+}
+
+pub(super) async fn watch(app: &App, call: Call, resource: &Arc<Resource>) -> Result<Response<Body>, Status> {
+    let (accepted, mut view) = view(&call, resource)?;
+    if accepted.format == Format::Yaml {
+        return Err(Status::not_acceptable());
+    }
+    let mut options = ListOptions::from_query(&call.query, true)?;
+    // GET /…/{name}?watch=true is the old way to watch one object.
+    if !call.info.name.is_empty() {
+        options.field_selector = format!("metadata.name={}", call.info.name);
+    }
+    view.redacted = redact::applies(&app.registry, &call, resource, &options.field_selector);
+    let namespace = if resource.namespaced {
+        call.info.namespace.clone()
+    } else {
+        String::new()
+    };
+    let request = watch::Request {
+        resource: resource.clone(),
+        namespace,
+        options,
+        view,
+        protobuf: accepted.format == Format::Protobuf,
+        gzip: response::takes_gzip(call.request.headers()),
+    };
+    let content_type = match accepted.format {
+        Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
+        _ => "application/json",
+    };
+    let watch = watch::start(&app.registry, &app.watches, request, app.stop.clone()).await?;
+    Ok(response::stream(watch.pieces, content_type, watch.gzip))
+}

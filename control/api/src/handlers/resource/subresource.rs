@@ -1,0 +1,155 @@
+//! Subresources: status, scale, binding, eviction, token, and the streams to nodes.
+
+use std::sync::Arc;
+
+use http::{Method, Response};
+use skiff_resources::{Part, Resource};
+
+use super::{
+    exchange::{context, parse_as, patch_of, split},
+    read::get,
+    write::{patch, update},
+};
+use crate::{
+    app::App,
+    handlers::{review, stream},
+    registry::{self, Binding, DeleteOptions, Target},
+    request::Call,
+    response::{Answer, Body},
+    status::{Status, success},
+};
+
+pub(super) async fn subresource(
+    app: &Arc<App>,
+    call: Call,
+    resource: &Resource,
+) -> Result<Response<Body>, Status> {
+    let info = &call.info;
+    let name = info.subresource.as_str();
+    if stream::is_stream(resource, name) {
+        return stream::answer(app, call, resource).await;
+    }
+    let row = resource
+        .subresources
+        .iter()
+        .find(|s| s.name == name)
+        .ok_or_else(Status::no_such_path)?;
+    if !row.verbs.contains(&info.verb) {
+        return Err(Status::method_not_allowed());
+    }
+    match (name, info.verb) {
+        ("scale", _) => scale(app, call, resource).await,
+        ("binding", "create") => bind(app, call, resource).await,
+        ("eviction", "create") => evict(app, call, resource).await,
+        ("token", "create") => token(app, call, resource).await,
+        (_, "get") => get(app, call, resource).await,
+        ("status", "update") => update(app, call, resource, Part::Status).await,
+        ("status", "patch") => patch(app, call, resource, Part::Status).await,
+        (_, "update") => update(app, call, resource, Part::Other(row.name)).await,
+        (_, "patch") => patch(app, call, resource, Part::Other(row.name)).await,
+        _ => Err(Status::method_not_allowed()),
+    }
+}
+
+async fn scale(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
+    let ctx = context(&call)?;
+    let method = call.request.method().clone();
+    let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
+    let (parts, bytes) = split(call, resource).await?;
+    let target = Target {
+        resource,
+        namespace: &namespace,
+        name: &name,
+    };
+    let scale = match method {
+        Method::GET | Method::HEAD => app.registry.get_scale(&target).await?,
+        Method::PUT => {
+            let scale = parse_as("autoscaling/v1", "Scale", &parts.headers, &bytes)?;
+            app.registry.update_scale(&ctx, &target, &scale).await?
+        }
+        _ => {
+            let patch = patch_of(&parts.headers, &parts.query, bytes)?;
+            app.registry.patch_scale(&ctx, &target, &patch).await?
+        }
+    };
+    Ok(Answer::new(200, scale.to_string(), parts.accepted).into_response(&parts.headers, &parts.query))
+}
+
+pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
+    let ctx = context(&call)?;
+    let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
+    let (parts, bytes) = split(call, resource).await?;
+    let object = parse_as("v1", "Binding", &parts.headers, &bytes)?;
+    // The old way, without the pod in the URL, has its name in the body alone.
+    let pod = registry::meta::name(&object);
+    if !name.is_empty() && pod != name {
+        return Err(Status::bad_request(
+            "name in URL does not match name in Binding object",
+        ));
+    }
+    let kind = registry::meta::text(&object, &["target", "kind"]);
+    let node = registry::meta::text(&object, &["target", "name"]);
+    let mut wrong = Vec::new();
+    if !matches!(kind, "" | "Node") {
+        wrong.push(format!(
+            "target.kind: Unsupported value: \"{kind}\": supported values: \"Node\", \"<empty>\""
+        ));
+    }
+    if node.is_empty() {
+        wrong.push("target.name: Required value".to_owned());
+    }
+    match wrong.as_slice() {
+        [] => {}
+        [one] => return Err(Status::bad_request(one)),
+        several => return Err(Status::bad_request(format!("[{}]", several.join(", ")))),
+    }
+    let binding = Binding {
+        namespace,
+        name: pod.to_owned(),
+        uid: registry::meta::uid(&object).to_owned(),
+        node: node.to_owned(),
+    };
+    app.registry.bind(&ctx, &binding, &object).await?;
+    Ok(Answer::new(201, success(201, None).to_string(), parts.accepted)
+        .into_response(&parts.headers, &parts.query))
+}
+
+async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
+    let mut ctx = context(&call)?;
+    let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
+    let (parts, bytes) = split(call, resource).await?;
+    let object = parse_as("policy/v1", "Eviction", &parts.headers, &bytes)?;
+    let given = registry::meta::name(&object);
+    if !given.is_empty() && given != name {
+        return Err(Status::bad_request(
+            "name in URL does not match name in Eviction object",
+        ));
+    }
+    let options = &object["deleteOptions"];
+    ctx.dry_run |= options["dryRun"]
+        .as_array()
+        .is_some_and(|d| d.iter().any(|v| v == "All"));
+    let options = DeleteOptions::from_value(options)?;
+    let target = Target {
+        resource,
+        namespace: &namespace,
+        name: &name,
+    };
+    app.registry.evict(&ctx, &target, &options).await?;
+    Ok(Answer::new(201, success(201, None).to_string(), parts.accepted)
+        .into_response(&parts.headers, &parts.query))
+}
+
+async fn token(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
+    let user = call.user.clone();
+    let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
+    let (parts, bytes) = split(call, resource).await?;
+    let object = parse_as("authentication.k8s.io/v1", "TokenRequest", &parts.headers, &bytes)?;
+    let target = Target {
+        resource,
+        namespace: &namespace,
+        name: &name,
+    };
+    let value = review::token::request(&app.registry, &user, &target, object)?;
+    Ok(Answer::new(201, value.to_string(), parts.accepted).into_response(&parts.headers, &parts.query))
+}

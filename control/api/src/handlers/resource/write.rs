@@ -1,0 +1,162 @@
+//! Create, update, patch and delete, and the reviews that look like a create.
+
+use http::Response;
+use skiff_resources::{Part, Resource};
+
+use super::exchange::{Parts, context, parse, parse_as, patch_of, split, target, written};
+use crate::{
+    app::App,
+    handlers::review,
+    registry::{DeleteOptions, Target},
+    request::{Call, accept::Accepted, query::ListOptions},
+    response::{Answer, Body},
+    status::Status,
+};
+
+pub(super) async fn create(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
+    let ctx = context(&call)?;
+    let namespace = if resource.namespaced {
+        call.info.namespace.clone()
+    } else {
+        String::new()
+    };
+    let (parts, bytes) = split(call, resource).await?;
+    let (object, warnings) = parse(&ctx, resource, &parts.headers, &bytes)?;
+    drop(bytes);
+    let done = app.registry.create(&ctx, resource, &namespace, object).await?;
+    Ok(written(&parts, resource, done, warnings))
+}
+
+pub(super) async fn update(
+    app: &App,
+    call: Call,
+    resource: &Resource,
+    part: Part,
+) -> Result<Response<Body>, Status> {
+    let ctx = context(&call)?;
+    let (namespace, name) = (
+        target(&call, resource).namespace.to_owned(),
+        call.info.name.clone(),
+    );
+    let (parts, bytes) = split(call, resource).await?;
+    let (object, warnings) = parse(&ctx, resource, &parts.headers, &bytes)?;
+    drop(bytes);
+    let target = Target {
+        resource,
+        namespace: &namespace,
+        name: &name,
+    };
+    let done = app.registry.update(&ctx, &target, part, object).await?;
+    Ok(written(&parts, resource, done, warnings))
+}
+
+pub(super) async fn patch(
+    app: &App,
+    call: Call,
+    resource: &Resource,
+    part: Part,
+) -> Result<Response<Body>, Status> {
+    let ctx = context(&call)?;
+    let (namespace, name) = (
+        target(&call, resource).namespace.to_owned(),
+        call.info.name.clone(),
+    );
+    let (parts, bytes) = split(call, resource).await?;
+    let patch = patch_of(&parts.headers, &parts.query, bytes)?;
+    let target = Target {
+        resource,
+        namespace: &namespace,
+        name: &name,
+    };
+    let done = app.registry.patch(&ctx, &target, part, &patch).await?;
+    Ok(written(&parts, resource, done, Vec::new()))
+}
+
+/// The options of a delete: the body, with query parameters filling in.
+fn delete_options(parts: &Parts, bytes: &[u8]) -> Result<(DeleteOptions, bool), Status> {
+    let mut value = parse_as("v1", "DeleteOptions", &parts.headers, bytes)?;
+    if let Some(seconds) = parts.query.number::<i64>("gracePeriodSeconds")? {
+        value["gracePeriodSeconds"] = seconds.into();
+    }
+    if let Some(policy) = parts.query.get("propagationPolicy") {
+        value["propagationPolicy"] = policy.into();
+    }
+    if let Some(orphan) = parts.query.choice("orphanDependents") {
+        value["orphanDependents"] = orphan.into();
+    }
+    let dry = value["dryRun"]
+        .as_array()
+        .is_some_and(|d| d.iter().any(|v| v == "All"));
+    Ok((DeleteOptions::from_value(&value)?, dry))
+}
+
+pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
+    let mut ctx = context(&call)?;
+    let (namespace, name) = (
+        target(&call, resource).namespace.to_owned(),
+        call.info.name.clone(),
+    );
+    let (parts, bytes) = split(call, resource).await?;
+    let (options, dry) = delete_options(&parts, &bytes)?;
+    ctx.dry_run |= dry;
+    let target = Target {
+        resource,
+        namespace: &namespace,
+        name: &name,
+    };
+    let deleted = app.registry.delete(&ctx, &target, &options).await?;
+    // As Kubernetes does for those who ask in the old way, and for no others.
+    let code = if options.asks_dependents_deleted && !deleted.gone {
+        202
+    } else {
+        200
+    };
+    let answer = Answer::new(
+        code,
+        deleted.bytes,
+        Accepted {
+            format: parts.accepted.format,
+            ..Accepted::default()
+        },
+    );
+    Ok(answer.into_response(&parts.headers, &parts.query))
+}
+
+pub(super) async fn delete_collection(
+    app: &App,
+    call: Call,
+    resource: &Resource,
+) -> Result<Response<Body>, Status> {
+    let mut ctx = context(&call)?;
+    let list = ListOptions::from_query(&call.query, false)?;
+    let namespace = if resource.namespaced {
+        call.info.namespace.clone()
+    } else {
+        String::new()
+    };
+    let (parts, bytes) = split(call, resource).await?;
+    let (options, dry) = delete_options(&parts, &bytes)?;
+    ctx.dry_run |= dry;
+    let (bytes, warning) = app
+        .registry
+        .delete_collection(&ctx, resource, &namespace, &list, &options)
+        .await?;
+    let mut answer = Answer::new(200, bytes, parts.accepted);
+    answer.warnings.extend(warning);
+    Ok(answer.into_response(&parts.headers, &parts.query))
+}
+
+pub(super) async fn review_answer(
+    app: &App,
+    call: Call,
+    resource: &Resource,
+) -> Result<Response<Body>, Status> {
+    let ctx = context(&call)?;
+    let namespace = call.info.namespace.clone();
+    let (parts, bytes) = split(call, resource).await?;
+    let (object, warnings) = parse(&ctx, resource, &parts.headers, &bytes)?;
+    let value = review::answer(app, &ctx.user, resource, &namespace, object).await?;
+    let mut answer = Answer::new(201, value.to_string(), parts.accepted);
+    answer.warnings = warnings;
+    Ok(answer.into_response(&parts.headers, &parts.query))
+}

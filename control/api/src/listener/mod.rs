@@ -1,0 +1,172 @@
+//! The listener: accepts connections, does the TLS handshake, and passes each HTTP request to the filters.
+
+pub(crate) mod shards;
+pub(crate) mod timeouts;
+
+use std::{
+    io,
+    net::SocketAddr,
+    os::fd::{AsFd as _, AsRawFd as _},
+    sync::Arc,
+    time::Duration,
+};
+
+use hyper::service::service_fn;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+};
+use rustix::process::{Resource, getrlimit};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_util::task::TaskTracker;
+
+use timeouts::{Activity, Hold};
+
+use crate::{
+    app::App,
+    filters::{self, Peer},
+};
+
+/// Clients and members that vanish without a word (no power, no network) are found out within a minute and their connections
+/// ended: who only reads would keep one for ever.
+const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
+    .with_time(Duration::from_secs(30))
+    .with_interval(Duration::from_secs(10))
+    .with_retries(3);
+/// What a connection of HTTP/1 holds at most of what its client does not read; the head of a request must fit too. Of a watch it is mostly
+/// shared with others.
+const HTTP1_BUFFER: usize = 128 << 10;
+/// What is encrypted already is this client's alone. Half of it costs a tenth more processor time where much is sent, and more saves nothing.
+const TLS_BUFFER: usize = 64 << 10;
+/// Pause after an accept that failed, or found too few descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Descriptors that are left to the store, which can't write without one for its next file, and to what this server asks of others.
+const SPARE: u64 = 64;
+
+/// Serves the connections of a listener until the server stops.
+pub(crate) async fn accept(listener: TcpListener, acceptor: TlsAcceptor, app: Arc<App>, tasks: TaskTracker) {
+    let stop = app.stop.clone();
+    loop {
+        let accepted = tokio::select! {
+            () = stop.cancelled() => return,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
+            Ok((stream, peer)) if is_spare(&stream) => {
+                drop(stream);
+                tracing::warn!(%peer, "too few descriptors are left: a connection is refused (ulimit -Hn)");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+            Ok((stream, peer)) => {
+                let connection = connection(stream, peer, acceptor.clone(), app.clone());
+                app.shards.serve(tasks.track_future(connection));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "accept failed");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Whether a connection has one of the last descriptors: the kernel gives out the lowest that is free.
+fn is_spare(stream: &std::net::TcpStream) -> bool {
+    let number = u64::try_from(stream.as_raw_fd()).unwrap_or_default();
+    let limit = getrlimit(Resource::Nofile).current;
+    limit.is_some_and(|limit| number + SPARE >= limit)
+}
+
+async fn connection(stream: std::net::TcpStream, peer: SocketAddr, acceptor: TlsAcceptor, app: Arc<App>) {
+    let mut tls = match handshake(stream, &acceptor, app.timeouts.handshake).await {
+        Ok(tls) => Box::new(tls),
+        Err(error) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
+    };
+    let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let remote = Arc::new(Peer::of(certificate, peer));
+    if remote.member(&app).is_none() {
+        return serve(tls, remote, app).await;
+    }
+    // Raft's messages are read by tasks of the shared runtime, and are not to wait behind clients.
+    let same = app.clone();
+    let moved = async move {
+        if let Err(error) = register_here(tls.get_mut().0) {
+            tracing::debug!(%peer, %error, "a member's connection is polled among those of clients");
+        }
+        serve(tls, remote, same).await;
+    };
+    app.shards.aside(Box::pin(moved)).await;
+}
+
+async fn handshake(
+    stream: std::net::TcpStream,
+    acceptor: &TlsAcceptor,
+    timeout: Duration,
+) -> io::Result<TlsStream<TcpStream>> {
+    let stream = TcpStream::from_std(stream)?;
+    let _ = stream.set_nodelay(true);
+    let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+    let handshake = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(TLS_BUFFER)));
+    tokio::time::timeout(timeout, handshake).await?
+}
+
+/// Has the caller's runtime poll a socket, instead of the one that did so far.
+fn register_here(stream: &mut TcpStream) -> io::Result<()> {
+    *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+    Ok(())
+}
+
+/// Answers the requests of a connection until it ends.
+async fn serve(tls: Box<TlsStream<TcpStream>>, remote: Arc<Peer>, app: Arc<App>) {
+    let peer = remote.address;
+    let stop = app.stop.clone();
+    let (revoking, key) = (app.clone(), remote.clone());
+    let (timeouts, activity) = (app.timeouts, Activity::new());
+    let requests = activity.clone();
+    let service = service_fn(move |request| {
+        let (app, remote) = (app.clone(), remote.clone());
+        let mut hold = Hold::new(requests.clone());
+        async move {
+            // On its own: the room for it would stay with the connection, which a watch keeps for hours.
+            let answer = Box::pin(filters::handle(app, request, &remote, &mut hold)).await;
+            Ok::<_, std::convert::Infallible>(answer.map(|body| hold.until_end_of(body)))
+        }
+    });
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .max_buf_size(HTTP1_BUFFER)
+        .header_read_timeout(timeouts.request_head);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(250)
+        .keep_alive_interval(Duration::from_secs(30));
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(tls), service);
+    let mut connection = std::pin::pin!(connection);
+    let mut is_closing = false;
+    let ended = loop {
+        let period = if is_closing {
+            timeouts.linger
+        } else {
+            timeouts.idle
+        };
+        tokio::select! {
+            ended = &mut connection => break ended,
+            // Watches that go on would tell more to whoever may know nothing any more.
+            () = revoking.revoked(key.certificate()) => return,
+            () = stop.cancelled(), if !is_closing => {}
+            () = activity.idle_for(period) => {
+                if is_closing {
+                    return tracing::debug!(%peer, "closed an idle connection");
+                }
+            }
+        }
+        connection.as_mut().graceful_shutdown();
+        is_closing = true;
+    };
+    if let Err(error) = ended {
+        tracing::trace!(%peer, %error, "connection ended");
+    }
+}

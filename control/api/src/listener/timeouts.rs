@@ -1,0 +1,159 @@
+//! How long a client may keep a connection without using it.
+//!
+//! A connection has one deadline. It is suspended while an authorized request of a known user is open, and starts again
+//! when the last one ends. Nothing else moves it: not bytes, not pings, not anonymous or refused requests.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+use crate::response::Body;
+
+/// Timeouts of client connections. None of them limits a watch, a followed log or an upgraded stream.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// For the TLS handshake. Default: 10 s.
+    pub handshake: Duration,
+    /// For the head of an HTTP/1 request. Default: 30 s.
+    pub request_head: Duration,
+    /// For the whole body of a request, unless it is proxied; then the answer is 408. Default: 60 s.
+    pub request_body: Duration,
+    /// A connection without an authenticated request for this long takes no more requests. Default: 60 s.
+    pub idle: Duration,
+    /// After `idle`, the time left to finish requests and read responses. Default: 30 s.
+    pub linger: Duration,
+}
+
+impl Default for Timeouts {
+    fn default() -> Self {
+        Self {
+            handshake: Duration::from_secs(10),
+            request_head: Duration::from_secs(30),
+            request_body: Duration::from_secs(60),
+            idle: Duration::from_secs(60),
+            linger: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The authenticated use of one connection.
+pub(crate) struct Activity(Mutex<State>);
+
+struct State {
+    open: usize,
+    idle_since: Instant,
+}
+
+impl Activity {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::new(State {
+            open: 0,
+            idle_since: Instant::now(),
+        })))
+    }
+
+    /// Returns once no request has been open for `period`, counted from this call at the earliest.
+    pub(crate) async fn idle_for(&self, period: Duration) {
+        let mut deadline = Instant::now() + period;
+        loop {
+            // Polled rather than notified: a request then costs no wakeup.
+            sleep_until(deadline).await;
+            let (state, now) = (self.0.lock(), Instant::now());
+            deadline = if state.open > 0 { now } else { state.idle_since } + period;
+            if state.open == 0 && deadline <= now {
+                return;
+            }
+        }
+    }
+}
+
+/// One request's claim on its connection. It counts from [`Hold::engage`] until it is dropped.
+pub(crate) struct Hold {
+    activity: Arc<Activity>,
+    engaged: bool,
+}
+
+impl Hold {
+    pub(crate) fn new(activity: Arc<Activity>) -> Self {
+        Self {
+            activity,
+            engaged: false,
+        }
+    }
+
+    pub(crate) fn engage(&mut self) {
+        if !std::mem::replace(&mut self.engaged, true) {
+            self.activity.0.lock().open += 1;
+        }
+    }
+
+    /// Keeps the claim until the response body ends.
+    pub(crate) fn until_end_of(self, body: Body) -> HeldBody {
+        HeldBody { body, _hold: self }
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        if self.engaged {
+            let mut state = self.activity.0.lock();
+            state.open -= 1;
+            state.idle_since = Instant::now();
+        }
+    }
+}
+
+/// A response body with its request's [`Hold`].
+pub(crate) struct HeldBody {
+    body: Body,
+    _hold: Hold,
+}
+
+impl http_body::Body for HeldBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        Pin::new(&mut self.get_mut().body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_deadline_runs_from_the_end_of_the_last_engaged_request() {
+        let (activity, start) = (Activity::new(), Instant::now());
+        let _anonymous = Hold::new(activity.clone());
+        let mut watch = Hold::new(activity.clone());
+        watch.engage();
+        let request = async move {
+            sleep(Duration::from_secs(250)).await;
+            drop(watch);
+        };
+        tokio::join!(request, activity.idle_for(Duration::from_secs(60)));
+        assert_eq!(start.elapsed().as_secs(), 310);
+    }
+}

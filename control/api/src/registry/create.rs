@@ -1,0 +1,180 @@
+//! Create: from a client's object to a transaction.
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+use skiff_resources::{FieldError, Resource, names};
+use skiff_store::{Compare, Op, Txn};
+
+use super::{
+    Registry, RequestContext, Written,
+    allocate::{Allocation, is_service},
+    commit::RETRIES,
+    identity::{fill_namespace, to_storage},
+    key,
+    managed::{Tracking, track},
+    meta,
+};
+use crate::{
+    admission::{self, Attributes},
+    status::Status,
+};
+
+/// Generated names that are tried before giving up.
+const NAME_TRIES: usize = 8;
+
+impl Registry {
+    /// Creates an object in a namespace (empty for cluster scope).
+    ///
+    /// # Errors
+    /// 409 `AlreadyExists`, 422 with field errors, 403 from admission, 404 when the namespace is missing.
+    pub async fn create(
+        &self,
+        ctx: &RequestContext,
+        resource: &Resource,
+        namespace: &str,
+        object: Value,
+    ) -> Result<Written, Status> {
+        self.create_tracked(ctx, resource, namespace, object, Tracking::Needed)
+            .await
+    }
+
+    pub(super) async fn create_tracked(
+        &self,
+        ctx: &RequestContext,
+        resource: &Resource,
+        namespace: &str,
+        mut object: Value,
+        tracking: Tracking,
+    ) -> Result<Written, Status> {
+        stamp(resource, namespace, &mut object)?;
+        let strategy = &resource.strategy;
+        strategy.default(&mut object);
+        let attributes = Attributes::create(self, ctx, resource);
+        admission::mutate(&attributes, &mut object).await?;
+        // The name is generated only now, as in Kubernetes: mutating admission sees the prefix alone.
+        let prefix = meta::name(&object)
+            .is_empty()
+            .then(|| meta::text(&object, &["metadata", "generateName"]).to_owned());
+        for _ in 0..prefix.as_ref().map_or(1, |_| NAME_TRIES) {
+            if let Some(prefix) = &prefix {
+                meta::metadata(&mut object).insert("name".into(), json!(names::generate(prefix)));
+            }
+            strategy.prepare_create(&mut object);
+            let errors = strategy.validate(&object);
+            if !errors.is_empty() {
+                return Err(Status::invalid(resource, meta::name(&object), &errors));
+            }
+            let mut warnings = strategy.warnings(&object);
+            warnings.extend(admission::validate(&attributes, &object).await?);
+            if tracking == Tracking::Needed {
+                track(ctx, resource, "", None, &mut object)?;
+            }
+            if let Some(written) = self.insert(&attributes, &mut object, warnings).await? {
+                return Ok(written);
+            }
+        }
+        Err(Status::already_exists(resource, meta::name(&object)))
+    }
+
+    /// Stores an admitted object, and takes it out of `object`. Returns `None` if its name is in use.
+    async fn insert(
+        &self,
+        attributes: &Attributes<'_>,
+        object: &mut Value,
+        warnings: Vec<String>,
+    ) -> Result<Option<Written>, Status> {
+        let resource = attributes.resource;
+        let object_key = key(resource, meta::namespace(object), meta::name(object));
+        let mut retries = RETRIES;
+        loop {
+            let planned = self.retry_if_stale(|| self.plan_create(attributes, &object_key, object));
+            let (txn, allocated) = planned.await?;
+            if attributes.ctx.dry_run {
+                return Ok(Some(Written::dry(
+                    resource,
+                    allocated.as_ref().unwrap_or(object),
+                    true,
+                    warnings,
+                )));
+            }
+            match self.store().commit(txn).await {
+                Ok(committed) => {
+                    let entry = committed.entries.into_iter().next().flatten();
+                    let stored = allocated.unwrap_or_else(|| object.take());
+                    return Written::stored(self, resource, entry, stored, true, warnings).map(Some);
+                }
+                Err(skiff_store::Error::Conflict { key, .. }) if key == object_key => return Ok(None),
+                // The namespace changed, or an address was taken in between.
+                Err(skiff_store::Error::Conflict { .. }) if retries > 0 => retries -= 1,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// The transaction of a create and, for a Service, the object with its addresses and ports.
+    fn plan_create(
+        &self,
+        attributes: &Attributes<'_>,
+        object_key: &Bytes,
+        object: &Value,
+    ) -> Result<(Txn, Option<Value>), Status> {
+        let (resource, name) = (attributes.resource, meta::name(object));
+        let guard = admission::namespace::guard(self, resource, meta::namespace(object), name)?;
+        let mut allocation = Allocation::default();
+        let mut allocated = is_service(resource).then(|| object.clone());
+        if let Some(service) = &mut allocated {
+            self.allocate(resource, None, service, &mut allocation)?;
+        }
+        let value = self
+            .codec()
+            .encode(resource, object_key, allocated.as_ref().unwrap_or(object))?;
+        if attributes.ctx.dry_run && self.store().get(object_key).is_some() {
+            return Err(Status::already_exists(resource, name));
+        }
+        let mut txn = Txn {
+            compare: vec![Compare::Absent(object_key.clone())],
+            ops: vec![Op::Put(object_key.clone(), value)],
+        };
+        txn.compare.extend(guard);
+        allocation.into_txn(&mut txn);
+        Ok((txn, allocated))
+    }
+}
+
+/// Gives a new object its namespace, uid and creation time, and drops the metadata that only the server sets.
+fn stamp(resource: &Resource, namespace: &str, object: &mut Value) -> Result<(), Status> {
+    to_storage(resource, object)?;
+    fill_namespace(resource, namespace, object)?;
+    let now = meta::now();
+    let metadata = meta::metadata(object);
+    if metadata
+        .get("resourceVersion")
+        .and_then(Value::as_str)
+        .is_some_and(|v| !v.is_empty())
+    {
+        return Err(Status::bad_request(
+            "resourceVersion should not be set on objects to be created",
+        ));
+    }
+    for field in [
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+        "resourceVersion",
+    ] {
+        metadata.remove(field);
+    }
+    meta::omit_empty(metadata);
+    metadata.insert("uid".into(), json!(meta::new_uid()));
+    metadata.insert("creationTimestamp".into(), json!(meta::rfc3339(now)));
+    let text = |field| metadata.get(field).and_then(Value::as_str).unwrap_or_default();
+    if text("name").is_empty() && text("generateName").is_empty() {
+        let error = FieldError {
+            reason: "FieldValueRequired",
+            field: "metadata.name".into(),
+            message: "Required value: name or generateName is required".into(),
+        };
+        return Err(Status::invalid(resource, "", &[error]));
+    }
+    Ok(())
+}

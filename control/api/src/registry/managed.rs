@@ -1,0 +1,96 @@
+//! Managed fields of writes other than server-side apply.
+
+use serde_json::Value;
+use skiff_resources::Resource;
+use skiff_schema::Writer;
+
+use crate::{request::RequestContext, status::Status, storage::meta};
+
+/// Whether managed fields are still to be brought up to date, or the patch has done it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tracking {
+    /// To be done.
+    Needed,
+    /// To be done, under the name of a sub-resource that changes the object itself.
+    Under(&'static str),
+    /// Server-side apply has done it.
+    Done,
+}
+
+/// Records in `metadata.managedFields` which fields this write has set.
+pub(super) fn track(
+    ctx: &RequestContext,
+    resource: &Resource,
+    subresource: &str,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> Result<(), Status> {
+    let api_version = meta::text(new, &["apiVersion"]).to_owned();
+    let Some(ty) = resource.schema.ty() else {
+        return Ok(());
+    };
+    let time = match old {
+        Some(_) => meta::rfc3339(meta::now()),
+        None => meta::text(new, &["metadata", "creationTimestamp"]).to_owned(),
+    };
+    let writer = Writer {
+        manager: ctx.manager(),
+        subresource,
+        api_version: &api_version,
+        time: &time,
+    };
+    skiff_schema::track(old, new, ty, &writer).map_err(Status::patch)
+}
+
+/// Whether an update changed nothing: the times of managed fields don't count (Kubernetes, `SkipNonApplied`).
+pub(super) fn is_same(old: &Value, new: &Value) -> bool {
+    let (Some(a), Some(b)) = (old.as_object(), new.as_object()) else {
+        return false;
+    };
+    a.len() == b.len()
+        && a.iter().all(|(key, value)| match b.get(key) {
+            Some(other) if key == "metadata" => is_same_metadata(value, other),
+            Some(other) => value == other,
+            None => false,
+        })
+}
+
+fn is_same_metadata(old: &Value, new: &Value) -> bool {
+    let (Some(a), Some(b)) = (old.as_object(), new.as_object()) else {
+        return false;
+    };
+    a.len() == b.len()
+        && a.iter().all(|(key, value)| match b.get(key) {
+            Some(other) if key == "managedFields" => is_same_managers(value, other),
+            Some(other) => value == other,
+            None => false,
+        })
+}
+
+fn is_same_managers(old: &Value, new: &Value) -> bool {
+    let (Some(a), Some(b)) = (old.as_array(), new.as_array()) else {
+        return old == new;
+    };
+    let fields = ["manager", "operation", "subresource", "apiVersion", "fieldsV1"];
+    a.len() == b.len()
+        && a.iter()
+            .zip(b)
+            .all(|(x, y)| fields.iter().all(|f| x.get(f) == y.get(f)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_time_of_managed_fields_is_no_change() {
+        let old = json!({"metadata": {"name": "a", "managedFields": [{"manager": "m", "time": "1", "fieldsV1": {}}]}});
+        let mut new = old.clone();
+        new["metadata"]["managedFields"][0]["time"] = json!("2");
+        assert!(is_same(&old, &new));
+        new["metadata"]["labels"] = json!({});
+        assert!(!is_same(&old, &new));
+    }
+}

@@ -1,0 +1,279 @@
+//! Update: from a stored object and a change to a transaction.
+
+use std::{collections::HashSet, sync::Arc};
+
+use serde_json::{Value, json};
+use skiff_resources::{FieldError, Part};
+use skiff_store::{Compare, Entry, Op, Txn};
+
+use super::{
+    Preconditions, Registry, RequestContext, Target, Written,
+    allocate::Allocation,
+    commit::{Attempts, Outcome, Plan, is_to_be_removed},
+    identity::{check_identity, check_uid, fill_namespace, to_storage},
+    managed::{Tracking, is_same, track},
+    meta,
+};
+use crate::{
+    admission::{self, Attributes},
+    status::Status,
+};
+
+/// The fixed parameters of one update, across its attempts.
+struct Update<'a> {
+    ctx: &'a RequestContext,
+    target: &'a Target<'a>,
+    part: Part,
+    tracking: Tracking,
+    preconditions: &'a Preconditions,
+}
+
+impl Registry {
+    /// Replaces an object (or one part of it). `object.metadata.resourceVersion`, where given, is a precondition.
+    ///
+    /// # Errors
+    /// 404, 409 `Conflict`, 422, 403.
+    pub async fn update(
+        &self,
+        ctx: &RequestContext,
+        target: &Target<'_>,
+        part: Part,
+        object: Value,
+    ) -> Result<Written, Status> {
+        let resource = target.resource;
+        check_identity(target, &object)?;
+        let version = meta::text(&object, &["metadata", "resourceVersion"]);
+        let uid = meta::uid(&object).to_owned();
+        let is_to_be_made = || {
+            part == Part::Main && resource.rules.create_on_update && self.store().get(&target.key()).is_none()
+        };
+        if is_to_be_made() {
+            self.fresh(None).await?;
+        }
+        if is_to_be_made() {
+            self.check_may_create(&ctx.user, target)?;
+            check_uid(target, &uid, None)?;
+            if !version.is_empty() && version != "0" {
+                return Err(Status::conflict(
+                    resource,
+                    target.name,
+                    "StorageError: invalid object, Code: 4, AdditionalErrorMsg: Precondition failed: the object does not exist",
+                ));
+            }
+            let mut object = object;
+            meta::metadata(&mut object).insert("name".into(), json!(target.name));
+            meta::metadata(&mut object).remove("resourceVersion");
+            return self.create(ctx, resource, target.namespace, object).await;
+        }
+        if version.is_empty() && resource.rules.update_needs_version {
+            let error = FieldError {
+                reason: "FieldValueInvalid",
+                field: "metadata.resourceVersion".into(),
+                message: "Invalid value: 0: must be specified for an update".into(),
+            };
+            return Err(Status::invalid(resource, target.name, &[error]));
+        }
+        let again = version.is_empty() || !self.store().is_alone();
+        let mut object = object;
+        to_storage(resource, &mut object)?;
+        let mut object = Some(object);
+        self.modify(
+            ctx,
+            target,
+            part,
+            Tracking::Needed,
+            &Preconditions::default(),
+            |old| {
+                check_uid(target, &uid, Some(old))?;
+                // A second try, which needs its own copy, happens only for updates without a revision and where others may have written.
+                let next = if again { object.clone() } else { object.take() };
+                next.ok_or_else(|| Status::modified(resource, target.name))
+            },
+        )
+        .await
+    }
+
+    /// Reads, changes and writes until nobody else was faster.
+    pub(super) async fn modify(
+        &self,
+        ctx: &RequestContext,
+        target: &Target<'_>,
+        part: Part,
+        tracking: Tracking,
+        preconditions: &Preconditions,
+        mut change: impl FnMut(&Arc<Value>) -> Result<Value, Status>,
+    ) -> Result<Written, Status> {
+        let update = Update {
+            ctx,
+            target,
+            part,
+            tracking,
+            preconditions,
+        };
+        let mut attempts = Attempts::new(self, target);
+        loop {
+            let plan = self.plan_update(&update, attempts.entry(), &mut change).await;
+            match attempts.commit(plan).await? {
+                None => {}
+                Some(Outcome::Nothing(written)) => return Ok(written),
+                Some(Outcome::Written(committed, (new, warnings))) => {
+                    let entry = committed.entries.into_iter().next().flatten();
+                    return Written::stored(self, target.resource, entry, new, false, warnings);
+                }
+            }
+        }
+    }
+
+    /// Applies the change to the object as this member has it.
+    async fn plan_update(
+        &self,
+        update: &Update<'_>,
+        entry: Result<Entry, Status>,
+        change: &mut impl FnMut(&Arc<Value>) -> Result<Value, Status>,
+    ) -> Result<Plan<Written, (Value, Vec<String>)>, Status> {
+        let (entry, resource) = (entry?, update.target.resource);
+        let old = self.parse(&entry)?;
+        update
+            .preconditions
+            .check(update.target, &old, entry.mod_revision)?;
+        let mut new = change(&old)?;
+        check_metadata(update.target, &old, &entry, &mut new)?;
+        let warnings = self.admit_update(update, &old, &mut new).await?;
+        let allocate = || {
+            let mut allocation = Allocation::default();
+            self.allocate(resource, Some(&old), &mut new, &mut allocation)?;
+            Ok(allocation)
+        };
+        let mut allocation = self.retry_if_stale(allocate).await?;
+        if is_same(&old, &new) {
+            return Ok(Plan::Nothing(Written {
+                bytes: self.codec().bytes(resource, &entry, entry.mod_revision)?,
+                value: old,
+                created: false,
+                warnings,
+            }));
+        }
+        let value = self.codec().encode(resource, &entry.key, &new)?;
+        if update.ctx.dry_run {
+            return Ok(Plan::Nothing(Written::dry(resource, &new, false, warnings)));
+        }
+        let mut txn = Txn {
+            compare: vec![Compare::At(entry.key.clone(), entry.mod_revision)],
+            ops: Vec::new(),
+        };
+        if is_to_be_removed(resource, &new) {
+            self.release(resource, &new, &mut allocation);
+            txn.ops.push(Op::Delete(entry.key, Some(value)));
+        } else {
+            txn.ops.push(Op::Put(entry.key, value));
+        }
+        allocation.into_txn(&mut txn);
+        Ok(Plan::Write(txn, (new, warnings)))
+    }
+
+    /// Runs defaults, admission, the strategy and field tracking over a changed object. Returns the warnings.
+    async fn admit_update(
+        &self,
+        update: &Update<'_>,
+        old: &Value,
+        new: &mut Value,
+    ) -> Result<Vec<String>, Status> {
+        let Update {
+            ctx, target, part, ..
+        } = *update;
+        let resource = target.resource;
+        let strategy = &resource.strategy;
+        strategy.default(new);
+        let attributes = Attributes::update(self, ctx, resource, part, old);
+        admission::mutate(&attributes, new).await?;
+        strategy.prepare_update(part, new, old);
+        let errors = strategy.validate_update(part, new, old);
+        if !errors.is_empty() {
+            return Err(Status::invalid(resource, target.name, &errors));
+        }
+        let mut warnings = strategy.warnings(new);
+        warnings.extend(admission::validate(&attributes, new).await?);
+        match update.tracking {
+            Tracking::Needed => track(ctx, resource, part.name(), Some(old), new)?,
+            Tracking::Under(subresource) => track(ctx, resource, subresource, Some(old), new)?,
+            Tracking::Done => {}
+        }
+        Ok(warnings)
+    }
+}
+
+/// Checks the name, resourceVersion, uid and finalizers of a changed object, and restores the metadata that no update may change.
+fn check_metadata(target: &Target<'_>, old: &Value, entry: &Entry, new: &mut Value) -> Result<(), Status> {
+    let resource = target.resource;
+    fill_namespace(resource, target.namespace, new)?;
+    check_identity(target, new)?;
+    let version = meta::text(new, &["metadata", "resourceVersion"]);
+    if !matches!(version, "" | "0") && version != entry.mod_revision.to_string() {
+        if version.parse::<u64>().is_err() {
+            let error = FieldError {
+                reason: "FieldValueInvalid",
+                field: "metadata.resourceVersion".into(),
+                message: format!("Invalid value: \"{version}\": must be a number"),
+            };
+            return Err(Status::invalid(resource, target.name, &[error]));
+        }
+        return Err(Status::modified(resource, target.name));
+    }
+    let uid = meta::uid(new);
+    if !uid.is_empty() && uid != meta::uid(old) {
+        // A patch: what a PUT says has been looked at.
+        let error = FieldError {
+            reason: "FieldValueInvalid",
+            field: "metadata.uid".into(),
+            message: format!("Invalid value: {uid:?}: field is immutable"),
+        };
+        return Err(Status::invalid(resource, target.name, &[error]));
+    }
+    carry_over(old, new);
+    refuse_new_finalizers(target, old, new)
+}
+
+/// What an update can't change: taken from the stored object.
+fn carry_over(old: &Value, new: &mut Value) {
+    let metadata = meta::metadata(new);
+    metadata.remove("selfLink");
+    for field in [
+        "uid",
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "generation",
+        "resourceVersion",
+        "generateName",
+    ] {
+        match old["metadata"].get(field) {
+            Some(value) => metadata.insert(field.to_owned(), value.clone()),
+            None => metadata.remove(field),
+        };
+    }
+    meta::omit_empty(metadata);
+}
+
+fn refuse_new_finalizers(target: &Target<'_>, old: &Value, new: &Value) -> Result<(), Status> {
+    if !meta::deleting(old) {
+        return Ok(());
+    }
+    let known: HashSet<&str> = meta::finalizers(old).into_iter().collect();
+    let added: Vec<String> = meta::finalizers(new)
+        .into_iter()
+        .filter(|f| !known.contains(f))
+        .map(|f| format!("{f:?}"))
+        .collect();
+    if added.is_empty() {
+        return Ok(());
+    }
+    let error = FieldError {
+        reason: "FieldValueForbidden",
+        field: "metadata.finalizers".into(),
+        message: format!(
+            "Forbidden: no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
+            added.join(", ")
+        ),
+    };
+    Err(Status::invalid(target.resource, target.name, &[error]))
+}

@@ -1,0 +1,22 @@
+//! [`Call`]: a request that has passed the filters.
+
+use std::sync::Arc;
+
+use http::Request;
+use skiff_auth::User;
+use skiff_resources::Resource;
+
+use super::{RequestInfo, body::RequestBody, query::Query};
+use crate::members::Certificate;
+
+/// A request with everything that was found out about it.
+pub(crate) struct Call {
+    pub(crate) info: Arc<RequestInfo>,
+    /// The row of the resource, if there is one of that name.
+    pub(crate) row: Option<Arc<Resource>>,
+    pub(crate) query: Query,
+    pub(crate) user: Arc<User>,
+    /// What the user's certificate is known by.
+    pub(crate) certificate: Certificate,
+    pub(crate) request: Request<RequestBody>,
+}

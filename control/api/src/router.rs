@@ -1,0 +1,95 @@
+//! The router: picks the handler of an authorized request. Handlers do not import it.
+
+use std::sync::Arc;
+
+use http::{Method, Response};
+
+use crate::{
+    app::App,
+    handlers::{health, join, members, resource, snapshot, stream},
+    request::{Call, RequestInfo, accept},
+    response::{self, Answer, Body},
+    status::Status,
+};
+
+/// Answers a request. `member` is the id of its sender, if that is a member.
+pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Result<Response<Body>, Status> {
+    if members::is_ours(&call.info) {
+        return Box::pin(members::answer(app, call, member)).await;
+    }
+    if !may_take_long(&call.info) {
+        return dispatch(app, call).await;
+    }
+    let same = app.clone();
+    let answered = app
+        .shards
+        .aside(Box::pin(async move { dispatch(&same, call).await }));
+    answered
+        .await
+        .ok_or_else(|| Status::unavailable("the server is ending"))?
+}
+
+/// Whether a request is about all objects of a kind, or all kinds: more than other connections of its shard should wait for.
+fn may_take_long(info: &RequestInfo) -> bool {
+    matches!(info.verb, "list" | "watch" | "deletecollection") || info.path.starts_with("/openapi/")
+}
+
+async fn dispatch(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
+    if call.info.is_resource {
+        return resource::answer(app, call).await;
+    }
+    Box::pin(plain(app, call)).await
+}
+
+/// Paths that are not for a resource.
+async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
+    let path = call.info.path.trim_end_matches('/').to_owned();
+    if join::is_open(&call.info) || join::is_renewal(&call.info) {
+        return join::answer(app, call).await;
+    }
+    if stream::tunnel_node(&call.info).is_some() {
+        return stream::accept_tunnel(app, call);
+    }
+    if stream::packets_node(&call.info).is_some() {
+        return stream::carry_packets(app, call).await;
+    }
+    if !matches!(*call.request.method(), Method::GET | Method::HEAD) {
+        return Err(match path.as_str() {
+            "/version" | "/api" | "/apis" | "/healthz" | "/livez" | "/readyz" | "/metrics" => {
+                Status::method_not_allowed()
+            }
+            _ => Status::no_such_path(),
+        });
+    }
+    let headers = call.request.headers();
+    let json = |bytes: bytes::Bytes| -> Result<Response<Body>, Status> {
+        let accepted = accept::negotiate(headers, accept::PLAIN)?;
+        Ok(Answer::new(200, bytes, accepted).into_response(headers, &call.query))
+    };
+    match path.as_str() {
+        "" => json(app.discovery().paths()),
+        "/version" => json(crate::discovery::version()),
+        "/metrics" => {
+            let text = app.registry.metrics().text(&app.registry.store().stats());
+            let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+            Ok(response::with_type(200, text.into(), kind, headers))
+        }
+        snapshot::PATH => snapshot::answer(app, headers).await,
+        "/.well-known/openid-configuration" => json(app.registry.tokens().discovery().to_string().into()),
+        "/openid/v1/jwks" => {
+            let text = app.registry.tokens().jwks().to_string();
+            Ok(response::with_type(
+                200,
+                text.into(),
+                "application/jwk-set+json",
+                headers,
+            ))
+        }
+        _ if path.starts_with("/openapi/") => app.openapi().answer(&path, headers, &call.query),
+        _ if health::is_health(&path) => Ok(health::answer(app, &path, &call.query, headers)),
+        _ => match app.discovery().answer(&path, headers, &call.query)? {
+            Some(response) => Ok(response),
+            None => Err(Status::no_such_path()),
+        },
+    }
+}

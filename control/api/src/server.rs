@@ -1,0 +1,164 @@
+//! Starts and stops the API server.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use skiff_auth::token::{TokenError, Tokens};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
+
+pub use crate::listener::timeouts::Timeouts;
+use crate::{
+    Config,
+    app::{App, PerCatalog},
+    audit,
+    filters::authn::TokenCache,
+    listener::{self, shards::Shards},
+    registry::{self, Registry},
+    storage::{Codec, KeyError, Storage},
+    tunnels::Tunnels,
+};
+
+/// How long open requests may take to end at a shutdown.
+const DRAIN: Duration = Duration::from_secs(10);
+
+/// Why the server did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The key of secrets at rest.
+    #[error("secrets at rest")]
+    SecretsKey(#[from] KeyError),
+    /// The key of service-account tokens.
+    #[error("service-account key")]
+    TokenKey(#[from] TokenError),
+    /// The audit log.
+    #[error(transparent)]
+    Audit(#[from] audit::AuditError),
+    /// A listener.
+    #[error("listen")]
+    Listen(#[source] io::Error),
+    /// A thread, or what it waits with.
+    #[error("start the threads that serve connections")]
+    Threads(#[source] io::Error),
+}
+
+/// A running API server. Dropping it stops it without draining.
+pub struct Server {
+    registry: Registry,
+    addresses: Vec<SocketAddr>,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+    /// Ends the shards, which outlast `stop` for the requests that are open.
+    _shards: DropGuard,
+}
+
+impl Server {
+    /// Starts to serve, and creates what every cluster has (namespaces, roles, the service `kubernetes`) when it is
+    /// missing: returns when that is done, or after a few seconds without quorum (it then goes on in the
+    /// background, and `/readyz` says so).
+    ///
+    /// # Errors
+    /// When a key can't be used, a listener is broken, or there is no thread to be had.
+    pub async fn start(config: Config) -> Result<Self, StartError> {
+        let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;
+        let codec = Codec::open(&config.secrets_key, config.store.clone())?;
+        let storage = Storage::new(config.store, codec, tokens);
+        let registry = Registry::new(storage, config.service_cidr, config.node_ports);
+        let stop = CancellationToken::new();
+        let tasks = TaskTracker::new();
+        let dropped = CancellationToken::new();
+        let _shards = dropped.clone().drop_guard();
+        let (is_ready, mut ready) = tokio::sync::watch::channel(false);
+        let mut tls = (*config.tls).clone();
+        if tls.alpn_protocols.is_empty() {
+            tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
+        let acceptor = TlsAcceptor::from(Arc::new(tls));
+        let app = Arc::new(App {
+            registry: registry.clone(),
+            tokens: TokenCache::default(),
+            tunnels: Tunnels::default(),
+            watches: Arc::default(),
+            discovery: PerCatalog::default(),
+            openapi: PerCatalog::default(),
+            join: config.join,
+            members: config.members,
+            audit: config
+                .audit
+                .as_ref()
+                .map(audit::Audit::open)
+                .transpose()?
+                .map(Arc::new),
+            stop: stop.clone(),
+            shards: Shards::start(&dropped).map_err(StartError::Threads)?,
+            timeouts: config.timeouts,
+            ready: ready.clone(),
+        });
+        let mut listeners = Vec::new();
+        for listener in config.listen {
+            listener.set_nonblocking(true).map_err(StartError::Listen)?;
+            listeners.push(TcpListener::from_std(listener).map_err(StartError::Listen)?);
+        }
+        let addresses: io::Result<Vec<SocketAddr>> = listeners.iter().map(TcpListener::local_addr).collect();
+        let addresses = addresses.map_err(StartError::Listen)?;
+        for listener in listeners {
+            tasks.spawn(listener::accept(
+                listener,
+                acceptor.clone(),
+                app.clone(),
+                tasks.clone(),
+            ));
+        }
+        let background = registry.clone();
+        let ending = stop.clone();
+        let advertise = config.advertise;
+        tasks.spawn(async move {
+            let work = async {
+                registry::bootstrap(&background, advertise).await;
+                if let Err(error) = background.rebuild_policy() {
+                    tracing::error!(%error, "the policy can't be built");
+                }
+                is_ready.send_replace(true);
+                background.follow_policy().await;
+            };
+            ending.run_until_cancelled(work).await;
+        });
+        let patience = Duration::from_secs(5);
+        let _ = tokio::time::timeout(patience, ready.wait_for(|r| *r)).await;
+        Ok(Self {
+            registry,
+            addresses,
+            stop,
+            tasks,
+            _shards,
+        })
+    }
+
+    /// The registry, for controllers in this process.
+    pub fn registry(&self) -> Registry {
+        self.registry.clone()
+    }
+
+    /// The addresses that are listened on.
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+
+    /// Stops listening, ends watches and streams, waits (at most ten seconds) for open requests.
+    pub async fn shutdown(&self) {
+        self.stop.cancel();
+        self.tasks.close();
+        if tokio::time::timeout(DRAIN, self.tasks.wait()).await.is_err() {
+            tracing::warn!("some requests did not end in time");
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}

@@ -1,0 +1,108 @@
+//! The set of served resources. Discovery, OpenAPI, the router and the controllers that look at every kind follow it.
+
+use std::{collections::HashMap, sync::Arc};
+
+use arc_swap::ArcSwap;
+use skiff_resources::Resource;
+use tokio::sync::watch;
+
+/// The served resources at one moment: the built-in ones, then the custom ones.
+pub struct Catalog {
+    generation: u64,
+    resources: Vec<Arc<Resource>>,
+    by_plural: HashMap<String, Vec<Arc<Resource>>>,
+}
+
+impl Catalog {
+    fn new(generation: u64, custom: Vec<Arc<Resource>>) -> Self {
+        let mut resources = skiff_resources::table().to_vec();
+        resources.extend(custom);
+        let mut by_plural: HashMap<String, Vec<_>> = HashMap::new();
+        for resource in &resources {
+            by_plural
+                .entry(resource.plural.to_string())
+                .or_default()
+                .push(resource.clone());
+        }
+        Self {
+            generation,
+            resources,
+            by_plural,
+        }
+    }
+
+    /// Rises with every change of the catalog on this server.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Every resource, in discovery order.
+    pub fn resources(&self) -> &[Arc<Resource>] {
+        &self.resources
+    }
+
+    /// The resource with this group, version and plural. A built-in one hides a custom one.
+    pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
+        let mut candidates = self.by_plural.get(plural)?.iter();
+        candidates.find(|resource| resource.group == group && resource.version == version)
+    }
+}
+
+/// The current catalog, readable without a lock and watchable.
+pub(super) struct Published {
+    current: ArcSwap<Catalog>,
+    changes: watch::Sender<Arc<Catalog>>,
+}
+
+impl Default for Published {
+    fn default() -> Self {
+        let catalog = Arc::new(Catalog::new(0, Vec::new()));
+        Self {
+            current: ArcSwap::new(catalog.clone()),
+            changes: watch::Sender::new(catalog),
+        }
+    }
+}
+
+impl Published {
+    pub(super) fn current(&self) -> Arc<Catalog> {
+        self.current.load_full()
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Arc<Catalog>> {
+        self.changes.subscribe()
+    }
+
+    pub(super) fn replace_custom(&self, custom: Vec<Arc<Resource>>) {
+        self.changes.send_modify(|catalog| {
+            *catalog = Arc::new(Catalog::new(catalog.generation + 1, custom));
+            self.current.store(catalog.clone());
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_custom_resource_may_share_its_name_with_a_built_in_one_and_is_freed_when_replaced() {
+        let published = Published::default();
+        let mut changes = published.subscribe();
+        let mut custom = skiff_resources::find("", "v1", "pods").unwrap().clone();
+        custom.group = "example.com".into();
+        let custom = Arc::new(custom);
+        published.replace_custom(vec![custom.clone()]);
+        assert_eq!(changes.borrow_and_update().generation(), 1);
+        let catalog = published.current();
+        assert!(Arc::ptr_eq(
+            catalog.find("example.com", "v1", "pods").unwrap(),
+            &custom
+        ));
+        assert!(catalog.find("", "v1", "pods").unwrap().is("", "pods"));
+        drop(catalog);
+        published.replace_custom(Vec::new());
+        assert!(published.current().find("example.com", "v1", "pods").is_none());
+        assert_eq!(Arc::strong_count(&custom), 1);
+    }
+}

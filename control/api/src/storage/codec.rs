@@ -1,0 +1,269 @@
+//! Between objects and stored bytes.
+//!
+//! The layout of stored bytes is fixed: `{"apiVersion":…,"kind":…,"metadata":{"resourceVersion":"<spliced>",…},…}`,
+//! so that the place of the revision is known without searching. Secrets are sealed: see `seal.rs`.
+//!
+//! Every object passes here on its way to and from the store, and [`verify`] is applied in both directions.
+
+use std::{path::Path, sync::Arc};
+
+use bytes::Bytes;
+use serde_json::Value;
+use skiff_resources::{FieldError, Resource};
+use skiff_store::{Entry, Revision, Store};
+
+use super::{
+    api_version_of,
+    file_key::{FileKeys, KeyError},
+    meta,
+    parsed::Parsed,
+    seal::Seal,
+    unreadable::{self, Location},
+    verified::Verified,
+};
+use crate::status::Status;
+
+/// Encodes, seals, opens and parses.
+pub(crate) struct Codec {
+    pub(crate) seal: Seal,
+    parsed: Parsed,
+    verified: Verified,
+    store: Store,
+}
+
+impl Codec {
+    pub(crate) fn open(key_file: &Path, store: Store) -> Result<Self, KeyError> {
+        Ok(Self {
+            seal: Seal::new(FileKeys::open(key_file)?, store.clone()),
+            parsed: Parsed::default(),
+            verified: Verified::default(),
+            store,
+        })
+    }
+
+    /// The value to store for an object (in the stored shape).
+    ///
+    /// # Errors
+    /// 422 for an object that could not be read back.
+    pub(crate) fn encode(
+        &self,
+        resource: &Resource,
+        key: &[u8],
+        object: &Value,
+    ) -> Result<skiff_store::Value, Status> {
+        let (bytes, at) = layout(object);
+        verify(key, &bytes).map_err(|why| {
+            let error = FieldError {
+                reason: "FieldValueInvalid",
+                field: "<root>".into(),
+                message: format!("Invalid value: clients could not read it back: {why}"),
+            };
+            Status::invalid(resource, meta::name(object), &[error])
+        })?;
+        if !is_secret(resource) {
+            return Ok(skiff_store::Value {
+                bytes,
+                revision_at: Some(at),
+            });
+        }
+        Ok(skiff_store::Value {
+            bytes: self.seal.seal(key, &bytes, at)?,
+            revision_at: None,
+        })
+    }
+
+    /// The verified JSON of an entry, with secrets in clear. `revision` is the one it is to show.
+    ///
+    /// # Errors
+    /// 500 with the remedy for an unreadable object, which is logged once.
+    pub(crate) fn plain(&self, entry: &Entry, revision: Revision) -> Result<Bytes, Status> {
+        let read = self
+            .unseal(entry, revision)
+            .and_then(|json| self.verify_or_repair(&entry.key, revision, json));
+        read.map_err(|why| {
+            let error = unreadable::error(&entry.key, &why);
+            if self.verified.should_log(&entry.key, revision) {
+                tracing::error!(%error, "unreadable object in the store");
+            }
+            error
+        })
+    }
+
+    /// Notes that an entry came from [`Codec::encode`], which has verified it.
+    pub(crate) fn trust(&self, entry: &Entry) {
+        self.verified.insert(&entry.key, entry.mod_revision, &self.store);
+    }
+
+    /// An object whose only fault is in its managed fields is served without them: they are bookkeeping, which clients may reset.
+    fn verify_or_repair(&self, key: &[u8], revision: Revision, json: Bytes) -> Result<Bytes, String> {
+        if self.verified.contains(key, revision) {
+            return Ok(json);
+        }
+        let Err(why) = verify(key, &json) else {
+            self.verified.insert(key, revision, &self.store);
+            return Ok(json);
+        };
+        let Some(object) = unreadable::without_managed_fields(&json) else {
+            return Err(why);
+        };
+        let (repaired, at) = layout(&object);
+        verify(key, &repaired)?;
+        if self.verified.should_log(key, revision) {
+            let key = String::from_utf8_lossy(key);
+            tracing::warn!(%key, why, "serving a stored object without its unreadable managedFields");
+        }
+        splice(&repaired, at as usize, revision).ok_or(why)
+    }
+
+    fn unseal(&self, entry: &Entry, revision: Revision) -> Result<Bytes, String> {
+        if !Seal::is_sealed(&entry.value) {
+            return Ok(entry.value.clone());
+        }
+        let opened = self.seal.open(entry);
+        opened.and_then(|(at, plain)| splice(&plain, at, revision)).ok_or_else(|| {
+            "the keys of this server can't decrypt it; put back the key that it was sealed with to keep it".into()
+        })
+    }
+
+    /// The bytes of an entry as they go on the wire for this resource.
+    pub(crate) fn bytes(
+        &self,
+        resource: &Resource,
+        entry: &Entry,
+        revision: Revision,
+    ) -> Result<Bytes, Status> {
+        let plain = self.plain(entry, revision)?;
+        if resource.strategy.is_storage_form() {
+            return Ok(plain);
+        }
+        Ok(wire(resource, parse_stored(&plain)?))
+    }
+
+    /// The object of an entry in the stored shape, parsed; shared by all who hold the same revision.
+    pub(crate) fn value(&self, entry: &Entry, revision: Revision) -> Result<Arc<Value>, Status> {
+        if let Some(value) = self.parsed.get(&entry.key, revision) {
+            return Ok(value);
+        }
+        let plain = self.plain(entry, revision)?;
+        let value = Arc::new(parse_stored(&plain)?);
+        self.parsed.put(entry.key.clone(), revision, &value, plain.len());
+        Ok(value)
+    }
+
+    /// The same of an entry that has just been written: `object`, with its new revision. What is kept need not be parsed by who asks for
+    /// it next; but a thousand objects that nobody asks for are several megabytes, which don't stay in the processor's caches.
+    pub(crate) fn stored(&self, entry: &Entry, mut object: Value, is_kept: bool) -> Arc<Value> {
+        let revision = entry.mod_revision;
+        meta::metadata(&mut object).insert("resourceVersion".into(), revision.to_string().into());
+        let value = Arc::new(object);
+        if is_kept {
+            self.parsed
+                .put(entry.key.clone(), revision, &value, entry.value.len());
+        }
+        value
+    }
+}
+
+/// The wire form of an object in the stored shape.
+pub(crate) fn wire(resource: &Resource, mut object: Value) -> Bytes {
+    if !resource.strategy.is_storage_form() {
+        resource.strategy.from_storage(&mut object);
+    }
+    Bytes::from(object.to_string())
+}
+
+fn splice(json: &[u8], at: usize, revision: Revision) -> Option<Bytes> {
+    let (before, after) = json.split_at_checked(at)?;
+    Some([before, revision.to_string().as_bytes(), after].concat().into())
+}
+
+/// Checks that JSON is an object of the kind that is stored under `key`, and that every client can read it. Returns why not.
+fn verify(key: &[u8], json: &[u8]) -> Result<(), String> {
+    let resource = Location::of(key).ok_or("its key names no resource")?.resource;
+    let (api_version, kind) = (api_version_of(resource), &resource.kind);
+    let head = [
+        "{\"apiVersion\":\"",
+        &*api_version,
+        "\",\"kind\":\"",
+        &**kind,
+        "\",\"metadata\":{",
+    ];
+    let mut head = head.into_iter();
+    if head
+        .try_fold(json, |rest, part| rest.strip_prefix(part.as_bytes()))
+        .is_none()
+    {
+        return Err(format!(
+            "it is not a {kind} in a known format; if a newer version of skiff wrote it, upgrade this server to keep it"
+        ));
+    }
+    skiff_schema::verify(json, resource.schema.ty()).map_err(|error| error.to_string())
+}
+
+fn parse_stored(bytes: &[u8]) -> Result<Value, Status> {
+    serde_json::from_slice(bytes)
+        .map_err(|e| Status::internal(format!("a stored object does not parse: {e}")))
+}
+
+/// Whether its objects are sealed where they are stored.
+pub(crate) fn is_secret(resource: &Resource) -> bool {
+    resource.is("", "secrets")
+}
+
+/// Serialises an object in the fixed layout; returns the bytes and where the revision goes.
+fn layout(object: &Value) -> (Bytes, u32) {
+    let mut out = Vec::with_capacity(1024);
+    let empty = serde_json::Map::new();
+    let top = object.as_object().unwrap_or(&empty);
+    out.push(b'{');
+    for key in ["apiVersion", "kind"] {
+        json_into(&mut out, key);
+        out.push(b':');
+        json_into(&mut out, top.get(key).unwrap_or(&Value::Null));
+        out.push(b',');
+    }
+    out.extend_from_slice(b"\"metadata\":{\"resourceVersion\":\"");
+    let at = out.len() as u32;
+    out.push(b'"');
+    let metadata = top.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
+    for (key, value) in metadata.iter().filter(|(key, _)| *key != "resourceVersion") {
+        field_into(&mut out, key, value);
+    }
+    out.push(b'}');
+    let front = ["apiVersion", "kind", "metadata"];
+    for (key, value) in top.iter().filter(|(key, _)| !front.contains(&key.as_str())) {
+        field_into(&mut out, key, value);
+    }
+    out.push(b'}');
+    (out.into(), at)
+}
+
+fn field_into(out: &mut Vec<u8>, key: &str, value: &Value) {
+    out.push(b',');
+    json_into(out, key);
+    out.push(b':');
+    json_into(out, value);
+}
+
+fn json_into<T: serde::Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
+    // Writing JSON values into memory does not fail.
+    let _ = serde_json::to_writer(out, value);
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_revision_goes_where_the_layout_says() {
+        let object = json!({"kind": "X", "apiVersion": "v1", "data": {"a": "b"},
+            "metadata": {"name": "n", "resourceVersion": "3"}});
+        let (bytes, at) = layout(&object);
+        let spliced = [&bytes[..at as usize], b"77", &bytes[at as usize..]].concat();
+        let back: Value = serde_json::from_slice(&spliced).unwrap();
+        assert_eq!(back["metadata"], json!({"name": "n", "resourceVersion": "77"}));
+        assert_eq!(back["data"], object["data"]);
+    }
+}

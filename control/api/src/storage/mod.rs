@@ -1,0 +1,170 @@
+//! The read side of the API: the catalog of resources, stored objects and their bytes, and the RBAC policy. Admission, watches and
+//! filters depend on this alone; writes go through [`Registry`](crate::Registry).
+//!
+//! Reads copy the stored bytes. `codec` verifies, encrypts and parses them, and `unreadable` deals with those that fail verification.
+
+pub(crate) mod authz;
+mod catalog;
+mod codec;
+mod file_key;
+mod follow;
+mod key;
+pub(crate) mod meta;
+mod parsed;
+mod read;
+mod seal;
+pub(crate) mod unreadable;
+mod verified;
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use skiff_auth::token::{TokenError, Tokens};
+use skiff_resources::Resource;
+use skiff_store::{Entry, Store};
+use tokio::sync::watch;
+
+use authz::Authorizer;
+pub use catalog::Catalog;
+use catalog::Published;
+pub(crate) use codec::{Codec, is_secret, wire};
+pub use file_key::{FORMER_SECRETS_KEYS, KeyError};
+pub use follow::{Change, Follower};
+pub use key::Target;
+pub(crate) use key::{api_version_of, key, prefix};
+pub(crate) use read::narrowed;
+pub use read::{List, Object};
+
+use crate::{metrics::Metrics, status::Status};
+
+/// Read access to everything that is stored. Cheap to clone.
+#[derive(Clone)]
+pub struct Storage {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    store: Store,
+    codec: Codec,
+    tokens: Tokens,
+    metrics: Metrics,
+    catalog: Published,
+    authorizer: Authorizer,
+}
+
+impl Storage {
+    pub(crate) fn new(store: Store, codec: Codec, tokens: Tokens) -> Self {
+        let inner = Inner {
+            store,
+            codec,
+            tokens,
+            metrics: Metrics::default(),
+            catalog: Published::default(),
+            authorizer: Authorizer::default(),
+        };
+        Self {
+            inner: Arc::new(inner),
+        }
+    }
+
+    /// The resources that are served now.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.inner.catalog.current()
+    }
+
+    /// Follows the catalog.
+    pub fn watch_catalog(&self) -> watch::Receiver<Arc<Catalog>> {
+        self.inner.catalog.subscribe()
+    }
+
+    /// Serves these resources beside the built-in ones, in place of those of the previous call.
+    pub fn set_custom_resources(&self, resources: Vec<Arc<Resource>>) {
+        self.inner.catalog.replace_custom(resources);
+    }
+
+    /// A built-in resource. The [`catalog`](Self::catalog) has the custom ones too.
+    pub fn resource(&self, group: &str, version: &str, plural: &str) -> Option<&'static Resource> {
+        skiff_resources::find(group, version, plural)
+    }
+
+    /// A built-in resource in its preferred version.
+    pub fn any_version(&self, group: &str, plural: &str) -> Option<&'static Resource> {
+        let mut rows = skiff_resources::table().iter().map(Arc::as_ref);
+        rows.find(|row| row.is(group, plural))
+    }
+
+    /// The built-in resource of a kind.
+    pub fn kind(&self, api_version: &str, kind: &str) -> Option<&'static Resource> {
+        skiff_resources::find_kind(api_version, kind)
+    }
+
+    /// Runs a check, and once more after a read barrier if it refuses: this member may not have applied the object that it misses.
+    pub(crate) async fn retry_if_stale<T>(
+        &self,
+        mut check: impl FnMut() -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        match check() {
+            Err(status) if status.code < 500 && !self.store().is_alone() => {}
+            done => return done,
+        }
+        self.fresh(None).await?;
+        check()
+    }
+
+    /// The store below.
+    pub fn store(&self) -> &Store {
+        &self.inner.store
+    }
+
+    pub(crate) fn codec(&self) -> &Codec {
+        &self.inner.codec
+    }
+
+    pub(crate) fn authorizer(&self) -> &Authorizer {
+        &self.inner.authorizer
+    }
+
+    pub(crate) fn tokens(&self) -> &Tokens {
+        &self.inner.tokens
+    }
+
+    /// Signs service-account tokens with the first of these keys from now on, and takes those of all of them.
+    ///
+    /// # Errors
+    /// When one is no key; nothing has changed then.
+    pub fn set_service_account_keys(&self, keys: &[String]) -> Result<(), TokenError> {
+        self.tokens().set_keys(keys)
+    }
+
+    /// Adds the metrics of another part of this process to `/metrics`.
+    pub fn register_metrics(&self, add: impl FnOnce(&mut prometheus_client::registry::Registry)) {
+        self.metrics().register(add);
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.inner.metrics
+    }
+
+    /// The stored object of a core resource, parsed, without a barrier: for admission and the like.
+    pub(crate) fn peek(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
+        self.try_peek(group, plural, namespace, name).ok()?
+    }
+
+    /// The same as [`Storage::peek`], for checks that must not take an unreadable object for an absent one.
+    pub(crate) fn try_peek(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Value>>, Status> {
+        let row = self.any_version(group, plural);
+        let entry = row.and_then(|row| self.store().get(&key(row, namespace, name)));
+        entry.map(|entry| self.parse(&entry)).transpose()
+    }
+
+    /// The stored object parsed, shared between all who ask for the same revision of it.
+    pub(crate) fn parse(&self, entry: &Entry) -> Result<Arc<Value>, Status> {
+        self.inner.codec.value(entry, entry.mod_revision)
+    }
+}

@@ -1,0 +1,183 @@
+//! `GET /skiff/v1/nodes/{name}/tunnel`, `Upgrade: skiff-tunnel/1`: after the 101 both sides speak yamux, and this
+//! side opens the streams. A node may hold several tunnels for a moment (it dials a new one before it gives the old
+//! one up): the newest is used. One whose address has changed needs some seconds for that, and till then its tunnel leads nowhere, which
+//! nothing tells: who wants a stream waits for the new one.
+
+use std::{
+    collections::HashMap,
+    future::poll_fn,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::Poll,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    sync::{Notify, mpsc, oneshot},
+    time::Instant,
+};
+use tokio_util::{
+    compat::{Compat, FuturesAsyncReadCompatExt},
+    sync::CancellationToken,
+};
+
+use crate::status::Status;
+
+/// A stream to a node.
+pub(crate) type NodeStream = Compat<yamux::Stream>;
+
+type Open = oneshot::Sender<Result<yamux::Stream, yamux::ConnectionError>>;
+
+/// For so long after its last answer a node is taken to be where it was.
+const FRESH: Duration = Duration::from_secs(1);
+
+/// How long a node may take to say that it is there, or to dial a new tunnel.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// A live tunnel.
+#[derive(Clone)]
+struct Tunnel {
+    id: u64,
+    /// Where to ask for streams.
+    requests: mpsc::Sender<Open>,
+    /// When its node answered last.
+    heard: Arc<Mutex<Instant>>,
+}
+
+impl Tunnel {
+    /// A stream that leads to the node; `None` when the tunnel has ended or nobody answers.
+    async fn open(&self) -> Option<NodeStream> {
+        if self.heard.lock().elapsed() > FRESH {
+            let answers = tokio::time::timeout(PATIENCE, self.answers()).await;
+            if answers != Ok(Some(())) {
+                return None;
+            }
+            *self.heard.lock() = Instant::now();
+        }
+        self.stream().await
+    }
+
+    async fn answers(&self) -> Option<()> {
+        let mut stream = self.stream().await?;
+        let question = b"GET /healthz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n";
+        stream.write_all(question).await.ok()?;
+        stream.read_exact(&mut [0]).await.ok().map(drop)
+    }
+
+    async fn stream(&self) -> Option<NodeStream> {
+        let (reply, answer) = oneshot::channel();
+        self.requests.send(reply).await.ok()?;
+        Some(answer.await.ok()?.ok()?.compat())
+    }
+}
+
+/// The live tunnels.
+#[derive(Default)]
+pub(crate) struct Tunnels {
+    by_node: Mutex<HashMap<String, Vec<Tunnel>>>,
+    next: AtomicU64,
+    added: Notify,
+}
+
+impl Tunnels {
+    /// Opens a stream to a node.
+    ///
+    /// # Errors
+    /// 503 when the node has no tunnel here, or does not answer.
+    pub(crate) async fn open(&self, node: &str) -> Result<NodeStream, Status> {
+        let gone = || Status::unavailable(format!("node \"{node}\" is not connected to this server"));
+        loop {
+            let mut added = pin!(self.added.notified());
+            added.as_mut().enable();
+            let tunnels = self.by_node.lock().get(node).cloned().ok_or_else(gone)?;
+            let newest_first = async {
+                for tunnel in tunnels.iter().rev() {
+                    if let Some(stream) = tunnel.open().await {
+                        return Some(stream);
+                    }
+                }
+                None
+            };
+            tokio::select! {
+                biased;
+                stream = newest_first => return stream.ok_or_else(gone),
+                () = added => {}
+            }
+        }
+    }
+
+    pub(crate) fn add(&self, node: &str) -> (u64, mpsc::Receiver<Open>) {
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let (requests, receiver) = mpsc::channel(16);
+        let tunnel = Tunnel {
+            id,
+            requests,
+            heard: Arc::new(Mutex::new(Instant::now())),
+        };
+        self.by_node
+            .lock()
+            .entry(node.to_owned())
+            .or_default()
+            .push(tunnel);
+        self.added.notify_waiters();
+        (id, receiver)
+    }
+
+    pub(crate) fn remove(&self, node: &str, id: u64) {
+        let mut tunnels = self.by_node.lock();
+        if let Some(list) = tunnels.get_mut(node) {
+            list.retain(|tunnel| tunnel.id != id);
+            if list.is_empty() {
+                tunnels.remove(node);
+            }
+        }
+    }
+}
+
+/// Runs a connection: nothing moves on its streams unless it is polled.
+pub(crate) async fn drive<T>(
+    mut connection: yamux::Connection<T>,
+    mut requests: mpsc::Receiver<Open>,
+    stop: &CancellationToken,
+) where
+    T: futures::AsyncRead + futures::AsyncWrite + Unpin,
+{
+    let mut waiting: Option<Open> = None;
+    let run = poll_fn(|cx| {
+        loop {
+            if waiting.is_none()
+                && let Poll::Ready(Some(request)) = requests.poll_recv(cx)
+            {
+                waiting = Some(request);
+            }
+            if waiting.is_some()
+                && let Poll::Ready(opened) = connection.poll_new_outbound(cx)
+            {
+                if let Some(reply) = waiting.take() {
+                    // Whoever asked may have gone away: then the stream ends here.
+                    let _ = reply.send(opened);
+                }
+                continue;
+            }
+            match connection.poll_next_inbound(cx) {
+                // Nodes open no streams: one that does is refused by dropping it.
+                Poll::Ready(Some(Ok(_))) => {}
+                Poll::Ready(Some(Err(error))) => {
+                    tracing::debug!(%error, "a tunnel ended");
+                    return Poll::Ready(());
+                }
+                Poll::Ready(None) => return Poll::Ready(()),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+    });
+    stop.run_until_cancelled(run).await;
+    if stop.is_cancelled() {
+        let _ = poll_fn(|cx| connection.poll_close(cx)).await;
+    }
+}

@@ -1,0 +1,82 @@
+//! [`Resource`]: the names, schema and rules of one served kind in one version.
+
+use std::{borrow::Cow, sync::Arc};
+
+use skiff_schema::Schema;
+
+use crate::Strategy;
+
+/// One served kind in one version. It owns everything that it describes, so that kinds can come and go at run time.
+#[derive(Clone)]
+pub struct Resource {
+    /// API group, empty for core.
+    pub group: Cow<'static, str>,
+    /// Version, e.g. `v1`.
+    pub version: Cow<'static, str>,
+    /// Kind, e.g. `Deployment`; the list kind is this with `List`.
+    pub kind: Cow<'static, str>,
+    /// Plural name in paths.
+    pub plural: Cow<'static, str>,
+    /// Singular name.
+    pub singular: Cow<'static, str>,
+    /// Short names for kubectl.
+    pub short_names: Vec<String>,
+    /// Categories such as `all`.
+    pub categories: Vec<String>,
+    /// Lives in a namespace.
+    pub namespaced: bool,
+    /// Verbs as discovery shows them.
+    pub verbs: &'static [&'static str],
+    /// Subresources as discovery shows them.
+    pub subresources: &'static [Subresource],
+    /// The group under which objects are stored (`events` of both groups share one place).
+    pub storage_group: Cow<'static, str>,
+    /// Differences from the usual handling of writes.
+    pub rules: Rules,
+    /// Field types, for decoding, patches and managed fields.
+    pub schema: Schema,
+    /// Behaviour.
+    pub strategy: Arc<dyn Strategy>,
+}
+
+impl Resource {
+    /// Whether this is the resource `plural` of `group`. A custom resource may share its plural or kind with a built-in one, so
+    /// never compare those alone.
+    pub fn is(&self, group: &str, plural: &str) -> bool {
+        self.plural == plural && self.group == group
+    }
+
+    /// The key segments under which objects are stored.
+    pub fn storage(&self) -> (&str, &str) {
+        (&self.storage_group, &self.plural)
+    }
+
+    /// Group, version and kind of the body of a subresource.
+    pub fn kind_of(&self, subresource: &Subresource) -> (&str, &str, &str) {
+        subresource
+            .gvk
+            .unwrap_or((&self.group, &self.version, &self.kind))
+    }
+}
+
+/// Per-kind switches of the registry, as in the storage strategies of Kubernetes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    /// A PUT of an absent object creates it (`AllowCreateOnUpdate`).
+    pub create_on_update: bool,
+    /// A PUT must carry a resourceVersion (the opposite of `AllowUnconditionalUpdate`).
+    pub update_needs_version: bool,
+    /// A DELETE answers with the object instead of a Status (`ReturnDeletedObject`).
+    pub delete_returns_object: bool,
+}
+
+/// A subresource as discovery shows it.
+#[derive(Clone, Copy, Debug)]
+pub struct Subresource {
+    /// Name, e.g. `status`.
+    pub name: &'static str,
+    /// Group, version and kind of its body, e.g. `("autoscaling", "v1", "Scale")`; `None`: those of the resource.
+    pub gvk: Option<(&'static str, &'static str, &'static str)>,
+    /// Verbs.
+    pub verbs: &'static [&'static str],
+}
