@@ -175,6 +175,7 @@ pub async fn start(config: Config) -> Result<Member> {
         pod_cidr: cluster_cidr.to_string(),
         node_grace_seconds: 40,
         load_balancer_pool,
+        metrics: skiff_controllers::Metrics::default(),
         resources: stored_kinds(),
     };
     tasks.spawn(lead(store.clone(), server.registry(), controllers, stop.clone()));
@@ -271,6 +272,7 @@ async fn lead(
     config: skiff_controllers::Config,
     stop: CancellationToken,
 ) {
+    registry.register_metrics(|all| config.metrics.register(all));
     let mut leadership = store.leadership();
     loop {
         tokio::select! {

@@ -42,6 +42,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use loadbalancer::Pool;
+pub use machinery::Metrics;
 use machinery::{Caches, Client, Clock, Recorder};
 
 /// Names a resource: group (empty for core), version, plural.
@@ -187,19 +188,17 @@ pub struct Config {
     /// Every kind that can be listed, watched and deleted, once per stored kind (not once per version): the content
     /// of a namespace, and the graph of owners.
     pub resources: Vec<ResourceKind>,
+    /// Where the controllers count their work.
+    pub metrics: Metrics,
 }
 
-/// After a panic, all controllers start again after this time.
+/// After a panic in a shared cache, all controllers start again after this time.
 const RESTART: Duration = Duration::from_secs(5);
 
 /// Runs all controllers and the scheduler until `stop` is cancelled (leadership lost or shutdown). Returns when
 /// all have ended. `api` gives each controller its own identity by name.
 ///
-/// The names are those of the bootstrap roles: `deployment-controller`, `replicaset-controller`,
-/// `endpointslice-controller`, `endpointslicemirroring-controller`, `endpoint-controller`, `namespace-controller`,
-/// `service-account-controller`, `root-ca-cert-publisher`, `generic-garbage-collector` (which also feeds the shared cache and deletes old events),
-/// `node-controller`, `pod-garbage-collector`, `service-controller`, `disruption-controller`, `clusterrole-aggregation-controller` and
-/// `kube-scheduler`.
+/// The names are those of the bootstrap roles; `registration.rs` lists them.
 pub async fn run(api: impl Fn(&'static str) -> Arc<dyn Api>, config: Config, stop: CancellationToken) {
     loop {
         let term = stop.child_token();
@@ -252,8 +251,8 @@ pub(crate) fn run_with(
             if let Err(error) = ended
                 && error.is_panic()
             {
-                // A controller that panicked has met a broken invariant, maybe in what all share.
-                tracing::error!(%error, "controller panicked");
+                // Controllers recover by themselves, so this is a cache or the event recorder, which all share.
+                tracing::error!(%error, "a task that all controllers share panicked");
                 stop.cancel();
             }
         }

@@ -7,7 +7,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use crate::{
     Config, accounttoken, aggregation, cronjob, daemonset, deployment, disruption, endpointslice, eviction,
     expiry, garbage, job, jobttl, loadbalancer, localvolume,
-    machinery::{Client, Controller, Worker, supervise},
+    machinery::{Client, Controller, Metrics, Worker, supervise},
     namespace, node, podgc, replicaset, replicationcontroller, resourcequota, rootca, scheduler,
     serviceaccount, statefulset, volume,
 };
@@ -15,6 +15,7 @@ use crate::{
 /// Controllers that have registered their listeners and not started yet.
 pub struct Registered<'a> {
     client: &'a dyn Fn(&'static str) -> Client,
+    metrics: Metrics,
     /// One future per controller.
     pub controllers: Vec<BoxFuture<'static, ()>>,
 }
@@ -29,14 +30,14 @@ impl Registered<'_> {
     ) {
         let controller = new((self.client)(identity));
         self.controllers
-            .push(supervise(controller, Worker::new(name)).boxed());
+            .push(supervise(controller, Worker::new(name, &self.metrics)).boxed());
     }
 }
 
 /// Constructs every controller. Call it before the caches are fed, so that no listener misses an object.
 #[rustfmt::skip]
 pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config, graph: &Arc<garbage::Graph>) -> Registered<'a> {
-    let mut list = Registered { client, controllers: Vec::new() };
+    let mut list = Registered { client, metrics: config.metrics.clone(), controllers: Vec::new() };
     let node_settings = node::Settings { pod_cidr: config.pod_cidr.clone(), grace: Duration::from_secs(config.node_grace_seconds) };
     list.add("deployment", "deployment-controller", deployment::Controller::new);
     list.add("replicaset", "replicaset-controller", replicaset::Controller::new);

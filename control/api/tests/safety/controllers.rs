@@ -17,6 +17,7 @@ use crate::{
 fn start_controllers(cluster: &Cluster) -> DropGuard {
     let (ca, root_ca) = tokio::sync::watch::channel("CA".to_owned());
     let config = Config {
+        metrics: Default::default(),
         root_ca,
         pod_cidr: "10.244.0.0/16".into(),
         node_grace_seconds: 40,

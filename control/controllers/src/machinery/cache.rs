@@ -283,7 +283,10 @@ impl<T: Object> Cache<T> {
 
     fn notify(&self, old: Option<&Arc<T>>, new: Option<&Arc<T>>) {
         for listener in self.listeners.read().iter() {
-            listener(old, new);
+            // A listener belongs to one controller, whose fault must not reach the others. Its resync makes up for the event.
+            if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| listener(old, new))).is_err() {
+                tracing::error!(kind = T::KIND, "a controller's cache listener panicked");
+            }
         }
     }
 

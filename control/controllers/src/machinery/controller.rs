@@ -23,7 +23,71 @@ pub async fn supervise(controller: impl Controller, worker: Worker) {
         .await
         .is_err()
     {
-        tracing::error!(controller = worker.name(), "controller panicked; restarting it");
+        worker.report_panic();
         tokio::time::sleep(RESTART_DELAY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    };
+
+    use parking_lot::Mutex;
+    use prometheus_client::registry::Registry;
+
+    use super::*;
+    use crate::machinery::{Metrics, Queue};
+
+    /// Panics in its first listing of keys, and in the first reconcile of the key `bad`.
+    #[derive(Default)]
+    struct Faulty {
+        queue: Queue<&'static str>,
+        listings: AtomicUsize,
+        bad_runs: AtomicUsize,
+        done: Arc<Mutex<Vec<&'static str>>>,
+    }
+
+    impl Controller for Faulty {
+        async fn run(&self, worker: &Worker) {
+            let all = || {
+                assert!(self.listings.fetch_add(1, Ordering::Relaxed) > 0);
+                vec!["bad", "good"]
+            };
+            let reconcile = |key| async move {
+                assert!(key != "bad" || self.bad_runs.fetch_add(1, Ordering::Relaxed) > 0);
+                self.done.lock().push(key);
+                Ok(None)
+            };
+            worker.process(&self.queue, 1, all, reconcile).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_panic_delays_only_its_own_key_or_controller_and_is_counted() {
+        let (controller, metrics) = (Faulty::default(), Metrics::default());
+        let done = controller.done.clone();
+        let running = supervise(controller, Worker::new("faulty", &metrics));
+        tokio::time::timeout(2 * RESTART_DELAY, running)
+            .await
+            .unwrap_err();
+        assert_eq!(*done.lock(), ["good", "bad"]);
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        metrics.register(&mut registry);
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        for line in [
+            r#"skiff_controller_panics_total{name="faulty"} 2"#,
+            r#"workqueue_adds_total{name="faulty"} 3"#,
+            r#"workqueue_retries_total{name="faulty"} 1"#,
+            r#"workqueue_work_duration_seconds_count{name="faulty"} 3"#,
+            r#"workqueue_depth{name="faulty"} 0"#,
+        ] {
+            assert!(
+                text.lines().any(|found| found == line),
+                "{line} is missing in\n{text}"
+            );
+        }
     }
 }

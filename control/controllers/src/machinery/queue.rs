@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::{sync::Notify, time::Instant};
 
+use super::metrics::QueueMetrics;
+
 const BACKOFF_START: Duration = Duration::from_millis(10);
 const BACKOFF_CAP: Duration = Duration::from_secs(60);
 
@@ -20,7 +22,8 @@ pub struct Queue<K> {
 }
 
 struct State<K> {
-    ready: VecDeque<K>,
+    /// With the time at which each was queued.
+    ready: VecDeque<(K, Instant)>,
     queued: HashSet<K>,
     active: HashSet<K>,
     /// Added while active: to run once more afterwards.
@@ -29,6 +32,7 @@ struct State<K> {
     due: HashMap<K, (Instant, u64)>,
     ticket: u64,
     failures: HashMap<K, u32>,
+    metrics: Option<QueueMetrics>,
 }
 
 impl<K: Clone + Eq + Hash> Default for Queue<K> {
@@ -43,6 +47,7 @@ impl<K: Clone + Eq + Hash> Default for Queue<K> {
                 due: HashMap::new(),
                 ticket: 0,
                 failures: HashMap::new(),
+                metrics: None,
             }),
             changed: Notify::new(),
         }
@@ -64,6 +69,18 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         self.changed.notify_one();
     }
 
+    /// Starts to count into `metrics`, and queues again the keys that a previous consumer left unfinished.
+    pub(super) fn attach(&self, metrics: &QueueMetrics) {
+        let mut state = self.state.lock();
+        metrics
+            .depth
+            .set(i64::try_from(state.ready.len()).unwrap_or(i64::MAX));
+        state.metrics = Some(metrics.clone());
+        for key in std::mem::take(&mut state.active) {
+            state.add(key);
+        }
+    }
+
     /// The next key; [`Queue::done`] must follow. Nothing is lost when the future is dropped.
     pub async fn next(&self) -> K {
         loop {
@@ -78,7 +95,11 @@ impl<K: Clone + Eq + Hash> Queue<K> {
                     state.due.remove(&key);
                     state.add(key);
                 }
-                if let Some(key) = state.ready.pop_front() {
+                if let Some((key, queued)) = state.ready.pop_front() {
+                    if let Some(metrics) = &state.metrics {
+                        metrics.depth.dec();
+                        metrics.waited.observe((now - queued).as_secs_f64());
+                    }
                     state.queued.remove(&key);
                     state.active.insert(key.clone());
                     return key;
@@ -131,6 +152,15 @@ impl<K: Clone + Eq + Hash> Queue<K> {
     }
 }
 
+impl<K> Drop for State<K> {
+    /// A server that no longer leads has nothing queued.
+    fn drop(&mut self) {
+        if let Some(metrics) = &self.metrics {
+            metrics.depth.set(0);
+        }
+    }
+}
+
 impl<K: Clone + Eq + Hash> State<K> {
     fn add(&mut self, key: K) -> bool {
         if self.active.contains(&key) {
@@ -139,7 +169,11 @@ impl<K: Clone + Eq + Hash> State<K> {
         }
         let new = self.queued.insert(key.clone());
         if new {
-            self.ready.push_back(key);
+            self.ready.push_back((key, Instant::now()));
+            if let Some(metrics) = &self.metrics {
+                metrics.depth.inc();
+                metrics.adds.inc();
+            }
         }
         new
     }

@@ -1,11 +1,12 @@
 //! Runs a reconcile function over a queue.
 
-use std::{fmt::Display, hash::Hash, time::Duration};
+use std::{fmt::Display, hash::Hash, panic::AssertUnwindSafe, time::Duration};
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior};
+use tracing::Instrument as _;
 
-use super::{Error, Queue};
+use super::{Error, Metrics, Queue, metrics::QueueMetrics};
 
 /// What a run of one key returns: when to run again without a change, or why it failed.
 pub type Outcome = Result<Option<Duration>, Error>;
@@ -16,17 +17,16 @@ const RESYNC: Duration = Duration::from_secs(10 * 60);
 /// Runs the reconciles of one controller.
 pub struct Worker {
     name: &'static str,
+    metrics: QueueMetrics,
 }
 
 impl Worker {
     /// The worker of the controller with this name.
-    pub fn new(name: &'static str) -> Self {
-        Self { name }
-    }
-
-    /// The controller's name in logs and metrics.
-    pub fn name(&self) -> &'static str {
-        self.name
+    pub fn new(name: &'static str, metrics: &Metrics) -> Self {
+        Self {
+            name,
+            metrics: metrics.of(name),
+        }
     }
 
     /// Reconciles the keys of `queue`, up to `parallel` at a time and never one key twice at once. The keys that `all` returns are
@@ -41,55 +41,57 @@ impl Worker {
         K: Clone + Eq + Hash + Display,
         Fut: Future<Output = Outcome>,
     {
+        queue.attach(&self.metrics);
         let mut running = FuturesUnordered::new();
         let mut resync = tokio::time::interval(RESYNC);
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                Some((key, started, outcome)) = running.next(), if !running.is_empty() => {
-                    finish(self.name, queue, key, started, outcome);
-                }
+                Some(()) = running.next(), if !running.is_empty() => {}
                 key = queue.next(), if running.len() < parallel => {
+                    let span = tracing::info_span!("reconcile", controller = self.name, %key);
                     let run = reconcile(key.clone());
-                    running.push(async move { let started = Instant::now(); (key, started, run.await) });
+                    running.push(self.reconcile(queue, key, run).instrument(span));
                 }
                 _ = resync.tick() => all().into_iter().for_each(|key| queue.add(key)),
             }
         }
     }
-}
 
-fn finish<K: Clone + Eq + Hash + Display>(
-    controller: &'static str,
-    queue: &Queue<K>,
-    key: K,
-    started: Instant,
-    outcome: Outcome,
-) {
-    let elapsed = started.elapsed();
-    match outcome {
-        Ok(again) => {
-            tracing::trace!(controller, %key, ?elapsed, depth = queue.depth(), "reconciled");
-            queue.done(key, again);
-        }
-        Err(error) => {
-            let text = chain(&error);
-            let expected = error.is_conflict() || matches!(error, Error::Wait(_));
-            let shown = key.to_string();
-            let failures = queue.failed(key);
-            // Conflicts are how concurrent writers take turns; only a row of them is worth a line.
-            if expected && failures < 5 {
-                tracing::debug!(controller, key = shown, error = text, "will retry");
-            } else {
-                tracing::warn!(
-                    controller,
-                    key = shown,
-                    error = text,
-                    failures,
-                    "reconcile failed"
-                );
+    /// Reconciles one key, and returns it to the queue. A panic counts as a failure of this key alone.
+    async fn reconcile<K: Clone + Eq + Hash>(
+        &self,
+        queue: &Queue<K>,
+        key: K,
+        run: impl Future<Output = Outcome>,
+    ) {
+        let started = Instant::now();
+        let outcome = AssertUnwindSafe(run).catch_unwind().await;
+        let elapsed = started.elapsed();
+        self.metrics.worked.observe(elapsed.as_secs_f64());
+        let error = match outcome {
+            Ok(Ok(again)) => {
+                tracing::trace!(?elapsed, depth = queue.depth(), "reconciled");
+                return queue.done(key, again);
             }
+            Ok(Err(error)) => Some(error),
+            Err(_) => None,
+        };
+        self.metrics.retries.inc();
+        let failures = queue.failed(key);
+        match error {
+            None => self.report_panic(),
+            // Conflicts are how concurrent writers take turns; only a row of them is worth a line.
+            Some(error) if (error.is_conflict() || matches!(error, Error::Wait(_))) && failures < 5 => {
+                tracing::debug!(error = chain(&error), "will retry");
+            }
+            Some(error) => tracing::warn!(error = chain(&error), failures, "reconcile failed"),
         }
+    }
+
+    pub(super) fn report_panic(&self) {
+        self.metrics.panics.inc();
+        tracing::error!(controller = self.name, "controller panicked and will retry");
     }
 }
 

@@ -54,6 +54,7 @@ impl Cluster {
             node_grace_seconds: 40,
             load_balancer_pool: self.pool.clone(),
             resources: kinds(),
+            metrics: crate::Metrics::default(),
         };
         let stop = CancellationToken::new();
         let (api, clock, token) = (self.api.clone(), self.clock.clone(), stop.clone());

@@ -1,0 +1,95 @@
+//! Work queue metrics, under the names that kube-controller-manager uses.
+
+use prometheus_client::{
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::Registry,
+};
+
+type Name = [(&'static str, &'static str); 1];
+type Durations = Family<Name, Histogram, fn() -> Histogram>;
+
+/// The metrics of all controllers. They outlive a leadership term; clones share their values.
+#[derive(Clone, Debug)]
+pub struct Metrics {
+    depth: Family<Name, Gauge>,
+    adds: Family<Name, Counter>,
+    retries: Family<Name, Counter>,
+    waited: Durations,
+    worked: Durations,
+    panics: Family<Name, Counter>,
+}
+
+/// The metrics of one controller.
+#[derive(Clone)]
+pub struct QueueMetrics {
+    pub(super) depth: Gauge,
+    pub(super) adds: Counter,
+    pub(super) retries: Counter,
+    pub(super) waited: Histogram,
+    pub(super) worked: Histogram,
+    pub(super) panics: Counter,
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let durations =
+            || Durations::new_with_constructor(|| Histogram::new(exponential_buckets(1e-4, 10.0, 7)));
+        Self {
+            depth: Family::default(),
+            adds: Family::default(),
+            retries: Family::default(),
+            waited: durations(),
+            worked: durations(),
+            panics: Family::default(),
+        }
+    }
+}
+
+impl Metrics {
+    /// Adds them to a Prometheus registry.
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "workqueue_depth",
+            "Keys that wait for a reconcile",
+            self.depth.clone(),
+        );
+        registry.register("workqueue_adds", "Keys that were queued", self.adds.clone());
+        registry.register(
+            "workqueue_retries",
+            "Reconciles that failed and will be retried",
+            self.retries.clone(),
+        );
+        registry.register(
+            "workqueue_queue_duration_seconds",
+            "Time from queueing a key to its reconcile",
+            self.waited.clone(),
+        );
+        registry.register(
+            "workqueue_work_duration_seconds",
+            "Duration of a reconcile",
+            self.worked.clone(),
+        );
+        registry.register(
+            "skiff_controller_panics",
+            "Panics that a controller recovered from",
+            self.panics.clone(),
+        );
+    }
+
+    pub(super) fn of(&self, controller: &'static str) -> QueueMetrics {
+        let name = [("name", controller)];
+        QueueMetrics {
+            depth: self.depth.get_or_create_owned(&name),
+            adds: self.adds.get_or_create_owned(&name),
+            retries: self.retries.get_or_create_owned(&name),
+            waited: self.waited.get_or_create_owned(&name),
+            worked: self.worked.get_or_create_owned(&name),
+            panics: self.panics.get_or_create_owned(&name),
+        }
+    }
+}
