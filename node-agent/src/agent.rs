@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Context as _;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Client;
 use parking_lot::Mutex;
 use skiff_image::ImageStore;
@@ -64,6 +64,8 @@ pub(crate) struct Agent {
     server: http::Uri,
     /// What pods may count on.
     pub promises: Promises,
+    /// This node's Node object as last seen; `None` until the API has answered.
+    pub node: watch::Sender<Option<Arc<Node>>>,
     /// What the machine has.
     pub capacity: node::Capacity,
     /// Service-account tokens of pods with the time of their renewal.
@@ -224,6 +226,7 @@ pub(crate) async fn run(
     let agent = Arc::new(Agent {
         events: Recorder::start(client.clone(), config.node_name.clone()),
         capacity: node::Capacity::measure(&config.data_dir, config.max_pods),
+        node: watch::Sender::new(None),
         promises: Promises::default(),
         services: services::Table::default(),
         policies,

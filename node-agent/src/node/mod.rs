@@ -1,5 +1,6 @@
 //! This node's Node object, its status and its lease.
 
+mod extended;
 mod status;
 
 use std::{
@@ -10,7 +11,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::StreamExt as _;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -49,7 +50,39 @@ pub(crate) fn start(agent: Arc<Agent>, state: watch::Receiver<State>, stop: Canc
         stop.clone()
             .run_until_cancelled_owned(keep_node(Arc::clone(&agent), state)),
     );
+    let allocatable = extended::keep_allocatable(Arc::clone(&agent));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(allocatable));
+    tokio::spawn(
+        stop.clone()
+            .run_until_cancelled_owned(watch_node(Arc::clone(&agent))),
+    );
     tokio::spawn(stop.run_until_cancelled_owned(keep_lease(agent)));
+}
+
+/// Keeps [`Agent::node`] up to date, and reports cordoning.
+async fn watch_node(agent: Arc<Agent>) {
+    let api: Api<Node> = Api::all(agent.client.clone());
+    let config = watcher::Config::default().fields(&format!("metadata.name={}", agent.config.node_name));
+    let mut events = std::pin::pin!(watcher::watcher(api, config));
+    let is_cordoned = |node: &Node| node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
+    while let Some(event) = events.next().await {
+        match event {
+            Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => {
+                let node = Arc::new(node);
+                let before = agent.node.send_replace(Some(Arc::clone(&node)));
+                match (before.as_deref().map(is_cordoned), is_cordoned(&node)) {
+                    (Some(false), true) => is_now(&agent, &node, "NodeNotSchedulable"),
+                    (Some(true), false) => is_now(&agent, &node, "NodeSchedulable"),
+                    _ => {}
+                }
+            }
+            Ok(_) => {}
+            Err(error) => {
+                warn!(%error, "watch this node");
+                tokio::time::sleep(Duration::from_millis(300)).await;
+            }
+        }
+    }
 }
 
 async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
@@ -144,16 +177,6 @@ fn announce(
     }
 }
 
-/// Somebody has allowed or forbidden new pods on this node.
-pub(crate) fn schedulable(agent: &Agent, node: &Node, is: bool) {
-    let reason = if is {
-        "NodeSchedulable"
-    } else {
-        "NodeNotSchedulable"
-    };
-    is_now(agent, node, reason);
-}
-
 fn is_now(agent: &Agent, node: &Node, reason: &str) {
     let text = format!("Node {} status is now: {reason}", agent.config.node_name);
     agent.events.node(node, false, reason, text);
@@ -214,39 +237,16 @@ async fn pod_ranges(agent: &Agent) -> anyhow::Result<DualRange> {
     if let Some(ranges) = noted_ranges(&agent.config.run_dir) {
         return Ok(ranges);
     }
-    let api: Api<Node> = Api::all(agent.client.clone());
-    let mut nodes = std::pin::pin!(
-        watcher::watcher(
-            api,
-            watcher::Config::default().fields(&format!("metadata.name={}", agent.config.node_name))
-        )
-        .filter_map(|event| async move {
-            match event {
-                Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => Some(Ok(node)),
-                Ok(_) => None,
-                Err(error) => {
-                    tracing::debug!(%error, "watch the Node");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                    None
-                }
-            }
-        })
-    );
-    loop {
-        let node: Node = nodes
-            .try_next()
-            .await
-            .map_err(|never: std::convert::Infallible| match never {})?
-            .context("the watch of the Node ended")?;
-        let texts = node.spec.and_then(|spec| spec.pod_cidrs).unwrap_or_default();
-        if texts.is_empty() {
-            continue;
-        }
-        let text = texts.join(",");
-        let ranges = text.parse().with_context(|| format!("podCIDRs {text:?}"))?;
-        let _ = std::fs::write(note_of_ranges(&agent.config.run_dir), text);
-        return Ok(ranges);
-    }
+    let cidrs = |node: &Option<Arc<Node>>| {
+        let cidrs = node.as_ref()?.spec.as_ref()?.pod_cidrs.as_ref()?;
+        (!cidrs.is_empty()).then(|| cidrs.join(","))
+    };
+    let mut nodes = agent.node.subscribe();
+    let node = nodes.wait_for(|node| cidrs(node).is_some()).await?.clone();
+    let text = cidrs(&node).unwrap_or_default();
+    let ranges = text.parse().with_context(|| format!("podCIDRs {text:?}"))?;
+    let _ = std::fs::write(note_of_ranges(&agent.config.run_dir), text);
+    Ok(ranges)
 }
 
 /// File that keeps them as long as the machine is up.

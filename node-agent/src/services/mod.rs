@@ -14,7 +14,7 @@ use std::{
 
 use futures::StreamExt as _;
 use k8s_openapi::api::{
-    core::v1::{Node, Pod, Service},
+    core::v1::{Pod, Service},
     discovery::v1::EndpointSlice,
 };
 use kube::{
@@ -123,10 +123,8 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
     let mut services = std::pin::pin!(watcher::watcher(services, config()));
     let slice_config = config().labels(SERVICE_NAME);
     let mut slices = std::pin::pin!(watcher::watcher(slices, slice_config));
-    let nodes: Api<Node> = Api::all(agent.client.clone());
-    let own = config().fields(&format!("metadata.name={}", agent.config.node_name));
-    let mut own = std::pin::pin!(watcher::watcher(nodes, own));
-    let mut schedulable: Option<bool> = None;
+    let mut own = agent.node.subscribe();
+    own.mark_changed();
     let mut known = Known::default();
     known.place.node.clone_from(&agent.config.node_name);
     known
@@ -200,31 +198,20 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
                     tokio::time::sleep(Duration::from_millis(300)).await;
                 }
             },
-            Some(event) = own.next() => match event {
-                Ok(Event::Apply(node) | Event::InitApply(node)) => {
-                    let place = Place {
-                        zone: node.labels().get(ZONE).cloned(),
-                        is_excluded: node.labels().contains_key(EXCLUDED),
-                        address: Some(agent.host_ip()),
-                        addresses: own_addresses(),
-                        ..known.place.clone()
-                    };
-                    if known.place != place {
-                        known.place = place;
-                        dirty.extend(known.services.keys().cloned());
-                    }
-                    let is = !node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false);
-                    // At the start nothing has changed.
-                    if schedulable.replace(is).is_some_and(|before| before != is) {
-                        crate::node::schedulable(&agent, &node, is);
-                    }
+            Ok(()) = own.changed() => {
+                let Some(node) = own.borrow_and_update().clone() else { continue };
+                let place = Place {
+                    zone: node.labels().get(ZONE).cloned(),
+                    is_excluded: node.labels().contains_key(EXCLUDED),
+                    address: Some(agent.host_ip()),
+                    addresses: own_addresses(),
+                    ..known.place.clone()
+                };
+                if known.place != place {
+                    known.place = place;
+                    dirty.extend(known.services.keys().cloned());
                 }
-                Ok(_) => {}
-                Err(error) => {
-                    warn!(%error, "watch this node");
-                    tokio::time::sleep(Duration::from_millis(300)).await;
-                }
-            },
+            }
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
                 dirty.extend(retries.due(tokio::time::Instant::now()));
             }
