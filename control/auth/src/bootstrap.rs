@@ -144,6 +144,14 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
         ],
     ),
     (
+        "system:volume-scheduler",
+        "",
+        &[
+            "R patch update @ core : persistentvolumeclaims persistentvolumes",
+            "R @ storage.k8s.io : storageclasses",
+        ],
+    ),
+    (
         "system:kube-controller-manager",
         "",
         &[
@@ -383,6 +391,11 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[&str])] = &[
     (
         "system:kube-scheduler",
         "system:kube-scheduler",
+        &["User/system:kube-scheduler"],
+    ),
+    (
+        "system:volume-scheduler",
+        "system:volume-scheduler",
         &["User/system:kube-scheduler"],
     ),
     (

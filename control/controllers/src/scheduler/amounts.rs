@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::{
-    api::core::v1::{Container, Pod, ResourceRequirements},
+    api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
+
+use crate::machinery::pods;
 
 /// What a pod without a request counts as in scores, so that such pods spread too.
 const DEFAULT_CPU_MILLI: i64 = 100;
@@ -69,6 +71,16 @@ impl Amounts {
         }
     }
 
+    /// Whether any amount is larger than in `other`.
+    pub fn exceeds(&self, other: &Self) -> bool {
+        let is_larger =
+            |(name, amount): (&String, &i64)| *amount > other.other.get(name).copied().unwrap_or(0);
+        self.cpu_milli > other.cpu_milli
+            || self.memory > other.memory
+            || self.ephemeral > other.ephemeral
+            || self.other.iter().any(is_larger)
+    }
+
     /// For scores: what is not asked for counts as a little.
     pub fn for_score(&self) -> (i64, i64) {
         let or = |value, default| if value == 0 { default } else { value };
@@ -81,10 +93,31 @@ impl Amounts {
 
 /// What a pod asks for: the larger of its containers together and each init container with the sidecars started
 /// before it, and the overhead (Kubernetes, "Init containers", resource sharing; "Sidecar containers"). Requests of
-/// the pod as a whole replace the sum.
+/// the pod as a whole replace the sum. During a resize, a container counts as the maximum of what it asks for and what its node gave it.
 pub fn requests(pod: &Pod) -> Amounts {
     let Some(spec) = &pod.spec else {
         return Amounts::default();
+    };
+    let status = pod.status.as_ref();
+    let statuses = status.into_iter().flat_map(|s| {
+        let init = s.init_container_statuses.iter().flatten();
+        s.container_statuses.iter().flatten().chain(init)
+    });
+    let resize = pods::condition(pod, "PodResizePending");
+    let is_infeasible = resize.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
+    let of_container = |container: &Container| {
+        let mut amounts = requested(container.resources.as_ref());
+        match statuses
+            .clone()
+            .find(|s| s.name == container.name)
+            .and_then(allocated)
+        {
+            // The node never grants an infeasible resize, so it needs no room.
+            Some(allocated) if is_infeasible => amounts = allocated,
+            Some(allocated) => amounts.max(&allocated),
+            None => {}
+        }
+        amounts
     };
     let mut running = Amounts::default();
     for container in &spec.containers {
@@ -113,14 +146,24 @@ pub fn requests(pod: &Pod) -> Amounts {
         if list.contains_key("memory") {
             running.memory = whole.memory;
         }
+        running.other.extend(whole.other);
     }
     running.add(&Amounts::of(spec.overhead.as_ref()));
     running
 }
 
-fn of_container(container: &Container) -> Amounts {
-    let requests = |r: &ResourceRequirements| Amounts::of(r.requests.as_ref());
-    container.resources.as_ref().map(requests).unwrap_or_default()
+fn requested(resources: Option<&ResourceRequirements>) -> Amounts {
+    Amounts::of(resources.and_then(|r| r.requests.as_ref()))
+}
+
+/// Returns the larger of what the node has admitted for a container and what the container runs with.
+fn allocated(status: &ContainerStatus) -> Option<Amounts> {
+    if status.allocated_resources.is_none() && status.resources.is_none() {
+        return None;
+    }
+    let mut amounts = Amounts::of(status.allocated_resources.as_ref());
+    amounts.max(&requested(status.resources.as_ref()));
+    Some(amounts)
 }
 
 #[cfg(test)]

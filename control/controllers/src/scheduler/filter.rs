@@ -1,17 +1,21 @@
 //! Which nodes can take a pod, and why the others can't.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{
-    Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration,
+    Namespace, Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration,
 };
 
 use super::{
     amounts::{Amounts, requests},
-    snapshot::{ANY, HostPort, NodeState, Snapshot, host_ports},
-    topology::{Namespaces, Topology},
+    nominations::Nominations,
+    snapshot::{ANY, HostPort, NodeState, Placed, Snapshot, host_ports, priority},
+    topology::{Topology, TopologyDelta},
+    volumes::PodVolumes,
 };
 use crate::{
     eviction::tolerates,
-    machinery::{Object, selector},
+    machinery::{Object, cache::Cache, selector},
 };
 
 /// Why a node can't take a pod.
@@ -23,14 +27,16 @@ pub struct Reason {
     pub is_room: bool,
 }
 
-fn never(text: impl Into<String>) -> Vec<Reason> {
+/// Builds a reason that no preemption removes.
+pub fn never(text: impl Into<String>) -> Vec<Reason> {
     vec![Reason {
         text: text.into(),
         is_room: false,
     }]
 }
 
-fn no_room(text: impl Into<String>) -> Vec<Reason> {
+/// Builds a reason that preemption may remove.
+pub fn no_room(text: impl Into<String>) -> Vec<Reason> {
     vec![Reason {
         text: text.into(),
         is_room: true,
@@ -43,12 +49,31 @@ pub struct Wanted<'a> {
     pub spec: &'a PodSpec,
     pub requests: Amounts,
     ports: Vec<HostPort>,
-    pub topology: Topology,
+    pub topology: Topology<'a>,
+    pub volumes: PodVolumes,
+    nominations: &'a Nominations,
+}
+
+/// Hypothetical changes to one node's pods, as far as they matter to one [`Wanted`].
+#[derive(Clone, Default)]
+pub struct Delta {
+    pods: i64,
+    requests: Amounts,
+    port_clashes: i64,
+    /// Users of the wanted pod's ReadWriteOncePod claims.
+    claim_users: i64,
+    topology: TopologyDelta,
 }
 
 impl<'a> Wanted<'a> {
     /// Works it out. `None`: a pod without a spec.
-    pub fn new(pod: &'a Pod, snapshot: &Snapshot, namespaces: &Namespaces<'_>) -> Option<Self> {
+    pub fn new(
+        pod: &'a Pod,
+        volumes: PodVolumes,
+        snapshot: &Snapshot,
+        nominations: &'a Nominations,
+        namespaces: &'a Cache<Namespace>,
+    ) -> Option<Self> {
         let spec = pod.spec.as_ref()?;
         Some(Self {
             pod,
@@ -56,18 +81,52 @@ impl<'a> Wanted<'a> {
             requests: requests(pod),
             ports: host_ports(pod),
             topology: Topology::new(pod, spec, snapshot, namespaces),
+            volumes,
+            nominations,
         })
     }
 
     /// Whether `node` can take it; the reasons are those of the first rule that it breaks.
     pub fn fits(&self, node: &Node, state: &NodeState) -> Result<(), Vec<Reason>> {
         self.fits_but_for_others(node)?;
-        self.ports_free(state)?;
-        self.resources_free(state)?;
-        if let Some(reason) = self.topology.spread_broken(node) {
-            return Err(reason);
+        self.fits_among_pods(node, state, &Delta::default())?;
+        self.volumes.assign(node).map(drop)
+    }
+
+    /// Checks the rules about other pods after `delta`, with and without the pods of at least its priority that are nominated for the node:
+    /// those need their room, but may never arrive to satisfy an affinity.
+    pub fn fits_among_pods(&self, node: &Node, state: &NodeState, delta: &Delta) -> Result<(), Vec<Reason>> {
+        let mut with_nominated = None;
+        for (uid, nominated) in self.nominations.on(node.name()) {
+            if uid != self.pod.uid() && nominated.priority >= priority(self.pod) {
+                self.account(
+                    with_nominated.get_or_insert_with(|| delta.clone()),
+                    nominated,
+                    node,
+                    1,
+                );
+            }
         }
-        self.topology.affinity_broken(node).map_or(Ok(()), Err)
+        with_nominated.iter().chain([delta]).try_for_each(|delta| {
+            self.ports_free(state, delta)?;
+            self.resources_free(state, delta)?;
+            self.volumes.check_exclusive(delta.claim_users)?;
+            self.topology.check_spread(node, &delta.topology)?;
+            self.topology.check_affinity(node, &delta.topology)
+        })
+    }
+
+    /// Records in `delta` that a pod is added to (`sign` 1) or removed from (-1) a node.
+    pub fn account(&self, delta: &mut Delta, placed: &Placed, node: &Node, sign: i64) {
+        delta.pods += sign;
+        if sign > 0 {
+            delta.requests.add(&placed.requests);
+        } else {
+            delta.requests.subtract(&placed.requests);
+        }
+        delta.port_clashes += sign * self.port_clashes(&placed.ports);
+        delta.claim_users += sign * self.volumes.exclusive_uses(placed);
+        self.topology.account(&mut delta.topology, placed, node, sign);
     }
 
     /// The rules in which other pods play no part.
@@ -109,14 +168,18 @@ impl<'a> Wanted<'a> {
         Ok(())
     }
 
-    fn ports_free(&self, state: &NodeState) -> Result<(), Vec<Reason>> {
-        let clash = |(protocol, ip, port): &HostPort| {
-            state
-                .ports
-                .iter()
-                .any(|(p, i, n)| p == protocol && n == port && (i == ip || i == ANY || ip == ANY))
+    /// Counts the ports among `taken` that the pod needs.
+    fn port_clashes(&self, taken: &[HostPort]) -> i64 {
+        let clashes = |(protocol, ip, port): &HostPort| {
+            let same =
+                |(p, i, n): &HostPort| p == protocol && n == port && (i == ip || i == ANY || ip == ANY);
+            taken.iter().map(|other| i64::from(same(other))).sum::<i64>()
         };
-        if self.ports.iter().any(clash) {
+        self.ports.iter().map(clashes).sum()
+    }
+
+    fn ports_free(&self, state: &NodeState, delta: &Delta) -> Result<(), Vec<Reason>> {
+        if self.port_clashes(&state.ports) + delta.port_clashes > 0 {
             return Err(no_room(
                 "node(s) didn't have free ports for the requested pod ports",
             ));
@@ -124,13 +187,15 @@ impl<'a> Wanted<'a> {
         Ok(())
     }
 
-    fn resources_free(&self, state: &NodeState) -> Result<(), Vec<Reason>> {
+    fn resources_free(&self, state: &NodeState, delta: &Delta) -> Result<(), Vec<Reason>> {
         let mut reasons = Vec::new();
         let count = i64::try_from(state.pods.len()).unwrap_or(i64::MAX);
-        if count >= state.max_pods {
+        if count + delta.pods >= state.max_pods {
             reasons.extend(no_room("Too many pods"));
         }
-        let mut check = |name: &str, wanted: i64, allocatable: i64, used: i64| {
+        let mut check = |name: &str, of: &dyn Fn(&Amounts) -> i64| {
+            let (wanted, allocatable) = (of(&self.requests), of(&state.allocatable));
+            let used = of(&state.used).saturating_add(of(&delta.requests));
             if wanted > 0 && wanted > allocatable.saturating_sub(used) {
                 let is_room = wanted <= allocatable;
                 reasons.push(Reason {
@@ -139,18 +204,11 @@ impl<'a> Wanted<'a> {
                 });
             }
         };
-        let (wanted, all, used) = (&self.requests, &state.allocatable, &state.used);
-        check("cpu", wanted.cpu_milli, all.cpu_milli, used.cpu_milli);
-        check("memory", wanted.memory, all.memory, used.memory);
-        check(
-            "ephemeral-storage",
-            wanted.ephemeral,
-            all.ephemeral,
-            used.ephemeral,
-        );
-        for (name, amount) in &wanted.other {
-            let of = |a: &Amounts| a.other.get(name).copied().unwrap_or(0);
-            check(name, *amount, of(all), of(used));
+        check("cpu", &|a| a.cpu_milli);
+        check("memory", &|a| a.memory);
+        check("ephemeral-storage", &|a| a.ephemeral);
+        for name in self.requests.other.keys() {
+            check(name, &|a| a.other.get(name).copied().unwrap_or(0));
         }
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
@@ -174,9 +232,26 @@ pub fn matches_node(spec: &PodSpec, node: &Node) -> bool {
         .node_selector
         .as_ref()
         .is_none_or(|s| selector::matches_map(s, node.labels()));
-    let affinity = spec.affinity.as_ref().and_then(|a| a.node_affinity.as_ref());
-    let required = affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-    selected && required.is_none_or(|r| r.node_selector_terms.iter().any(|t| matches_term(t, node)))
+    selected && required_terms(spec).is_none_or(|terms| terms.iter().any(|t| matches_term(t, node)))
+}
+
+fn required_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
+    let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
+    let required = affinity
+        .required_during_scheduling_ignored_during_execution
+        .as_ref()?;
+    Some(&required.node_selector_terms)
+}
+
+/// Returns the only nodes that can match, if every term of the required node affinity names nodes, as for a DaemonSet's pods.
+pub fn named_nodes(spec: &PodSpec) -> Option<BTreeSet<&str>> {
+    let mut names = BTreeSet::new();
+    for term in required_terms(spec)? {
+        let mut fields = term.match_fields.iter().flatten();
+        let field = fields.find(|r| r.key == "metadata.name" && r.operator == "In")?;
+        names.extend(field.values.iter().flatten().map(String::as_str));
+    }
+    Some(names)
 }
 
 /// Whether a node matches a term; an empty term matches nothing.

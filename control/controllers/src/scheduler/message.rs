@@ -2,38 +2,34 @@
 
 use std::collections::BTreeMap;
 
-use super::filter::Reason;
+/// The preemption result of a node on which removing pods cannot make the pod fit.
+pub const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
+/// The message in a cluster without nodes.
+pub const NO_NODES: &str = "no nodes available to schedule pods";
 
-/// `0/3 nodes are available: 1 Insufficient cpu, … . preemption: …`, from the reasons of each node.
-pub fn unschedulable(refused: &[Vec<Reason>]) -> String {
-    let total = refused.len();
-    if total == 0 {
-        return "no nodes available to schedule pods".to_owned();
+/// Numbers of nodes by the reason that rules them out.
+#[derive(Default)]
+pub struct Tally(BTreeMap<String, usize>);
+
+impl Tally {
+    /// Counts `nodes` more nodes for a reason.
+    pub fn add(&mut self, reason: &str, nodes: usize) {
+        match self.0.get_mut(reason) {
+            Some(count) => *count += nodes,
+            None if nodes > 0 => drop(self.0.insert(reason.to_owned(), nodes)),
+            None => {}
+        }
     }
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for reason in refused.iter().flatten() {
-        *counts.entry(&reason.text).or_default() += 1;
+
+    /// Formats `0/3 nodes are available: 1 Insufficient cpu, 2 Too many pods.`
+    pub fn summary(&self, total: usize) -> String {
+        let mut parts: Vec<_> = self.0.iter().map(|(text, n)| format!("{n} {text}")).collect();
+        parts.sort();
+        unavailable(total, &parts.join(", "))
     }
-    let helpful = refused.iter().filter(|r| r.iter().all(|r| r.is_room)).count();
-    let mut preemption = Vec::new();
-    if helpful > 0 {
-        preemption.push(format!("{helpful} No preemption victims found for incoming pod"));
-    }
-    if helpful < total {
-        preemption.push(format!(
-            "{} Preemption is not helpful for scheduling",
-            total - helpful
-        ));
-    }
-    let reasons = sorted(counts.into_iter().map(|(text, n)| format!("{n} {text}")));
-    let preemption = sorted(preemption.into_iter());
-    format!(
-        "0/{total} nodes are available: {reasons}. preemption: 0/{total} nodes are available: {preemption}."
-    )
 }
 
-fn sorted(parts: impl Iterator<Item = String>) -> String {
-    let mut parts: Vec<String> = parts.collect();
-    parts.sort();
-    parts.join(", ")
+/// Formats `0/3 nodes are available: WHY.`
+pub fn unavailable(total: usize, why: &str) -> String {
+    format!("0/{total} nodes are available: {why}.")
 }

@@ -9,8 +9,11 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
 
-use super::company;
-use crate::machinery::Object;
+use super::{company, snapshot::priority};
+use crate::{
+    machinery::{Key, Object},
+    volume::matching::claim_keys,
+};
 
 const BACKOFF_START: Duration = Duration::from_secs(1);
 const BACKOFF_CAP: Duration = Duration::from_secs(10);
@@ -26,6 +29,8 @@ struct Waiting {
     /// Only after a change, or at this time.
     parked_until: Option<Instant>,
     arrival: u64,
+    /// Whether a new or changed volume or StorageClass may let it fit.
+    awaits_storage: bool,
 }
 
 /// All of them, by uid.
@@ -55,9 +60,42 @@ impl Pending {
             back_off: now,
             parked_until: None,
             arrival: self.arrivals,
+            awaits_storage: false,
             pod: pod.clone(),
         };
         self.pods.insert(pod.uid().to_owned(), waiting);
+    }
+
+    /// Takes back a pod whose binding failed after `attempts` earlier failures. It is tried again after the back-off.
+    pub fn requeue(&mut self, pod: &Arc<Pod>, attempts: u32, now: Instant) {
+        self.offer(pod.clone(), now);
+        if let Some(waiting) = self.pods.get_mut(pod.uid()) {
+            waiting.attempts = attempts;
+        }
+        self.delay(pod.uid(), now);
+    }
+
+    /// Counts a pod's failed attempts. `None`: it is not pending.
+    pub fn attempts(&self, uid: &str) -> Option<u32> {
+        self.pods.get(uid).map(|waiting| waiting.attempts)
+    }
+
+    /// Makes a pod due now, whatever its back-off.
+    pub fn activate(&mut self, uid: &str, now: Instant) {
+        if let Some(waiting) = self.pods.get_mut(uid) {
+            waiting.activate(now);
+        }
+    }
+
+    /// Makes the users of these claims due now; with `storage_changed`, also the pods that lack a volume or class.
+    pub fn activate_for_storage(&mut self, claims: &HashSet<Key>, storage_changed: bool, now: Instant) {
+        for waiting in self.pods.values_mut() {
+            let uses_one =
+                !claims.is_empty() && claim_keys(&waiting.pod).iter().any(|key| claims.contains(key));
+            if uses_one || (storage_changed && waiting.awaits_storage) {
+                waiting.activate(now);
+            }
+        }
     }
 
     /// No longer waits.
@@ -99,9 +137,8 @@ impl Pending {
     pub fn due(&self, now: Instant) -> Vec<Arc<Pod>> {
         let mut due = BTreeMap::new();
         for waiting in self.pods.values().filter(|w| w.when() <= now) {
-            let priority = waiting.pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
             due.insert(
-                (std::cmp::Reverse(priority), waiting.arrival),
+                (std::cmp::Reverse(priority(&waiting.pod)), waiting.arrival),
                 waiting.pod.clone(),
             );
         }
@@ -114,18 +151,19 @@ impl Pending {
     }
 
     /// The pod does not fit anywhere: it waits for a change, and its back-off doubles.
-    pub fn park(&mut self, uid: &str, now: Instant) {
+    pub fn park(&mut self, uid: &str, awaits_storage: bool, now: Instant) {
         self.delay(uid, now);
         if let Some(waiting) = self.pods.get_mut(uid) {
             waiting.parked_until = Some(now + RETRY);
+            waiting.awaits_storage = awaits_storage;
             if let Some(company) = company::name(&waiting.pod) {
                 self.lonely.entry(company).or_default().insert(uid.to_owned());
             }
         }
     }
 
-    /// The attempt failed for another reason: try again after the back-off.
-    pub fn delay(&mut self, uid: &str, now: Instant) {
+    /// Starts the pod's next back-off.
+    fn delay(&mut self, uid: &str, now: Instant) {
         if let Some(waiting) = self.pods.get_mut(uid) {
             let delay = BACKOFF_START
                 .saturating_mul(1 << waiting.attempts.min(8))
@@ -137,6 +175,10 @@ impl Pending {
 }
 
 impl Waiting {
+    fn activate(&mut self, now: Instant) {
+        (self.parked_until, self.back_off) = (None, now);
+    }
+
     fn when(&self) -> Instant {
         self.parked_until
             .map_or(self.back_off, |until| until.max(self.back_off))

@@ -6,10 +6,14 @@ use std::{
     sync::Arc,
 };
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::amounts::{Amounts, requests};
-use crate::machinery::{Object, selector::Labels};
+use crate::{
+    machinery::{Key, Object, selector::Labels},
+    volume::matching::pod_claims,
+};
 
 /// Protocol, address (`0.0.0.0` for all) and port on the host.
 pub type HostPort = (String, String, i32);
@@ -35,28 +39,48 @@ pub struct NodeState {
 #[derive(PartialEq)]
 pub struct Placed {
     pub namespace: String,
+    pub name: String,
     pub labels: Arc<Labels>,
     pub is_terminating: bool,
-    requests: Amounts,
-    ports: Vec<HostPort>,
+    pub priority: i32,
+    /// `status.startTime`.
+    pub started: Option<Timestamp>,
+    pub requests: Amounts,
+    pub ports: Vec<HostPort>,
+    /// Names of its PersistentVolumeClaims.
+    pub claims: Vec<String>,
     /// uid of the controller.
     owner: Option<String>,
     /// The whole pod, if it has rules about others.
-    affine: Option<Arc<Pod>>,
+    pub affine: Option<Arc<Pod>>,
 }
 
 impl Placed {
-    fn new(pod: &Arc<Pod>, labels: Arc<Labels>) -> Self {
+    /// Summarizes a pod; `labels` are the pod's, shared with others.
+    pub fn new(pod: &Arc<Pod>, labels: Arc<Labels>) -> Self {
         Self {
             namespace: pod.namespace().to_owned(),
+            name: pod.name().to_owned(),
             labels,
             is_terminating: pod.is_terminating(),
+            priority: priority(pod),
+            started: pod.status.as_ref().and_then(|s| Some(s.start_time.as_ref()?.0)),
             requests: requests(pod),
             ports: host_ports(pod),
+            claims: pod_claims(pod).map(|claim| claim.name.into_owned()).collect(),
             owner: pod.controller().map(|owner| owner.uid.clone()),
             affine: has_affinity(pod).then(|| pod.clone()),
         }
     }
+}
+
+/// The effect of [`Snapshot::place`] on pending pods.
+#[derive(Default)]
+pub struct Placement {
+    /// The pod is new on the node, or has other labels.
+    pub is_new: bool,
+    /// The pod needs less of some resource than before.
+    pub has_shrunk: bool,
 }
 
 /// All nodes.
@@ -69,6 +93,10 @@ pub struct Snapshot {
     pub affine: HashSet<String>,
     /// Each set of labels once: the pods of one controller have the same.
     labels: HashSet<Arc<Labels>>,
+    /// Number of pods by priority.
+    priorities: BTreeMap<i32, i64>,
+    /// Number of pods by the claim they use.
+    claim_users: BTreeMap<Key, i64>,
 }
 
 impl Snapshot {
@@ -103,8 +131,8 @@ impl Snapshot {
         }
     }
 
-    /// Puts a pod on a node. Returns whether it is new there, or has other labels than before.
-    pub fn place(&mut self, pod: &Arc<Pod>, node: &str) -> bool {
+    /// Puts a pod on a node.
+    pub fn place(&mut self, pod: &Arc<Pod>, node: &str) -> Placement {
         let labels = match self.labels.get(pod.labels()) {
             Some(known) => known.clone(),
             None => Arc::new(pod.labels().clone()),
@@ -112,10 +140,14 @@ impl Snapshot {
         let (uid, placed) = (pod.uid(), Box::new(Placed::new(pod, labels)));
         let known = self.nodes.get(node).and_then(|n| n.pods.get(uid));
         if known == Some(&placed) {
-            return false;
+            return Placement::default();
         }
-        let is_new = known.is_none_or(|known| known.labels != placed.labels);
+        let placement = Placement {
+            is_new: known.is_none_or(|known| known.labels != placed.labels),
+            has_shrunk: known.is_some_and(|known| known.requests.exceeds(&placed.requests)),
+        };
         self.remove(uid);
+        self.index(&placed, 1);
         if placed.affine.is_some() {
             self.affine.insert(uid.to_owned());
         }
@@ -130,21 +162,15 @@ impl Snapshot {
         self.labels.insert(placed.labels.clone());
         state.pods.insert(uid.to_owned(), placed);
         self.placed.insert(uid.to_owned(), node.to_owned());
-        is_new
+        placement
     }
 
-    /// Takes a pod away. Returns whether it was there.
-    pub fn remove(&mut self, uid: &str) -> bool {
+    /// Takes a pod away. Returns the node it was on.
+    pub fn remove(&mut self, uid: &str) -> Option<String> {
         self.affine.remove(uid);
-        let Some(name) = self.placed.remove(uid) else {
-            return false;
-        };
-        let Some(state) = self.nodes.get_mut(&name) else {
-            return false;
-        };
-        let Some(placed) = state.pods.remove(uid) else {
-            return false;
-        };
+        let name = self.placed.remove(uid)?;
+        let state = self.nodes.get_mut(&name)?;
+        let placed = state.pods.remove(uid)?;
         // The last one that has them, beside the set itself.
         if Arc::strong_count(&placed.labels) == 2 {
             self.labels.remove(&placed.labels);
@@ -152,23 +178,47 @@ impl Snapshot {
         state.used.subtract(&placed.requests);
         let (cpu, memory) = placed.requests.for_score();
         state.score_used = (state.score_used.0 - cpu, state.score_used.1 - memory);
-        for port in placed.ports {
-            if let Some(index) = state.ports.iter().position(|p| *p == port) {
+        for port in &placed.ports {
+            if let Some(index) = state.ports.iter().position(|p| p == port) {
                 state.ports.swap_remove(index);
             }
         }
-        if let Some(owner) = placed.owner
-            && let Some(count) = state.by_owner.get_mut(&owner)
+        if let Some(owner) = &placed.owner
+            && let Some(count) = state.by_owner.get_mut(owner)
         {
             *count -= 1;
             if *count == 0 {
-                state.by_owner.remove(&owner);
+                state.by_owner.remove(owner);
             }
         }
         if state.node.is_none() && state.pods.is_empty() {
             self.nodes.remove(&name);
         }
-        true
+        self.index(&placed, -1);
+        Some(name)
+    }
+
+    fn index(&mut self, placed: &Placed, sign: i64) {
+        count(&mut self.priorities, placed.priority, sign);
+        for claim in &placed.claims {
+            count(&mut self.claim_users, Key::new(&placed.namespace, claim), sign);
+        }
+    }
+
+    /// Whether any placed pod has a lower priority.
+    pub fn has_pod_below(&self, priority: i32) -> bool {
+        self.priorities.range(..priority).next().is_some()
+    }
+
+    /// Counts the placed pods that use a claim.
+    pub fn claim_users(&self, claim: &Key) -> i64 {
+        self.claim_users.get(claim).copied().unwrap_or(0)
+    }
+
+    /// Looks up an existing node.
+    pub fn node(&self, name: &str) -> Option<(&Arc<Node>, &NodeState)> {
+        let state = self.nodes.get(name)?;
+        Some((state.node.as_ref()?, state))
     }
 
     /// Existing nodes, with their state.
@@ -185,6 +235,18 @@ impl Snapshot {
             Some((state.pods.get(uid)?.affine.as_ref()?, state.node.as_ref()?))
         })
     }
+}
+
+fn count<K: Ord>(counts: &mut BTreeMap<K, i64>, key: K, sign: i64) {
+    let count = counts.remove(&key).unwrap_or(0) + sign;
+    if count != 0 {
+        counts.insert(key, count);
+    }
+}
+
+/// Returns `spec.priority`.
+pub fn priority(pod: &Pod) -> i32 {
+    pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0)
 }
 
 fn has_affinity(pod: &Pod) -> bool {

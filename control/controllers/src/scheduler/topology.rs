@@ -7,16 +7,17 @@ use std::{
 };
 
 use k8s_openapi::{
-    api::core::v1::{Node, Pod, PodAffinityTerm, PodSpec, TopologySpreadConstraint},
+    api::core::v1::{Namespace, Node, Pod, PodAffinityTerm, PodSpec, TopologySpreadConstraint},
     apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement},
 };
 
 use super::{
-    filter::{Reason, matches_node, untolerated},
-    snapshot::Snapshot,
+    filter::{Reason, matches_node, never, no_room, untolerated},
+    snapshot::{Placed, Snapshot},
 };
 use crate::machinery::{
     Object,
+    cache::Cache,
     selector::{self, Labels},
 };
 
@@ -24,28 +25,50 @@ use crate::machinery::{
 type Domain = (String, String);
 
 /// What is worked out for one pod.
-#[derive(Default)]
-pub struct Topology {
-    spread: Vec<Spread>,
-    /// Required: topology key, and the domains with a matching pod.
-    affinity: Vec<(String, HashSet<String>)>,
-    /// No pod matches yet, and this one does itself: it may be the first.
-    is_first: bool,
-    /// Domains with a pod that this one keeps away from.
-    anti: HashSet<Domain>,
-    /// Domains with a pod that keeps this one away.
-    repelled: HashSet<Domain>,
+pub struct Topology<'a> {
+    pod: &'a Pod,
+    namespaces: &'a Cache<Namespace>,
+    spread: Vec<Spread<'a>>,
+    /// Terms of the required affinity.
+    required: Vec<Term<'a>>,
+    /// Terms of the required anti-affinity.
+    anti: Vec<Term<'a>>,
+    /// Whether the pod matches its own required affinity, and so may be the first of its group.
+    attracts_itself: bool,
+    counts: AffinityCounts,
     /// Preferences, as points per domain.
     preferred: HashMap<Domain, i64>,
 }
 
-struct Spread {
-    key: String,
-    max_skew: i64,
+/// Numbers of pods per domain.
+#[derive(Clone, Default)]
+struct AffinityCounts {
+    /// Pods that match the required affinity.
+    attracting: HashMap<Domain, i64>,
+    /// Sum of `attracting`.
+    attracting_total: i64,
+    /// Pods that this one keeps away from.
+    avoided: HashMap<Domain, i64>,
+    /// Pods that keep this one away.
+    repelling: HashMap<Domain, i64>,
+}
+
+/// The change in a [`Topology`]'s counts when pods are added to or removed from one node.
+#[derive(Clone, Default)]
+pub struct TopologyDelta {
+    /// By index of the spread constraint.
+    spread: BTreeMap<usize, i64>,
+    counts: AffinityCounts,
+}
+
+struct Spread<'a> {
+    constraint: &'a TopologySpreadConstraint,
+    selector: Option<LabelSelector>,
     is_required: bool,
     /// Matching pods per domain, over the nodes that count.
     counts: BTreeMap<String, i64>,
-    min: i64,
+    /// The two lowest counts: the minimum may move to another domain when one gains pods.
+    lowest: [i64; 2],
     /// 1 when the pod matches its own constraint.
     own: i64,
 }
@@ -59,12 +82,15 @@ struct Term<'a> {
 }
 
 impl<'a> Term<'a> {
-    fn new(term: &'a PodAffinityTerm, owner: &Pod, namespaces: &Namespaces<'_>) -> Self {
+    fn new(term: &'a PodAffinityTerm, owner: &Pod, namespaces: &Cache<Namespace>) -> Self {
         let mut names: HashSet<String> = term.namespaces.iter().flatten().cloned().collect();
         let mut all = false;
         match &term.namespace_selector {
             Some(selector) if selector::is_empty(selector) => all = true,
-            Some(selector) => names.extend(namespaces(selector)),
+            Some(selector) => {
+                let matching = namespaces.labelled("", |labels| selector::matches(selector, labels));
+                names.extend(matching.iter().map(|n| n.name().to_owned()));
+            }
             None if names.is_empty() => {
                 names.insert(owner.namespace().to_owned());
             }
@@ -111,6 +137,15 @@ impl<'a> Term<'a> {
     fn domain(&self, node: &Node) -> Option<Domain> {
         domain(&self.term.topology_key, node)
     }
+
+    /// Adds `amount` to the node's domain if a pod with this namespace and these labels matches.
+    fn count(&self, counts: &mut HashMap<Domain, i64>, pod: (&str, &Labels), node: &Node, amount: i64) {
+        if self.matches(pod.0, pod.1)
+            && let Some(domain) = self.domain(node)
+        {
+            *counts.entry(domain).or_default() += amount;
+        }
+    }
 }
 
 fn domain(key: &str, node: &Node) -> Option<Domain> {
@@ -119,175 +154,186 @@ fn domain(key: &str, node: &Node) -> Option<Domain> {
         .map(|value| (key.to_owned(), value.clone()))
 }
 
-/// Names the namespaces whose labels match.
-pub type Namespaces<'a> = dyn Fn(&LabelSelector) -> Vec<String> + 'a;
+fn required_affinity(pod: &Pod) -> &[PodAffinityTerm] {
+    let rules = pod
+        .spec
+        .as_ref()
+        .and_then(|s| s.affinity.as_ref()?.pod_affinity.as_ref());
+    let terms = rules.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_deref());
+    terms.unwrap_or_default()
+}
 
-impl Topology {
+fn required_anti_affinity(pod: &Pod) -> &[PodAffinityTerm] {
+    let rules = pod
+        .spec
+        .as_ref()
+        .and_then(|s| s.affinity.as_ref()?.pod_anti_affinity.as_ref());
+    let terms = rules.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_deref());
+    terms.unwrap_or_default()
+}
+
+/// Lists the preferred terms with their weights, which are negative for anti-affinity.
+fn preferred_terms(pod: &Pod) -> impl Iterator<Item = (i64, &PodAffinityTerm)> {
+    let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
+    let with = affinity.and_then(|a| a.pod_affinity.as_ref());
+    let without = affinity.and_then(|a| a.pod_anti_affinity.as_ref());
+    let likes = with.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
+    let dislikes = without.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
+    let likes = likes
+        .into_iter()
+        .flatten()
+        .map(|w| (i64::from(w.weight), &w.pod_affinity_term));
+    let dislikes = dislikes
+        .into_iter()
+        .flatten()
+        .map(|w| (-i64::from(w.weight), &w.pod_affinity_term));
+    likes.chain(dislikes)
+}
+
+impl<'a> Topology<'a> {
     /// Works it out.
-    pub fn new(pod: &Pod, spec: &PodSpec, snapshot: &Snapshot, namespaces: &Namespaces<'_>) -> Self {
-        let mut topology = Self::default();
+    pub fn new(
+        pod: &'a Pod,
+        spec: &'a PodSpec,
+        snapshot: &Snapshot,
+        namespaces: &'a Cache<Namespace>,
+    ) -> Self {
+        let terms = |list: &'a [PodAffinityTerm]| -> Vec<_> {
+            list.iter().map(|term| Term::new(term, pod, namespaces)).collect()
+        };
         let constraints = spec.topology_spread_constraints.iter().flatten();
-        topology.spread = constraints.map(|c| spread(c, pod, spec, snapshot)).collect();
-        topology.own_terms(pod, spec, snapshot, namespaces);
-        topology.terms_of_others(pod, snapshot, namespaces);
+        let required = terms(required_affinity(pod));
+        let mut topology = Self {
+            pod,
+            namespaces,
+            spread: constraints.map(|c| spread(c, pod, spec, snapshot)).collect(),
+            attracts_itself: required.iter().all(|t| t.matches(pod.namespace(), pod.labels())),
+            required,
+            anti: terms(required_anti_affinity(pod)),
+            counts: AffinityCounts::default(),
+            preferred: HashMap::new(),
+        };
+        topology.count_all(snapshot);
         topology
     }
 
-    fn own_terms(&mut self, pod: &Pod, spec: &PodSpec, snapshot: &Snapshot, namespaces: &Namespaces<'_>) {
-        let Some(affinity) = &spec.affinity else { return };
-        let (with, without) = (
-            affinity.pod_affinity.as_ref(),
-            affinity.pod_anti_affinity.as_ref(),
-        );
-        let required = with.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-        let required: Vec<_> = required
-            .into_iter()
-            .flatten()
-            .map(|t| Term::new(t, pod, namespaces))
-            .collect();
-        let anti = without.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-        let anti: Vec<_> = anti
-            .into_iter()
-            .flatten()
-            .map(|t| Term::new(t, pod, namespaces))
-            .collect();
-        let likes = with.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
-        let dislikes = without.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
-        let likes = likes
-            .into_iter()
-            .flatten()
-            .map(|w| (i64::from(w.weight), &w.pod_affinity_term));
-        let dislikes = dislikes
-            .into_iter()
-            .flatten()
-            .map(|w| (-i64::from(w.weight), &w.pod_affinity_term));
-        let preferred: Vec<_> = likes
-            .chain(dislikes)
-            .map(|(w, t)| (w, Term::new(t, pod, namespaces)))
-            .collect();
-        if required.is_empty() && anti.is_empty() && preferred.is_empty() {
-            return;
-        }
-        self.affinity = required
-            .iter()
-            .map(|t| (t.term.topology_key.clone(), HashSet::new()))
-            .collect();
-        for (node, state) in snapshot.existing() {
-            for placed in state.pods.values() {
-                // A pod counts for the affinity only if it matches every term.
-                if !required.is_empty()
-                    && required
-                        .iter()
-                        .all(|t| t.matches(&placed.namespace, &placed.labels))
-                {
-                    for (term, (_, domains)) in required.iter().zip(&mut self.affinity) {
-                        domains.extend(term.domain(node).map(|(_, value)| value));
-                    }
-                }
-                self.anti.extend(
-                    anti.iter()
-                        .filter(|t| t.matches(&placed.namespace, &placed.labels))
-                        .filter_map(|t| t.domain(node)),
-                );
-                for (weight, term) in preferred
-                    .iter()
-                    .filter(|(_, t)| t.matches(&placed.namespace, &placed.labels))
-                {
-                    if let Some(domain) = term.domain(node) {
-                        *self.preferred.entry(domain).or_default() += weight;
+    fn count_all(&mut self, snapshot: &Snapshot) {
+        let (pod, namespaces) = (self.pod, self.namespaces);
+        let mut counts = AffinityCounts::default();
+        let mut points: HashMap<Domain, i64> = HashMap::new();
+        let preferred = preferred_terms(pod).map(|(weight, t)| (weight, Term::new(t, pod, namespaces)));
+        let preferred: Vec<_> = preferred.collect();
+        if !(self.required.is_empty() && self.anti.is_empty() && preferred.is_empty()) {
+            for (node, state) in snapshot.existing() {
+                for placed in state.pods.values() {
+                    self.count_own_terms(&mut counts, placed, node, 1);
+                    for (weight, term) in &preferred {
+                        term.count(&mut points, (&placed.namespace, &placed.labels), node, *weight);
                     }
                 }
             }
         }
-        let nobody = self.affinity.iter().all(|(_, domains)| domains.is_empty());
-        self.is_first = nobody && required.iter().all(|t| t.matches(pod.namespace(), pod.labels()));
-    }
-
-    fn terms_of_others(&mut self, pod: &Pod, snapshot: &Snapshot, namespaces: &Namespaces<'_>) {
         for (other, node) in snapshot.affine_pods() {
-            let Some(affinity) = other.spec.as_ref().and_then(|s| s.affinity.as_ref()) else {
-                continue;
-            };
-            let anti = affinity.pod_anti_affinity.as_ref();
-            let required = anti.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-            for term in required.into_iter().flatten() {
-                let term = Term::new(term, other, namespaces);
-                if term.matches(pod.namespace(), pod.labels()) {
-                    self.repelled.extend(term.domain(node));
-                }
+            self.count_terms_of(&mut counts, other, node, 1);
+            for (weight, term) in preferred_terms(other) {
+                Term::new(term, other, namespaces).count(
+                    &mut points,
+                    (pod.namespace(), pod.labels()),
+                    node,
+                    weight,
+                );
             }
-            let with = affinity.pod_affinity.as_ref();
-            let likes = with.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
-            let dislikes = anti.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
-            let likes = likes
-                .into_iter()
-                .flatten()
-                .map(|w| (i64::from(w.weight), &w.pod_affinity_term));
-            let dislikes = dislikes
-                .into_iter()
-                .flatten()
-                .map(|w| (-i64::from(w.weight), &w.pod_affinity_term));
-            for (weight, term) in likes.chain(dislikes) {
-                let term = Term::new(term, other, namespaces);
-                if term.matches(pod.namespace(), pod.labels())
-                    && let Some(domain) = term.domain(node)
-                {
-                    *self.preferred.entry(domain).or_default() += weight;
-                }
+        }
+        (self.counts, self.preferred) = (counts, points);
+    }
+
+    fn count_own_terms(&self, counts: &mut AffinityCounts, placed: &Placed, node: &Node, sign: i64) {
+        // A pod counts for the affinity only if it matches every term.
+        if self
+            .required
+            .iter()
+            .all(|t| t.matches(&placed.namespace, &placed.labels))
+        {
+            for domain in self.required.iter().filter_map(|t| t.domain(node)) {
+                *counts.attracting.entry(domain).or_default() += sign;
+                counts.attracting_total += sign;
             }
+        }
+        for term in &self.anti {
+            term.count(
+                &mut counts.avoided,
+                (&placed.namespace, &placed.labels),
+                node,
+                sign,
+            );
         }
     }
 
-    /// Why the spread constraints refuse a node.
-    pub fn spread_broken(&self, node: &Node) -> Option<Vec<Reason>> {
-        let broken = |text: &str, is_room| {
-            Some(vec![Reason {
-                text: text.to_owned(),
-                is_room,
-            }])
-        };
+    fn count_terms_of(&self, counts: &mut AffinityCounts, other: &Pod, node: &Node, sign: i64) {
+        let own = (self.pod.namespace(), self.pod.labels());
+        for term in required_anti_affinity(other) {
+            Term::new(term, other, self.namespaces).count(&mut counts.repelling, own, node, sign);
+        }
+    }
+
+    /// Records in `delta` that a pod is added to (`sign` 1) or removed from (-1) a node.
+    pub fn account(&self, delta: &mut TopologyDelta, placed: &Placed, node: &Node, sign: i64) {
+        for (index, spread) in self.spread.iter().enumerate() {
+            if spread.includes(self.pod, placed) {
+                *delta.spread.entry(index).or_default() += sign;
+            }
+        }
+        self.count_own_terms(&mut delta.counts, placed, node, sign);
+        if let Some(other) = &placed.affine {
+            self.count_terms_of(&mut delta.counts, other, node, sign);
+        }
+    }
+
+    /// Checks the required spread constraints on a node.
+    pub fn check_spread(&self, node: &Node, delta: &TopologyDelta) -> Result<(), Vec<Reason>> {
         const TEXT: &str = "node(s) didn't match pod topology spread constraints";
-        for spread in self.spread.iter().filter(|s| s.is_required) {
-            let Some(value) = node.labels().get(&spread.key) else {
-                return broken(&format!("{TEXT} (missing required label)"), false);
+        for (index, spread) in self.spread.iter().enumerate().filter(|(_, s)| s.is_required) {
+            let Some(value) = node.labels().get(&spread.constraint.topology_key) else {
+                return Err(never(format!("{TEXT} (missing required label)")));
             };
             let count = spread.counts.get(value).copied().unwrap_or(0);
-            if count + spread.own - spread.min > spread.max_skew {
-                return broken(TEXT, true);
+            let lowest_elsewhere = spread.lowest[usize::from(count == spread.lowest[0])];
+            let count = count + delta.spread.get(&index).copied().unwrap_or(0);
+            if count + spread.own - lowest_elsewhere.min(count) > spread.constraint.max_skew.into() {
+                return Err(no_room(TEXT));
             }
         }
-        None
+        Ok(())
     }
 
-    /// Why affinity refuses a node.
-    pub fn affinity_broken(&self, node: &Node) -> Option<Vec<Reason>> {
-        let broken = |text: &str, is_room| {
-            Some(vec![Reason {
-                text: text.to_owned(),
-                is_room,
-            }])
+    /// Checks the required affinity and anti-affinity on a node.
+    pub fn check_affinity(&self, node: &Node, delta: &TopologyDelta) -> Result<(), Vec<Reason>> {
+        type Counts = HashMap<Domain, i64>;
+        let (counts, delta) = (&self.counts, &delta.counts);
+        let is_occupied = |domain: &Domain, counts: [&Counts; 2]| {
+            counts.iter().filter_map(|c| c.get(domain)).sum::<i64>() > 0
         };
-        let labels = node.labels();
-        let there = |(key, domains): &(String, HashSet<String>)| {
-            labels
-                .get(key)
-                .is_some_and(|value| self.is_first || domains.contains(value))
+        let is_first = self.attracts_itself && counts.attracting_total + delta.attracting_total == 0;
+        let is_met = |term: &Term<'_>| {
+            term.domain(node)
+                .is_some_and(|d| is_first || is_occupied(&d, [&counts.attracting, &delta.attracting]))
         };
-        if !self.affinity.iter().all(there) {
-            return broken("node(s) didn't match pod affinity rules", false);
+        if !self.required.iter().all(is_met) {
+            return Err(never("node(s) didn't match pod affinity rules"));
         }
-        let touches = |domains: &HashSet<Domain>| {
-            domains
-                .iter()
-                .any(|(key, value)| labels.get(key).is_some_and(|v| v == value))
+        let touches = |counts: [&Counts; 2]| {
+            let mut domains = counts.iter().flat_map(|c| c.keys());
+            domains.any(|d| node.labels().get(&d.0) == Some(&d.1) && is_occupied(d, counts))
         };
-        if touches(&self.anti) {
-            return broken("node(s) didn't match pod anti-affinity rules", true);
+        if touches([&counts.avoided, &delta.avoided]) {
+            return Err(no_room("node(s) didn't match pod anti-affinity rules"));
         }
-        if touches(&self.repelled) {
-            return broken("node(s) didn't satisfy existing pods anti-affinity rules", true);
+        if touches([&counts.repelling, &delta.repelling]) {
+            return Err(no_room(
+                "node(s) didn't satisfy existing pods anti-affinity rules",
+            ));
         }
-        None
+        Ok(())
     }
 
     /// Points for preferred affinity.
@@ -304,7 +350,7 @@ impl Topology {
     pub fn crowd(&self, node: &Node) -> Option<i64> {
         let soft = self.spread.iter().filter(|s| !s.is_required);
         let counts = soft.map(|s| {
-            let value = node.labels().get(&s.key);
+            let value = node.labels().get(&s.constraint.topology_key);
             // A node without the label is in no domain: last choice.
             value.map_or(i64::from(i32::MAX), |v| s.counts.get(v).copied().unwrap_or(0))
         });
@@ -312,7 +358,25 @@ impl Topology {
     }
 }
 
-fn spread(constraint: &TopologySpreadConstraint, pod: &Pod, spec: &PodSpec, snapshot: &Snapshot) -> Spread {
+impl Spread<'_> {
+    fn selects(&self, labels: &Labels) -> bool {
+        self.selector
+            .as_ref()
+            .is_some_and(|s| selector::matches(s, labels))
+    }
+
+    /// Whether `other` counts for this constraint of `pod`.
+    fn includes(&self, pod: &Pod, other: &Placed) -> bool {
+        !other.is_terminating && other.namespace == pod.namespace() && self.selects(&other.labels)
+    }
+}
+
+fn spread<'a>(
+    constraint: &'a TopologySpreadConstraint,
+    pod: &Pod,
+    spec: &PodSpec,
+    snapshot: &Snapshot,
+) -> Spread<'a> {
     let mut wanted = constraint.label_selector.clone();
     for key in constraint.match_label_keys.iter().flatten() {
         if let (Some(selector), Some(value)) = (&mut wanted, pod.labels().get(key)) {
@@ -326,16 +390,21 @@ fn spread(constraint: &TopologySpreadConstraint, pod: &Pod, spec: &PodSpec, snap
                 });
         }
     }
-    let matches = |namespace: &str, labels: &Labels| {
-        namespace == pod.namespace() && wanted.as_ref().is_some_and(|s| selector::matches(s, labels))
+    let mut spread = Spread {
+        constraint,
+        selector: wanted,
+        is_required: constraint.when_unsatisfiable != "ScheduleAnyway",
+        counts: BTreeMap::new(),
+        lowest: [0; 2],
+        own: 0,
     };
+    spread.own = spread.selects(pod.labels()).into();
     let by_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
     let by_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let counts_for = |node: &Arc<Node>| {
         (!by_affinity || matches_node(spec, node)) && (!by_taints || untolerated(node, tolerations).is_none())
     };
-    let mut counts: BTreeMap<String, i64> = BTreeMap::new();
     for (node, state) in snapshot.existing() {
         let Some(value) = node
             .labels()
@@ -344,26 +413,13 @@ fn spread(constraint: &TopologySpreadConstraint, pod: &Pod, spec: &PodSpec, snap
         else {
             continue;
         };
-        let here = state
-            .pods
-            .values()
-            .filter(|p| !p.is_terminating && matches(&p.namespace, &p.labels))
-            .count();
-        *counts.entry(value.clone()).or_default() += i64::try_from(here).unwrap_or(i64::MAX);
+        let here = state.pods.values().filter(|p| spread.includes(pod, p)).count();
+        *spread.counts.entry(value.clone()).or_default() += i64::try_from(here).unwrap_or(i64::MAX);
     }
-    let domains = i64::try_from(counts.len()).unwrap_or(i64::MAX);
-    let enough = domains >= i64::from(constraint.min_domains.unwrap_or(1));
-    let min = if enough {
-        counts.values().copied().min().unwrap_or(0)
-    } else {
-        0
-    };
-    Spread {
-        key: constraint.topology_key.clone(),
-        max_skew: constraint.max_skew.into(),
-        is_required: constraint.when_unsatisfiable != "ScheduleAnyway",
-        counts,
-        min,
-        own: i64::from(matches(pod.namespace(), pod.labels())),
+    let domains = i64::try_from(spread.counts.len()).unwrap_or(i64::MAX);
+    if domains >= i64::from(constraint.min_domains.unwrap_or(1)) {
+        let lower = |[first, second]: [i64; 2], n: &i64| [first.min(*n), second.min(first.max(*n))];
+        spread.lowest = spread.counts.values().fold([i64::MAX; 2], lower);
     }
+    spread
 }

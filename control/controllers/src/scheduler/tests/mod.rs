@@ -1,3 +1,7 @@
+mod preemption;
+mod resources;
+mod volumes;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
@@ -32,6 +36,29 @@ async fn blink() {
 
 fn node_of(cluster: &Cluster, pod: &str) -> String {
     pods::node_name(&cluster.api.one::<Pod>("default", pod).unwrap()).to_owned()
+}
+
+/// Removes a pod without a grace period, as its node does once it has stopped.
+fn remove(cluster: &Cluster, pod: &str) {
+    let at_once = DeleteOptions {
+        grace_seconds: Some(0),
+        ..DeleteOptions::default()
+    };
+    cluster.api.remove::<Pod>("default", pod, &at_once);
+}
+
+/// Lists the messages of the events with a reason.
+fn events(cluster: &Cluster, reason: &str) -> Vec<String> {
+    let all = cluster.api.all::<Event>().into_iter();
+    all.filter(|e| e.reason.as_deref() == Some(reason))
+        .filter_map(|e| e.message)
+        .collect()
+}
+
+#[track_caller]
+fn assert_refused(cluster: &Cluster, pod: &str, part: &str) {
+    let why = refusal(cluster, pod);
+    assert!(why.contains(part), "{why}");
 }
 
 fn refusal(cluster: &Cluster, pod: &str) -> String {
@@ -79,18 +106,8 @@ async fn what_does_not_fit_says_why_and_is_placed_when_there_is_room() {
         "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are available: 1 No preemption victims \
          found for incoming pod."
     );
-    let failed: Vec<Event> = cluster
-        .api
-        .all::<Event>()
-        .into_iter()
-        .filter(|e| e.reason.as_deref() == Some("FailedScheduling"))
-        .collect();
-    assert_eq!(failed.len(), 1);
-    let at_once = DeleteOptions {
-        grace_seconds: Some(0),
-        ..DeleteOptions::default()
-    };
-    cluster.api.remove::<Pod>("default", "a", &at_once);
+    assert_eq!(events(&cluster, "FailedScheduling").len(), 1);
+    remove(&cluster, "a");
     tokio::time::sleep(Duration::from_millis(1100)).await;
     assert_eq!(node_of(&cluster, "b"), "n1");
 }

@@ -1,0 +1,156 @@
+//! Takes an assumed pod to its node: waits for its claims, binds it, and requeues it if either fails.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use tokio::time::Instant;
+
+use super::{
+    choose::Choice,
+    report::Report,
+    reservations::{BIND_TIMEOUT, BindError, Reservation},
+    work::{Done, Work, is_ours},
+};
+use crate::{
+    ApiError, Binding,
+    machinery::{EventType, Object, pods},
+};
+
+/// Pods bound in one call.
+const BATCH: usize = 256;
+
+/// The result of a call of bind.
+pub struct Bound {
+    pods: Vec<(Arc<Pod>, String)>,
+    results: Vec<Result<(), ApiError>>,
+}
+
+/// The result of writing a reservation.
+pub struct Reserved {
+    reservation: Reservation,
+    result: Result<(), BindError>,
+}
+
+impl Work {
+    /// Queues the pod's binding, or first reserves its volumes.
+    pub fn start_binding(&mut self, pod: Arc<Pod>, Choice { node, assignments }: Choice, now: Instant) {
+        if assignments.is_empty() {
+            return self.add_to_batch(pod, node);
+        }
+        let reservation = Reservation {
+            pod,
+            node,
+            assignments,
+            deadline: now + BIND_TIMEOUT,
+            is_written: false,
+        };
+        self.reservations.insert(reservation.clone());
+        let client = self.client.clone();
+        self.tasks.spawn(async move {
+            let result = reservation.write(&client).await;
+            Done::Reserved(Reserved { reservation, result })
+        });
+    }
+
+    /// Starts to wait for the claims of a reservation that has been written.
+    pub fn finish_reservation(&mut self, Reserved { reservation, result }: Reserved) {
+        let (uid, now) = (reservation.pod.uid(), Instant::now());
+        let current = self.reservations.get_mut(uid);
+        let Some(current) = current.filter(|current| current.deadline == reservation.deadline) else {
+            return;
+        };
+        current.is_written = true;
+        let state = result.and_then(|()| current.check(&self.client.caches, now));
+        self.advance(uid, state, now);
+    }
+
+    /// Checks the reservations that have timed out, or `all` of them.
+    pub fn check_reservations(&mut self, all: bool, now: Instant) {
+        let due = self.reservations.iter().filter(|r| all || r.deadline <= now);
+        let states = due.map(|r| (r.pod.clone(), r.check(&self.client.caches, now)));
+        for (pod, state) in states.collect::<Vec<_>>() {
+            self.advance(pod.uid(), state, now);
+        }
+    }
+
+    /// Acts on the result of [`Reservation::check`].
+    fn advance(&mut self, uid: &str, state: Result<bool, BindError>, now: Instant) {
+        if matches!(state, Ok(false)) {
+            return;
+        }
+        let Some(Reservation { pod, node, .. }) = self.reservations.remove(uid) else {
+            return;
+        };
+        let Err(error) = state else {
+            return self.add_to_batch(pod, node);
+        };
+        self.unassume(&pod, now);
+        self.fail(Report {
+            pod,
+            reason: "SchedulerError",
+            message: format!("running PreBind plugin \"VolumeBinding\": binding volumes: {error}"),
+            nominated: None,
+            victims: Vec::new(),
+        });
+    }
+
+    fn add_to_batch(&mut self, pod: Arc<Pod>, node: String) {
+        self.batch.push((pod, node));
+        if self.batch.len() == BATCH {
+            self.flush_batch();
+        }
+    }
+
+    /// Binds the queued pods in one call.
+    pub fn flush_batch(&mut self) {
+        if self.batch.is_empty() {
+            return;
+        }
+        let pods = std::mem::take(&mut self.batch);
+        let api = self.client.api.clone();
+        let bindings = pods.iter().map(|(pod, node)| Binding {
+            namespace: pod.namespace().to_owned(),
+            name: pod.name().to_owned(),
+            uid: pod.uid().to_owned(),
+            node: node.clone(),
+        });
+        let bindings: Vec<Binding> = bindings.collect();
+        self.tasks.spawn(async move {
+            let results = api.bind(&bindings).await;
+            Done::Bound(Bound { pods, results })
+        });
+    }
+
+    /// Records an event for each bound pod, and requeues the others.
+    pub fn finish_binding(&mut self, bound: Bound) {
+        let mut results = bound.results.into_iter();
+        for (pod, node) in bound.pods {
+            match results.next() {
+                Some(Ok(())) => {
+                    let text = format!("Successfully assigned {} to {node}", pod.key());
+                    self.client.event(&*pod, EventType::Normal, "Scheduled", text);
+                }
+                result => {
+                    tracing::debug!(pod = %pod.key(), ?result, "binding failed");
+                    self.unassume(&pod, Instant::now());
+                }
+            }
+        }
+    }
+
+    /// Frees an assumed pod's room. Whatever the pod has become decides what is next.
+    pub fn unassume(&mut self, pod: &Pod, now: Instant) {
+        let uid = pod.uid();
+        let Some(assumed) = self.assumed.remove(uid) else {
+            return;
+        };
+        self.forget(uid, now);
+        if let Some(current) = self.current(uid, &pod.key())
+            && is_ours(&current)
+            && pods::node_name(&current).is_empty()
+        {
+            self.pending.requeue(&current, assumed.attempts, now);
+        }
+        self.pending.wake();
+    }
+}

@@ -1,0 +1,222 @@
+//! Decides one pod's node, or its victims, from the scheduler's state.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use rand::seq::IndexedRandom as _;
+
+use super::{
+    filter::{Reason, Wanted, named_nodes},
+    message::{self, NO_NODES, NOT_HELPFUL, Tally},
+    preemption::{Candidate, NO_VICTIMS, Preemption, is_leaving},
+    reservations::Assignment,
+    score::{Group, score},
+    snapshot::{NodeState, priority},
+    volumes::{ClaimError, PodVolumes, depends_on_storage},
+    work::Work,
+};
+use crate::machinery::{Object, selector};
+
+/// A node for a pod, and volumes for its unbound claims.
+pub struct Choice {
+    pub node: String,
+    pub assignments: Vec<Assignment>,
+}
+
+/// The outcome for a pod that fits nowhere.
+#[derive(Default)]
+pub struct Refusal {
+    pub message: String,
+    /// Whether a new or changed volume or class may help.
+    pub awaits_storage: bool,
+    /// The pod's nominated node from now on.
+    pub nominated: Option<String>,
+    /// Pods to preempt on that node.
+    pub victims: Vec<Arc<Pod>>,
+}
+
+/// A node that cannot take the pod, with the reasons.
+type Refused<'a> = (&'a Node, &'a NodeState, Vec<Reason>);
+
+impl Work {
+    /// Finds the best node for a pod.
+    pub fn choose(&self, pod: &Pod) -> Result<Choice, Refusal> {
+        let caches = &*self.client.caches;
+        let volumes = PodVolumes::new(pod, caches, &self.snapshot, &self.reservations);
+        let volumes = volumes.map_err(|error| self.refuse_claim(&error))?;
+        let wanted = Wanted::new(
+            pod,
+            volumes,
+            &self.snapshot,
+            &self.nominations,
+            &caches.namespaces,
+        );
+        let wanted = wanted.ok_or_else(without_nodes)?;
+        let node = self
+            .best_node(&wanted)
+            .map_err(|refused| self.refuse(&wanted, &refused))?;
+        Ok(Choice {
+            node: node.name().to_owned(),
+            assignments: wanted.volumes.assign(node).unwrap_or_default(),
+        })
+    }
+
+    fn best_node(&self, wanted: &Wanted<'_>) -> Result<&Node, Vec<Refused<'_>>> {
+        let nominated = self.nominations.node_of(wanted.pod.uid());
+        if let Some((node, state)) = nominated.and_then(|name| self.snapshot.node(name))
+            && wanted.fits(node, state).is_ok()
+        {
+            return Ok(node);
+        }
+        let nodes: Vec<_> = match named_nodes(wanted.spec) {
+            Some(names) => names.iter().filter_map(|name| self.snapshot.node(name)).collect(),
+            None => self.snapshot.existing().collect(),
+        };
+        let mut fitting: Vec<(&Node, &NodeState)> = Vec::new();
+        let mut refused: Vec<Refused<'_>> = Vec::new();
+        for (node, state) in nodes {
+            match wanted.fits(node, state) {
+                Ok(()) => fitting.push((node, state)),
+                Err(reasons) => refused.push((node, state, reasons)),
+            }
+        }
+        if fitting.len() > 1 {
+            let points = score(wanted, &self.group(wanted.pod), &fitting);
+            let best = points.iter().max().copied();
+            let mut points = points.into_iter();
+            fitting.retain(|_| points.next() == best);
+        }
+        fitting
+            .choose(&mut rand::rng())
+            .map(|(node, _)| *node)
+            .ok_or(refused)
+    }
+
+    fn group<'p>(&self, pod: &'p Pod) -> Group<'p> {
+        if let Some(owner) = pod.controller() {
+            return Group::Owner(&owner.uid);
+        }
+        let services = self.client.caches.services.in_namespace(pod.namespace());
+        let selectors = services.iter().filter_map(|s| s.spec.as_ref()?.selector.clone());
+        let mine = selectors.filter(|s| !s.is_empty() && selector::matches_map(s, pod.labels()));
+        let mine: Vec<_> = mine.collect();
+        if mine.is_empty() {
+            Group::Alone
+        } else {
+            Group::Services(mine)
+        }
+    }
+
+    fn refuse_claim(&self, error: &ClaimError) -> Refusal {
+        let total = self.snapshot.existing().count();
+        if total == 0 {
+            return without_nodes();
+        }
+        let why = message::unavailable(total, &error.to_string());
+        let preemption = message::unavailable(total, &format!("{total} {NOT_HELPFUL}"));
+        Refusal {
+            message: format!("{why} preemption: {preemption}"),
+            awaits_storage: matches!(
+                error,
+                ClaimError::Unbound {
+                    is_class_missing: true
+                }
+            ),
+            ..Refusal::default()
+        }
+    }
+
+    fn refuse(&self, wanted: &Wanted<'_>, refused: &[Refused<'_>]) -> Refusal {
+        let total = self.snapshot.existing().count();
+        if total == 0 {
+            return without_nodes();
+        }
+        let reasons = || refused.iter().flat_map(|(_, _, reasons)| reasons);
+        let mut tally = Tally::default();
+        reasons().for_each(|reason| tally.add(&reason.text, 1));
+        tally.add(
+            "node(s) didn't satisfy plugin(s) [NodeAffinity]",
+            total - refused.len(),
+        );
+        let mut refusal = Refusal {
+            message: tally.summary(total),
+            awaits_storage: reasons().any(depends_on_storage),
+            ..Refusal::default()
+        };
+        let crowded = refused
+            .iter()
+            .filter(|(_, _, reasons)| reasons.iter().all(|r| r.is_room));
+        let crowded: Vec<_> = crowded.map(|(node, state, _)| (*node, *state)).collect();
+        let why_not = if wanted.spec.preemption_policy.as_deref() == Some("Never") {
+            "not eligible due to preemptionPolicy=Never.".to_owned()
+        } else if let Some(node) = self.awaited_node(wanted, &crowded) {
+            refusal.nominated = Some(node.name().to_owned());
+            "not eligible due to a terminating pod on the nominated node.".to_owned()
+        } else {
+            match self.best_candidate(wanted, &crowded) {
+                Ok(candidate) => {
+                    let pods = &self.client.caches.pods;
+                    let victims = candidate.victims.iter().filter_map(|(uid, victim)| {
+                        pods.get(&victim.namespace, &victim.name)
+                            .filter(|pod| pod.uid() == *uid)
+                    });
+                    refusal.victims = victims.collect();
+                    refusal.nominated = Some(candidate.node.name().to_owned());
+                    return refusal;
+                }
+                Err(mut tally) => {
+                    tally.add(NOT_HELPFUL, total - crowded.len());
+                    tally.summary(total)
+                }
+            }
+        };
+        refusal.message = format!("{} preemption: {why_not}", refusal.message);
+        refusal
+    }
+
+    /// Returns the pod's nominated node while pods of lower priority are still leaving it.
+    fn awaited_node<'n>(&self, wanted: &Wanted<'_>, crowded: &[(&'n Node, &NodeState)]) -> Option<&'n Node> {
+        let nominated = self.nominations.node_of(wanted.pod.uid())?;
+        let (node, state) = crowded.iter().find(|(node, _)| node.name() == nominated)?;
+        let mut lower = state
+            .pods
+            .iter()
+            .filter(|(_, pod)| pod.priority < priority(wanted.pod));
+        lower
+            .any(|(uid, pod)| is_leaving(uid, pod, &self.evicted))
+            .then_some(node)
+    }
+
+    /// Finds the cheapest preemption, or counts the reasons against each node.
+    fn best_candidate<'n>(
+        &self,
+        wanted: &Wanted<'_>,
+        crowded: &[(&'n Node, &'n NodeState)],
+    ) -> Result<Candidate<'n>, Tally> {
+        let mut tally = Tally::default();
+        if !self.snapshot.has_pod_below(priority(wanted.pod)) {
+            tally.add(NO_VICTIMS, crowded.len());
+            return Err(tally);
+        }
+        let preemption = Preemption {
+            wanted,
+            budgets: &self.client.caches.disruption_budgets.all(),
+            evicted: &self.evicted,
+        };
+        let mut candidates = Vec::new();
+        for (node, state) in crowded {
+            match preemption.on_node(node, state) {
+                Ok(candidate) => candidates.push(candidate),
+                Err(reasons) => reasons.iter().for_each(|reason| tally.add(&reason.text, 1)),
+            }
+        }
+        candidates.into_iter().min_by_key(Candidate::cost).ok_or(tally)
+    }
+}
+
+fn without_nodes() -> Refusal {
+    Refusal {
+        message: NO_NODES.to_owned(),
+        ..Refusal::default()
+    }
+}
