@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::{
     Api,
-    machinery::{Caches, Client, Object, Recorder, Worker, supervise},
+    machinery::{Caches, Client, Metrics, Object, Recorder, Worker, supervise},
     scheduler::{Scheduler, reservations::BIND_TIMEOUT, volumes::selected_node},
     volume::matching::{self, BIND_COMPLETED, SELECTED_NODE},
 };
@@ -32,7 +32,10 @@ async fn start(cluster: &Cluster) -> JoinSet<()> {
     caches.feed(&api, &mut tasks, &CancellationToken::new());
     caches.synced().await;
     tasks.spawn(async move { recorder.run(CancellationToken::new()).await });
-    tasks.spawn(supervise(scheduler, Worker::new("scheduler")));
+    tasks.spawn(supervise(
+        scheduler,
+        Worker::new("scheduler", &Metrics::default()),
+    ));
     blink().await;
     tasks
 }
