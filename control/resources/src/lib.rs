@@ -13,7 +13,6 @@ pub mod limits;
 mod meta;
 pub mod names;
 mod print;
-pub mod quantity;
 mod resource;
 pub mod security;
 pub mod selector;
@@ -25,6 +24,7 @@ pub mod value;
 
 pub use kinds::pod::qos_class;
 pub use resource::{Resource, Rules, Subresource};
+pub use skiff_quantity as quantity;
 pub use table::{find, find_kind, table};
 
 use serde_json::Value;

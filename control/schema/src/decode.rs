@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::facts::{Shape, Struct};
 use crate::literal::{Literal, check_key};
-use crate::{PatchError, StrictError, Type, quantity};
+use crate::{PatchError, StrictError, Type};
 
 /// Kubernetes stops collecting here.
 const MAX_STRICT_ERRORS: usize = 100;
@@ -155,7 +155,7 @@ impl Seed<'_> {
             (Shape::Time | Shape::MicroTime, _) => {
                 format!("json: cannot unmarshal {found} into Go value of type string")
             }
-            (Shape::Quantity, _) => quantity::QuantityError::Format.to_string(),
+            (Shape::Quantity, _) => skiff_quantity::FORMAT_ERROR.into(),
             (_, Some(field)) => {
                 format!(
                     "json: cannot unmarshal {found} into Go struct field {field} of type {}",
@@ -181,7 +181,7 @@ impl Seed<'_> {
     }
 
     fn quantity(self, text: &str) -> Value {
-        match quantity::canonical(text.trim()) {
+        match skiff_quantity::canonical(text.trim()) {
             Ok(canonical) => canonical.into(),
             Err(error) => {
                 self.findings.mismatch(|| error.to_string());
@@ -232,7 +232,7 @@ impl Seed<'_> {
 }
 
 /// What Go leaves in a list or map for a null element.
-fn zero(shape: Shape) -> Value {
+pub(crate) fn zero(shape: Shape) -> Value {
     match shape {
         Shape::String => "".into(),
         Shape::Bool => false.into(),

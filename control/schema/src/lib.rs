@@ -16,7 +16,6 @@ mod facts;
 mod literal;
 pub mod openapi;
 mod patch;
-pub mod quantity;
 mod verify;
 #[cfg(test)]
 mod wide_tests;

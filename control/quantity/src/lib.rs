@@ -34,10 +34,16 @@ pub struct Quantity {
     form: Form,
 }
 
-/// Text that is not a quantity.
+/// Why a text is not a quantity, as Kubernetes words it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{FORMAT_ERROR}")]
-pub struct ParseError;
+pub enum ParseError {
+    /// Not a number with a suffix.
+    #[error("{FORMAT_ERROR}")]
+    Format,
+    /// A number with a suffix that does not exist.
+    #[error("unable to parse quantity's suffix")]
+    Suffix,
+}
 
 impl Quantity {
     /// Zero.
@@ -70,7 +76,7 @@ impl Quantity {
         match value {
             Value::String(s) => s.parse(),
             Value::Number(n) => n.to_string().parse(),
-            _ => Err(ParseError),
+            _ => Err(ParseError::Format),
         }
     }
 
@@ -144,15 +150,15 @@ impl FromStr for Quantity {
             Some(b'-') => (true, &text[1..]),
             Some(b'+') => (false, &text[1..]),
             Some(_) => (false, text),
-            None => return Err(ParseError),
+            None => return Err(ParseError::Format),
         };
         let end = rest
             .find(|c: char| !c.is_ascii_digit() && c != '.')
             .unwrap_or(rest.len());
         let (number, suffix) = rest.split_at(end);
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
-            return Err(ParseError);
+        if whole.is_empty() && fraction.is_empty() || fraction.contains('.') || !is_suffix_like(suffix) {
+            return Err(ParseError::Format);
         }
         let (form, base, exponent) = scale(suffix)?;
         let nanos = scaled(whole, fraction, base, exponent);
@@ -161,6 +167,13 @@ impl FromStr for Quantity {
             form,
         })
     }
+}
+
+/// Whether the text matches the second group of the expression in [`FORMAT_ERROR`].
+fn is_suffix_like(suffix: &str) -> bool {
+    let rest = suffix.trim_start_matches(|c| "eEinumkKMGTP".contains(c));
+    let digits = rest.strip_prefix(['-', '+']).unwrap_or(rest);
+    digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Form, base and exponent of a suffix.
@@ -185,8 +198,8 @@ fn scale(suffix: &str) -> Result<(Form, i128, i32), ParseError> {
         "Pi" => binary(50),
         "Ei" => binary(60),
         _ => {
-            let digits = suffix.strip_prefix(['e', 'E']).ok_or(ParseError)?;
-            let exponent = digits.parse::<i32>().map_err(|_| ParseError)?;
+            let digits = suffix.strip_prefix(['e', 'E']).ok_or(ParseError::Suffix)?;
+            let exponent = digits.parse::<i32>().map_err(|_| ParseError::Suffix)?;
             Ok((Form::DecimalExponent, 10, exponent))
         }
     }
@@ -252,7 +265,7 @@ fn divide(mut n: i128, tens: i32, mut inexact: bool) -> i128 {
             break;
         }
     }
-    n + i128::from(inexact)
+    n.saturating_add(i128::from(inexact))
 }
 
 impl fmt::Display for Quantity {
@@ -320,6 +333,25 @@ impl Ord for Quantity {
     }
 }
 
+/// Returns the text that is stored for a quantity: `0.5` becomes `500m`, `1024Mi` becomes `1Gi`. A value beyond 2^63-1 is
+/// kept as it was written.
+///
+/// A binary quantity of 1Ki or more is rounded up to whole units: `1.2Gi` becomes `1288490189`, where Kubernetes has
+/// `1288490188800m`. Stored pod templates have this form, so another one would start rollouts.
+///
+/// # Errors
+/// When `text` is not a quantity.
+pub fn canonical(text: &str) -> Result<String, ParseError> {
+    let mut quantity: Quantity = text.parse()?;
+    if quantity.nanos.abs() >= MAX_UNITS * NANO {
+        return Ok(text.to_owned());
+    }
+    if quantity.form == Form::BinarySi && quantity.nanos.abs() >= 1024 * NANO {
+        quantity.nanos = ceil_div(quantity.nanos, NANO) * NANO;
+    }
+    Ok(quantity.to_string())
+}
+
 /// Puts a quantity field into canonical form (`1000m` becomes `1`, the number 2 becomes `"2"`). What is no
 /// quantity stays as it is, for validation to report.
 pub fn canonicalize(value: &mut Value) {
@@ -336,62 +368,4 @@ pub fn canonicalize_list(list: &mut Value) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quantities_are_printed_in_canonical_form() {
-        let cases = [
-            ("0", "0"),
-            ("1000m", "1"),
-            ("100m", "100m"),
-            ("0.1", "100m"),
-            ("1.5", "1500m"),
-            ("1000", "1k"),
-            ("1500", "1500"),
-            ("1024Mi", "1Gi"),
-            ("1.5Gi", "1536Mi"),
-            ("0.5Gi", "512Mi"),
-            ("100Ki", "100Ki"),
-            ("1Ki", "1Ki"),
-            ("0.5Ki", "512"),
-            ("1e3", "1e3"),
-            ("1E6", "1e6"),
-            ("12e-3", "12e-3"),
-            ("-5", "-5"),
-            ("+5", "5"),
-            (".5", "500m"),
-            ("5.", "5"),
-            ("1n", "1n"),
-            ("0.1n", "1n"),
-            ("128974848", "128974848"),
-            ("129M", "129M"),
-            ("16Ei", "9223372036854775807"),
-            ("7Ei", "7Ei"),
-        ];
-        for (from, to) in cases {
-            assert_eq!(from.parse::<Quantity>().unwrap().to_string(), to, "{from}");
-        }
-    }
-
-    #[test]
-    fn text_that_is_no_quantity_is_refused() {
-        for text in [
-            "", "abc", "1.2.3", "1KI", "1mi", "--1", "1 Gi", "1e", "e3", ".", "0x1",
-        ] {
-            assert!(text.parse::<Quantity>().is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn quantities_compare_and_add_across_forms() {
-        let q = |s: &str| s.parse::<Quantity>().unwrap();
-        assert!(q("1Gi") > q("1G"));
-        assert_eq!(q("1"), q("1000m"));
-        assert_eq!((q("100m") + q("1")).to_string(), "1100m");
-        assert_eq!((Quantity::ZERO + q("1Gi") + q("1Gi")).to_string(), "2Gi");
-        assert_eq!(q("1500m").to_units(), 2);
-        assert_eq!(q("1.0001m").round_up_milli().to_string(), "2m");
-        assert_eq!(q("1u").to_milli(), 1);
-    }
-}
+mod tests;
