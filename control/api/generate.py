@@ -30,20 +30,6 @@ SPECIAL = {
     "apimachinery.pkg.api.resource.Quantity": "Quantity",
     "apimachinery.pkg.util.intstr.IntOrString": "IntOrString",
 }
-# Fields that are no pointers in the published Go types: always on the wire, and absent in JSON when zero. For other
-# fields zero is a value (`replicas: 0`). Names with a dot belong to one type only.
-ABSENT_WHEN_ZERO = set(
-    """hostNetwork hostPID hostIPC stdin stdinOnce tty readOnly paused publishNotReadyAddresses unschedulable
-    globalDefault denied authenticated allowed incomplete watch allowWatchBookmarks minReadySeconds generation
-    observedGeneration restartCount hostPort nodePort healthCheckNodePort initialDelaySeconds timeoutSeconds
-    periodSeconds successThreshold failureThreshold partition. Event.count EventSeries.count fullyLabeledReplicas
-    readyReplicas availableReplicas unavailableReplicas updatedReplicas currentReplicas follow previous timestamps
-    signal exitCode stdout stderr deprecatedCount suspend. includeUninitialized force. allowedTopologies.
-    DeploymentStatus.replicas ReplicaSetStatus.replicas StatefulSetStatus.replicas ScaleStatus.replicas
-    ScaleSpec.replicas""".split()
-)
-# Empty strings that are values.
-EMPTY_IS_A_VALUE = {"storageClassName", "volumeAttributesClassName"}
 # Types with an embedded one.
 EMBEDDING = set(
     """ConfigMapEnvSource ConfigMapKeySelector ConfigMapProjection ConfigMapVolumeSource EphemeralContainer
@@ -149,12 +135,8 @@ def main():
             elif json_name is None:
                 words = snake.split("_")
                 json_name = words[0] + "".join(w.capitalize() for w in words[1:])
-            zero = json_name in ABSENT_WHEN_ZERO or f"{short}.{json_name}" in ABSENT_WHEN_ZERO
-            if what == "String" and not is_map and not repeated:
-                zero = json_name not in EMPTY_IS_A_VALUE
             shape = "Map" if is_map else "List" if repeated else "One"
-            zero = "true" if zero else "false"
-            out.append(f'        Field({tag}, "{json_name}", {what}, {shape}, {zero}),\n')
+            out.append(f'        Field({tag}, "{json_name}", {what}, {shape}),\n')
         out.append("    ] },\n")
     out.append("];\n")
     OUT.write_text("".join(out))

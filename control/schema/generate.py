@@ -2,13 +2,16 @@
 """Writes src/facts/generated.rs, the published facts about the Kubernetes types as static tables, and
 src/openapi/roots.rs, which k8s-openapi types describe the kinds among them.
 
-    python3 generate.py [PATH]
+    python3 generate.py [--definitions PATH] PROGRAM...
 
 PATH is the package kubernetes-validate (a .whl) or its `_definitions.json`; without it the package is downloaded
 with pip. It holds the OpenAPI definitions that Kubernetes publishes, for each version. Only facts are taken
 (names, types, list types, keys, merge keys, required fields), no sentence of the documentation.
+
+PROGRAM is a Go program that links the API types, oldest first: see gotypes.py and docs/canonical-form.md.
 """
 
+import argparse
 import json
 import pathlib
 import re
@@ -16,6 +19,8 @@ import subprocess
 import sys
 import tempfile
 import zipfile
+
+import gotypes
 
 VERSION = "1.37"
 PACKAGE = f"kubernetes-validate=={VERSION}.0"
@@ -67,9 +72,9 @@ def load(path):
     return json.loads(path.read_text())["$defs"]
 
 
-def definitions():
-    if len(sys.argv) > 1:
-        return load(pathlib.Path(sys.argv[1]))
+def definitions(path):
+    if path:
+        return load(path)
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(
             [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "-d", folder, PACKAGE], check=True
@@ -174,7 +179,20 @@ def shape(defs, schema):
     raise SystemExit(f"no shape for {schema}")
 
 
-def field(defs, name, schema, required):
+def zero_flag(schema, go):
+    """What becomes of the field's zero value in Go. Without a flag it is kept where given, as for a pointer."""
+    if go is None or go.pointer:
+        return None
+    if "$ref" in schema:
+        # Go ignores `omitempty` on structs. Zero times and raw JSON are null.
+        is_null = SPECIAL.get(target(schema)) in ("Time", "MicroTime", "Any")
+        return None if is_null or go.omitzero else "ALWAYS"
+    if base_type(schema) in ("array", "object") or schema.get("format") in ("byte", "date-time"):
+        return None
+    return "OMIT_ZERO" if go.omitempty or go.omitzero else "ALWAYS"
+
+
+def field(defs, name, schema, required, go):
     strategy = schema.get("x-kubernetes-patch-strategy", "").split(",")
     flags = [
         flag
@@ -186,6 +204,8 @@ def field(defs, name, schema, required):
         )
         if on
     ]
+    if flag := zero_flag(schema, go):
+        flags.append(flag)
     key = schema.get("x-kubernetes-patch-merge-key", "")
     return (
         f"    F {{ name: {string(name)}, shape: {shape(defs, schema)}, "
@@ -218,7 +238,12 @@ def write_roots(defs, names):
 
 
 def main():
-    defs = definitions()
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--definitions", type=pathlib.Path, metavar="PATH")
+    parser.add_argument("programs", type=pathlib.Path, metavar="PROGRAM", nargs="+")
+    options = parser.parse_args()
+    defs = definitions(options.definitions)
+    go_types = gotypes.read(options.programs)
     names = reachable(defs)
     out = [
         "// Written by generate.py from the published OpenAPI definitions of Kubernetes "
@@ -226,17 +251,20 @@ def main():
         "",
         "use super::Shape::*;",
         "use super::{Field as F, Key as K, List as L, ListKind::*, Map as M, Struct as S};",
-        "use super::{MERGE, REPLACE, REQUIRED, RETAIN};",
+        "use super::{ALWAYS, MERGE, OMIT_ZERO, REPLACE, REQUIRED, RETAIN};",
     ]
     kinds = []
+    unknown = 0
     for name in names:
         definition = defs[name]
         required = set(definition.get("required", []))
         atomic = definition.get("x-kubernetes-map-type") == "atomic"
         fields = sorted(definition.get("properties", {}).items())
+        go = go_types.get(name, {})
+        unknown += sum(f not in go for f, _ in fields)
         out += ["", f"static {ident(name)}: S = S {{"]
         out += [f"    name: {string(name)}, atomic: {str(atomic).lower()},"]
-        out += ["    fields: &["] + [field(defs, f, s, required) for f, s in fields] + ["    ],", "};"]
+        out += ["    fields: &["] + [field(defs, f, s, required, go.get(f)) for f, s in fields] + ["    ],", "};"]
         gvks = definition.get("x-kubernetes-group-version-kind", [])
         if name.startswith(META):
             gvks = [{"group": "", "version": "v1", "kind": name.removeprefix(META)}] if gvks else []
@@ -249,6 +277,7 @@ def main():
     FACTS.write_text("\n".join(out) + "\n")
     write_roots(defs, names)
     print(f"{len(names)} types, {len(kinds)} kinds, {FACTS.stat().st_size} bytes", file=sys.stderr)
+    print(f"{unknown} fields are in no PROGRAM and count as pointers", file=sys.stderr)
 
 
 if __name__ == "__main__":

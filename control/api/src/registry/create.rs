@@ -8,6 +8,7 @@ use skiff_store::{Compare, Op, Txn};
 use super::{
     Registry, RequestContext, Written,
     allocate::{Allocation, is_service},
+    canonical,
     commit::RETRIES,
     identity::{fill_namespace, to_storage},
     key,
@@ -48,6 +49,7 @@ impl Registry {
     ) -> Result<Written, Status> {
         stamp(resource, namespace, &mut object)?;
         let strategy = &resource.strategy;
+        canonical::normalize(&mut object);
         strategy.default(&mut object);
         let attributes = Attributes::create(self, ctx, resource);
         admission::mutate(&attributes, &mut object).await?;
@@ -60,6 +62,7 @@ impl Registry {
                 meta::metadata(&mut object).insert("name".into(), json!(names::generate(prefix)));
             }
             strategy.prepare_create(&mut object);
+            canonical::normalize(&mut object);
             let errors = strategy.validate(&object);
             if !errors.is_empty() {
                 return Err(Status::invalid(resource, meta::name(&object), &errors));

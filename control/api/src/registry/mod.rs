@@ -6,6 +6,7 @@
 mod allocate;
 mod bind;
 mod bootstrap;
+mod canonical;
 mod commit;
 mod create;
 mod delete;

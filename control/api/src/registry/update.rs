@@ -9,6 +9,7 @@ use skiff_store::{Compare, Entry, Op, Txn};
 use super::{
     Preconditions, Registry, RequestContext, Target, Written,
     allocate::Allocation,
+    canonical,
     commit::{Attempts, Outcome, Plan, is_to_be_removed},
     identity::{check_identity, check_uid, fill_namespace, to_storage},
     managed::{Tracking, is_same, track},
@@ -132,7 +133,8 @@ impl Registry {
         change: &mut impl FnMut(&Arc<Value>) -> Result<Value, Status>,
     ) -> Result<Plan<Written, (Value, Vec<String>)>, Status> {
         let (entry, resource) = (entry?, update.target.resource);
-        let old = self.parse(&entry)?;
+        let stored = self.parse(&entry)?;
+        let old = canonical::of(&stored);
         update
             .preconditions
             .check(update.target, &old, entry.mod_revision)?;
@@ -153,6 +155,7 @@ impl Registry {
                 warnings,
             }));
         }
+        canonical::keep_stored_template(&stored, &old, &mut new);
         let value = self.codec().encode(resource, &entry.key, &new)?;
         if update.ctx.dry_run {
             return Ok(Plan::Nothing(Written::dry(resource, &new, false, warnings)));
@@ -183,10 +186,12 @@ impl Registry {
         } = *update;
         let resource = target.resource;
         let strategy = &resource.strategy;
+        canonical::normalize(new);
         strategy.default(new);
         let attributes = Attributes::update(self, ctx, resource, part, old);
         admission::mutate(&attributes, new).await?;
         strategy.prepare_update(part, new, old);
+        canonical::normalize(new);
         let errors = strategy.validate_update(part, new, old);
         if !errors.is_empty() {
             return Err(Status::invalid(resource, target.name, &errors));

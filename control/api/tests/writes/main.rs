@@ -1,6 +1,7 @@
 //! What writes mean: validation, dry run, field validation, services, finalizers, sub-resources, rights.
 
 mod bodies;
+mod canonical;
 mod life;
 mod members;
 mod rights;

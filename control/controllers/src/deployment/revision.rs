@@ -1,6 +1,6 @@
 //! Templates, their hash, and the annotations of ReplicaSets.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::{
     api::{
@@ -9,6 +9,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::rollout;
@@ -52,9 +53,22 @@ pub fn hash(template: &PodTemplateSpec, collisions: Option<i32>) -> String {
         .collect()
 }
 
-/// Whether a ReplicaSet's template is the Deployment's, apart from the hash label.
+/// Whether a ReplicaSet's template is the Deployment's, apart from the hash label. Release 0.1.0 stored templates as
+/// they were sent, so either may have zero values that the other lacks.
 pub fn same_template(of_set: Option<&PodTemplateSpec>, wanted: &PodTemplateSpec) -> bool {
-    of_set.is_some_and(|t| t.spec == wanted.spec && plain(t) == plain(wanted))
+    of_set.is_some_and(|t| {
+        (t.spec == wanted.spec && plain(t) == plain(wanted)) || canonical(t) == canonical(wanted)
+    })
+}
+
+/// Returns the template without the hash label, in canonical form.
+fn canonical(template: &PodTemplateSpec) -> Value {
+    // A Pod has the same two fields.
+    let mut pod = json!({"metadata": plain(template), "spec": template.spec});
+    if let Some(ty) = skiff_schema::lookup("v1", "Pod") {
+        skiff_schema::canonicalize(&mut pod, ty);
+    }
+    pod
 }
 
 fn plain(template: &PodTemplateSpec) -> ObjectMeta {
@@ -70,7 +84,8 @@ fn plain(template: &PodTemplateSpec) -> ObjectMeta {
     metadata
 }
 
-/// The ReplicaSet with the Deployment's template: the oldest, should there be several.
+/// The ReplicaSet with the Deployment's template. Of several it is the one at the highest revision, then the oldest:
+/// release 0.1.0 rolled out to a second ReplicaSet when only zero values differed.
 pub fn newest_template<'a>(
     deployment: &Deployment,
     sets: &'a [Arc<ReplicaSet>],
@@ -78,7 +93,7 @@ pub fn newest_template<'a>(
     let fitting = sets
         .iter()
         .filter(|s| same_template(s.spec.template.as_ref(), &deployment.spec.template));
-    fitting.min_by_key(|s| age(s))
+    fitting.min_by_key(|s| (Reverse(of(s)), age(s)))
 }
 
 /// Sorts oldest first.

@@ -421,3 +421,29 @@ async fn killed_after_any_write_and_started_again_it_ends_in_the_same_state() {
     }
     assert!(survived, "no run was long enough to finish");
 }
+
+#[test]
+fn zero_values_stored_by_release_0_1_0_start_no_rollout() {
+    let canonical = typed(deployment("web", 1, "a"));
+    let mut as_sent = canonical.clone();
+    let spec = as_sent.spec.template.spec.as_mut().unwrap();
+    (spec.host_network, spec.volumes) = (Some(false), Some(Vec::new()));
+    let at_revision = |number: i64, of: &Deployment| {
+        let mut set = set(&number.to_string(), number, 0, 1);
+        let annotations = set.metadata.annotations.get_or_insert_default();
+        annotations.insert(revision::REVISION.into(), number.to_string());
+        set.spec.template = Some(of.spec.template.clone());
+        std::sync::Arc::new(set)
+    };
+    let other = typed(deployment("web", 1, "b"));
+    let sets = [
+        at_revision(1, &as_sent),
+        at_revision(2, &canonical),
+        at_revision(3, &other),
+    ];
+    let current = |deployment, sets| revision::newest_template(deployment, sets).map(|set| set.name());
+    assert_eq!(current(&canonical, &sets[..1]), Some("1"));
+    assert_eq!(current(&canonical, &sets), Some("2"));
+    assert_eq!(current(&as_sent, &sets), Some("2"));
+    assert_eq!(current(&canonical, &sets[2..]), None);
+}

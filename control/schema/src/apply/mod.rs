@@ -96,7 +96,13 @@ pub fn apply(
     }
 
     let delta = walk::compare(live, Some(&merged), shape);
-    let (changed, removed) = (owned_by(writer, delta.changed), owned_by(writer, delta.removed));
+    let (mut changed, removed) = (owned_by(writer, delta.changed), owned_by(writer, delta.removed));
+    if entries
+        .iter()
+        .any(|entry| !entry.set.intersection(&changed).is_empty())
+    {
+        changed = changed.intersection(&canonical_changes(live, &merged, ty));
+    }
     if !force {
         refuse_conflicts(&entries, &changed, live, shape, writer)?;
     }
@@ -270,6 +276,16 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape)
     let mut gone = everything;
     gone.subtract(&all(&owned));
     left(walk::remove(&merged, &gone.intersection(&last), shape))
+}
+
+/// Returns the fields that differ once `merged` is in canonical form. A zero value that is stored as an absent field
+/// changes nothing, so it conflicts with no other manager.
+fn canonical_changes(live: Option<&Value>, merged: &Value, ty: Type) -> FieldSet {
+    let mut canonical = merged.clone();
+    crate::canonicalize(&mut canonical, ty);
+    let mut delta = walk::compare(live, Some(&canonical), Shape::Object(ty.0));
+    delta.changed.union(&delta.removed);
+    delta.changed
 }
 
 fn refuse_conflicts(

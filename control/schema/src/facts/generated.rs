@@ -2,43 +2,43 @@
 
 use super::Shape::*;
 use super::{Field as F, Key as K, List as L, ListKind::*, Map as M, Struct as S};
-use super::{MERGE, REPLACE, REQUIRED, RETAIN};
+use super::{ALWAYS, MERGE, OMIT_ZERO, REPLACE, REQUIRED, RETAIN};
 
 static ADMISSIONREGISTRATION_V1_APPLY_CONFIGURATION: S = S {
     name: "io.k8s.api.admissionregistration.v1.ApplyConfiguration", atomic: false,
     fields: &[
-    F { name: "expression", shape: String, flags: 0, merge_key: "" },
+    F { name: "expression", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_AUDIT_ANNOTATION: S = S {
     name: "io.k8s.api.admissionregistration.v1.AuditAnnotation", atomic: false,
     fields: &[
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "valueExpression", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "valueExpression", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_EXPRESSION_WARNING: S = S {
     name: "io.k8s.api.admissionregistration.v1.ExpressionWarning", atomic: false,
     fields: &[
-    F { name: "fieldRef", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "warning", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "fieldRef", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "warning", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_JSON_PATCH: S = S {
     name: "io.k8s.api.admissionregistration.v1.JSONPatch", atomic: false,
     fields: &[
-    F { name: "expression", shape: String, flags: 0, merge_key: "" },
+    F { name: "expression", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_MATCH_CONDITION: S = S {
     name: "io.k8s.api.admissionregistration.v1.MatchCondition", atomic: false,
     fields: &[
-    F { name: "expression", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "expression", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -56,30 +56,30 @@ static ADMISSIONREGISTRATION_V1_MATCH_RESOURCES: S = S {
 static ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicy", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_SPEC), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_BINDING: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyBinding", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_BINDING_SPEC), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_BINDING_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_BINDING_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyBindingList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_BINDING), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -88,17 +88,17 @@ static ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_BINDING_SPEC: S = S {
     fields: &[
     F { name: "matchResources", shape: Object(&ADMISSIONREGISTRATION_V1_MATCH_RESOURCES), flags: 0, merge_key: "" },
     F { name: "paramRef", shape: Object(&ADMISSIONREGISTRATION_V1_PARAM_REF), flags: 0, merge_key: "" },
-    F { name: "policyName", shape: String, flags: 0, merge_key: "" },
+    F { name: "policyName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -110,7 +110,7 @@ static ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_SPEC: S = S {
     F { name: "matchConstraints", shape: Object(&ADMISSIONREGISTRATION_V1_MATCH_RESOURCES), flags: 0, merge_key: "" },
     F { name: "mutations", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATION), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "paramKind", shape: Object(&ADMISSIONREGISTRATION_V1_PARAM_KIND), flags: 0, merge_key: "" },
-    F { name: "reinvocationPolicy", shape: String, flags: 0, merge_key: "" },
+    F { name: "reinvocationPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "variables", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VARIABLE), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -119,11 +119,11 @@ static ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhook", atomic: false,
     fields: &[
     F { name: "admissionReviewVersions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "clientConfig", shape: Object(&ADMISSIONREGISTRATION_V1_WEBHOOK_CLIENT_CONFIG), flags: REQUIRED, merge_key: "" },
+    F { name: "clientConfig", shape: Object(&ADMISSIONREGISTRATION_V1_WEBHOOK_CLIENT_CONFIG), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "failurePolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "matchConditions", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MATCH_CONDITION), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     F { name: "matchPolicy", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "namespaceSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "objectSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "reinvocationPolicy", shape: String, flags: 0, merge_key: "" },
@@ -136,9 +136,9 @@ static ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK: S = S {
 static ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK_CONFIGURATION: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhookConfiguration", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "webhooks", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     ],
 };
@@ -146,10 +146,10 @@ static ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK_CONFIGURATION: S = S {
 static ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK_CONFIGURATION_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhookConfigurationList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK_CONFIGURATION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -158,7 +158,7 @@ static ADMISSIONREGISTRATION_V1_MUTATION: S = S {
     fields: &[
     F { name: "applyConfiguration", shape: Object(&ADMISSIONREGISTRATION_V1_APPLY_CONFIGURATION), flags: 0, merge_key: "" },
     F { name: "jsonPatch", shape: Object(&ADMISSIONREGISTRATION_V1_JSON_PATCH), flags: 0, merge_key: "" },
-    F { name: "patchType", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "patchType", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -177,16 +177,16 @@ static ADMISSIONREGISTRATION_V1_NAMED_RULE_WITH_OPERATIONS: S = S {
 static ADMISSIONREGISTRATION_V1_PARAM_KIND: S = S {
     name: "io.k8s.api.admissionregistration.v1.ParamKind", atomic: true,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_PARAM_REF: S = S {
     name: "io.k8s.api.admissionregistration.v1.ParamRef", atomic: true,
     fields: &[
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "namespace", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "namespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "parameterNotFoundAction", shape: String, flags: 0, merge_key: "" },
     F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     ],
@@ -206,8 +206,8 @@ static ADMISSIONREGISTRATION_V1_RULE_WITH_OPERATIONS: S = S {
 static ADMISSIONREGISTRATION_V1_SERVICE_REFERENCE: S = S {
     name: "io.k8s.api.admissionregistration.v1.ServiceReference", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "namespace", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "namespace", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "path", shape: String, flags: 0, merge_key: "" },
     F { name: "port", shape: Int32, flags: 0, merge_key: "" },
     ],
@@ -223,31 +223,31 @@ static ADMISSIONREGISTRATION_V1_TYPE_CHECKING: S = S {
 static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicy", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyBinding", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyBindingList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -256,7 +256,7 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING_SPEC: S = S 
     fields: &[
     F { name: "matchResources", shape: Object(&ADMISSIONREGISTRATION_V1_MATCH_RESOURCES), flags: 0, merge_key: "" },
     F { name: "paramRef", shape: Object(&ADMISSIONREGISTRATION_V1_PARAM_REF), flags: 0, merge_key: "" },
-    F { name: "policyName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "policyName", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     F { name: "validationActions", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
     ],
 };
@@ -264,10 +264,10 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING_SPEC: S = S 
 static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -288,7 +288,7 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_STATUS: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyStatus", atomic: false,
     fields: &[
     F { name: "conditions", shape: List(&L { items: Object(&META_V1_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     F { name: "typeChecking", shape: Object(&ADMISSIONREGISTRATION_V1_TYPE_CHECKING), flags: 0, merge_key: "" },
     ],
 };
@@ -297,11 +297,11 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhook", atomic: false,
     fields: &[
     F { name: "admissionReviewVersions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "clientConfig", shape: Object(&ADMISSIONREGISTRATION_V1_WEBHOOK_CLIENT_CONFIG), flags: REQUIRED, merge_key: "" },
+    F { name: "clientConfig", shape: Object(&ADMISSIONREGISTRATION_V1_WEBHOOK_CLIENT_CONFIG), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "failurePolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "matchConditions", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MATCH_CONDITION), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     F { name: "matchPolicy", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "namespaceSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "objectSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "rules", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_RULE_WITH_OPERATIONS), kind: Atomic }), flags: 0, merge_key: "" },
@@ -313,9 +313,9 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK: S = S {
 static ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK_CONFIGURATION: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfiguration", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "webhooks", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     ],
 };
@@ -323,19 +323,19 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK_CONFIGURATION: S = S {
 static ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK_CONFIGURATION_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfigurationList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK_CONFIGURATION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static ADMISSIONREGISTRATION_V1_VALIDATION: S = S {
     name: "io.k8s.api.admissionregistration.v1.Validation", atomic: false,
     fields: &[
-    F { name: "expression", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "messageExpression", shape: String, flags: 0, merge_key: "" },
+    F { name: "expression", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "messageExpression", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: 0, merge_key: "" },
     ],
 };
@@ -343,8 +343,8 @@ static ADMISSIONREGISTRATION_V1_VALIDATION: S = S {
 static ADMISSIONREGISTRATION_V1_VARIABLE: S = S {
     name: "io.k8s.api.admissionregistration.v1.Variable", atomic: true,
     fields: &[
-    F { name: "expression", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "expression", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -360,32 +360,32 @@ static ADMISSIONREGISTRATION_V1_WEBHOOK_CLIENT_CONFIG: S = S {
 static APPS_V1_CONTROLLER_REVISION: S = S {
     name: "io.k8s.api.apps.v1.ControllerRevision", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "data", shape: Any("io.k8s.apimachinery.pkg.runtime.RawExtension"), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "revision", shape: Int64, flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "revision", shape: Int64, flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_CONTROLLER_REVISION_LIST: S = S {
     name: "io.k8s.api.apps.v1.ControllerRevisionList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&APPS_V1_CONTROLLER_REVISION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_DAEMON_SET: S = S {
     name: "io.k8s.api.apps.v1.DaemonSet", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&APPS_V1_DAEMON_SET_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&APPS_V1_DAEMON_SET_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&APPS_V1_DAEMON_SET_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&APPS_V1_DAEMON_SET_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -393,31 +393,31 @@ static APPS_V1_DAEMON_SET_CONDITION: S = S {
     name: "io.k8s.api.apps.v1.DaemonSetCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_DAEMON_SET_LIST: S = S {
     name: "io.k8s.api.apps.v1.DaemonSetList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&APPS_V1_DAEMON_SET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_DAEMON_SET_SPEC: S = S {
     name: "io.k8s.api.apps.v1.DaemonSetSpec", atomic: false,
     fields: &[
-    F { name: "minReadySeconds", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "minReadySeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "revisionHistoryLimit", shape: Int32, flags: 0, merge_key: "" },
     F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED, merge_key: "" },
-    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "updateStrategy", shape: Object(&APPS_V1_DAEMON_SET_UPDATE_STRATEGY), flags: 0, merge_key: "" },
+    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "updateStrategy", shape: Object(&APPS_V1_DAEMON_SET_UPDATE_STRATEGY), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -426,14 +426,14 @@ static APPS_V1_DAEMON_SET_STATUS: S = S {
     fields: &[
     F { name: "collisionCount", shape: Int32, flags: 0, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&APPS_V1_DAEMON_SET_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "currentNumberScheduled", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "desiredNumberScheduled", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "numberAvailable", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "numberMisscheduled", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "numberReady", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "numberUnavailable", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "updatedNumberScheduled", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "currentNumberScheduled", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "desiredNumberScheduled", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "numberAvailable", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "numberMisscheduled", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "numberReady", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "numberUnavailable", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "updatedNumberScheduled", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -441,18 +441,18 @@ static APPS_V1_DAEMON_SET_UPDATE_STRATEGY: S = S {
     name: "io.k8s.api.apps.v1.DaemonSetUpdateStrategy", atomic: false,
     fields: &[
     F { name: "rollingUpdate", shape: Object(&APPS_V1_ROLLING_UPDATE_DAEMON_SET), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "type", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static APPS_V1_DEPLOYMENT: S = S {
     name: "io.k8s.api.apps.v1.Deployment", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&APPS_V1_DEPLOYMENT_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&APPS_V1_DEPLOYMENT_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&APPS_V1_DEPLOYMENT_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&APPS_V1_DEPLOYMENT_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -461,49 +461,49 @@ static APPS_V1_DEPLOYMENT_CONDITION: S = S {
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
     F { name: "lastUpdateTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_DEPLOYMENT_LIST: S = S {
     name: "io.k8s.api.apps.v1.DeploymentList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&APPS_V1_DEPLOYMENT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_DEPLOYMENT_SPEC: S = S {
     name: "io.k8s.api.apps.v1.DeploymentSpec", atomic: false,
     fields: &[
-    F { name: "minReadySeconds", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "paused", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "minReadySeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "paused", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "progressDeadlineSeconds", shape: Int32, flags: 0, merge_key: "" },
     F { name: "replicas", shape: Int32, flags: 0, merge_key: "" },
     F { name: "revisionHistoryLimit", shape: Int32, flags: 0, merge_key: "" },
     F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED, merge_key: "" },
-    F { name: "strategy", shape: Object(&APPS_V1_DEPLOYMENT_STRATEGY), flags: RETAIN, merge_key: "" },
-    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "strategy", shape: Object(&APPS_V1_DEPLOYMENT_STRATEGY), flags: RETAIN | ALWAYS, merge_key: "" },
+    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_DEPLOYMENT_STATUS: S = S {
     name: "io.k8s.api.apps.v1.DeploymentStatus", atomic: false,
     fields: &[
-    F { name: "availableReplicas", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "availableReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "collisionCount", shape: Int32, flags: 0, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&APPS_V1_DEPLOYMENT_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "readyReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "replicas", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readyReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "replicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "terminatingReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "unavailableReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "updatedReplicas", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "unavailableReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "updatedReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -511,18 +511,18 @@ static APPS_V1_DEPLOYMENT_STRATEGY: S = S {
     name: "io.k8s.api.apps.v1.DeploymentStrategy", atomic: false,
     fields: &[
     F { name: "rollingUpdate", shape: Object(&APPS_V1_ROLLING_UPDATE_DEPLOYMENT), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "type", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static APPS_V1_REPLICA_SET: S = S {
     name: "io.k8s.api.apps.v1.ReplicaSet", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&APPS_V1_REPLICA_SET_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&APPS_V1_REPLICA_SET_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&APPS_V1_REPLICA_SET_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&APPS_V1_REPLICA_SET_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -530,42 +530,42 @@ static APPS_V1_REPLICA_SET_CONDITION: S = S {
     name: "io.k8s.api.apps.v1.ReplicaSetCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_REPLICA_SET_LIST: S = S {
     name: "io.k8s.api.apps.v1.ReplicaSetList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&APPS_V1_REPLICA_SET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_REPLICA_SET_SPEC: S = S {
     name: "io.k8s.api.apps.v1.ReplicaSetSpec", atomic: false,
     fields: &[
-    F { name: "minReadySeconds", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "minReadySeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "replicas", shape: Int32, flags: 0, merge_key: "" },
     F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED, merge_key: "" },
-    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: 0, merge_key: "" },
+    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_REPLICA_SET_STATUS: S = S {
     name: "io.k8s.api.apps.v1.ReplicaSetStatus", atomic: false,
     fields: &[
-    F { name: "availableReplicas", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "availableReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&APPS_V1_REPLICA_SET_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "fullyLabeledReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "readyReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "replicas", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "fullyLabeledReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readyReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "replicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "terminatingReplicas", shape: Int32, flags: 0, merge_key: "" },
     ],
 };
@@ -597,11 +597,11 @@ static APPS_V1_ROLLING_UPDATE_STATEFUL_SET_STRATEGY: S = S {
 static APPS_V1_STATEFUL_SET: S = S {
     name: "io.k8s.api.apps.v1.StatefulSet", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&APPS_V1_STATEFUL_SET_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&APPS_V1_STATEFUL_SET_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&APPS_V1_STATEFUL_SET_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&APPS_V1_STATEFUL_SET_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -609,51 +609,51 @@ static APPS_V1_STATEFUL_SET_CONDITION: S = S {
     name: "io.k8s.api.apps.v1.StatefulSetCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_STATEFUL_SET_LIST: S = S {
     name: "io.k8s.api.apps.v1.StatefulSetList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&APPS_V1_STATEFUL_SET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_STATEFUL_SET_ORDINALS: S = S {
     name: "io.k8s.api.apps.v1.StatefulSetOrdinals", atomic: false,
     fields: &[
-    F { name: "start", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "start", shape: Int32, flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static APPS_V1_STATEFUL_SET_PERSISTENT_VOLUME_CLAIM_RETENTION_POLICY: S = S {
     name: "io.k8s.api.apps.v1.StatefulSetPersistentVolumeClaimRetentionPolicy", atomic: false,
     fields: &[
-    F { name: "whenDeleted", shape: String, flags: 0, merge_key: "" },
-    F { name: "whenScaled", shape: String, flags: 0, merge_key: "" },
+    F { name: "whenDeleted", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "whenScaled", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static APPS_V1_STATEFUL_SET_SPEC: S = S {
     name: "io.k8s.api.apps.v1.StatefulSetSpec", atomic: false,
     fields: &[
-    F { name: "minReadySeconds", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "minReadySeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "ordinals", shape: Object(&APPS_V1_STATEFUL_SET_ORDINALS), flags: 0, merge_key: "" },
     F { name: "persistentVolumeClaimRetentionPolicy", shape: Object(&APPS_V1_STATEFUL_SET_PERSISTENT_VOLUME_CLAIM_RETENTION_POLICY), flags: 0, merge_key: "" },
-    F { name: "podManagementPolicy", shape: String, flags: 0, merge_key: "" },
+    F { name: "podManagementPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "replicas", shape: Int32, flags: 0, merge_key: "" },
     F { name: "revisionHistoryLimit", shape: Int32, flags: 0, merge_key: "" },
     F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED, merge_key: "" },
-    F { name: "serviceName", shape: String, flags: 0, merge_key: "" },
-    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "updateStrategy", shape: Object(&APPS_V1_STATEFUL_SET_UPDATE_STRATEGY), flags: 0, merge_key: "" },
+    F { name: "serviceName", shape: String, flags: ALWAYS, merge_key: "" },
+    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "updateStrategy", shape: Object(&APPS_V1_STATEFUL_SET_UPDATE_STRATEGY), flags: ALWAYS, merge_key: "" },
     F { name: "volumeClaimTemplates", shape: List(&L { items: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -661,16 +661,16 @@ static APPS_V1_STATEFUL_SET_SPEC: S = S {
 static APPS_V1_STATEFUL_SET_STATUS: S = S {
     name: "io.k8s.api.apps.v1.StatefulSetStatus", atomic: false,
     fields: &[
-    F { name: "availableReplicas", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "availableReplicas", shape: Int32, flags: ALWAYS, merge_key: "" },
     F { name: "collisionCount", shape: Int32, flags: 0, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&APPS_V1_STATEFUL_SET_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "currentReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "currentRevision", shape: String, flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "readyReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "replicas", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "updateRevision", shape: String, flags: 0, merge_key: "" },
-    F { name: "updatedReplicas", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "currentReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "currentRevision", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readyReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "replicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "updateRevision", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "updatedReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -678,45 +678,45 @@ static APPS_V1_STATEFUL_SET_UPDATE_STRATEGY: S = S {
     name: "io.k8s.api.apps.v1.StatefulSetUpdateStrategy", atomic: false,
     fields: &[
     F { name: "rollingUpdate", shape: Object(&APPS_V1_ROLLING_UPDATE_STATEFUL_SET_STRATEGY), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "type", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static AUTHENTICATION_V1_BOUND_OBJECT_REFERENCE: S = S {
     name: "io.k8s.api.authentication.v1.BoundObjectReference", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "uid", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "uid", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static AUTHENTICATION_V1_SELF_SUBJECT_REVIEW: S = S {
     name: "io.k8s.api.authentication.v1.SelfSubjectReview", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&AUTHENTICATION_V1_SELF_SUBJECT_REVIEW_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTHENTICATION_V1_SELF_SUBJECT_REVIEW_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTHENTICATION_V1_SELF_SUBJECT_REVIEW_STATUS: S = S {
     name: "io.k8s.api.authentication.v1.SelfSubjectReviewStatus", atomic: false,
     fields: &[
-    F { name: "userInfo", shape: Object(&AUTHENTICATION_V1_USER_INFO), flags: 0, merge_key: "" },
+    F { name: "userInfo", shape: Object(&AUTHENTICATION_V1_USER_INFO), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTHENTICATION_V1_TOKEN_REQUEST: S = S {
     name: "io.k8s.api.authentication.v1.TokenRequest", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&AUTHENTICATION_V1_TOKEN_REQUEST_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&AUTHENTICATION_V1_TOKEN_REQUEST_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&AUTHENTICATION_V1_TOKEN_REQUEST_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTHENTICATION_V1_TOKEN_REQUEST_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -734,18 +734,18 @@ static AUTHENTICATION_V1_TOKEN_REQUEST_STATUS: S = S {
     name: "io.k8s.api.authentication.v1.TokenRequestStatus", atomic: false,
     fields: &[
     F { name: "expirationTimestamp", shape: Time, flags: 0, merge_key: "" },
-    F { name: "token", shape: String, flags: 0, merge_key: "" },
+    F { name: "token", shape: String, flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTHENTICATION_V1_TOKEN_REVIEW: S = S {
     name: "io.k8s.api.authentication.v1.TokenReview", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&AUTHENTICATION_V1_TOKEN_REVIEW_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&AUTHENTICATION_V1_TOKEN_REVIEW_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&AUTHENTICATION_V1_TOKEN_REVIEW_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTHENTICATION_V1_TOKEN_REVIEW_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -753,7 +753,7 @@ static AUTHENTICATION_V1_TOKEN_REVIEW_SPEC: S = S {
     name: "io.k8s.api.authentication.v1.TokenReviewSpec", atomic: false,
     fields: &[
     F { name: "audiences", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "token", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "token", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -761,9 +761,9 @@ static AUTHENTICATION_V1_TOKEN_REVIEW_STATUS: S = S {
     name: "io.k8s.api.authentication.v1.TokenReviewStatus", atomic: false,
     fields: &[
     F { name: "audiences", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "authenticated", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "error", shape: String, flags: 0, merge_key: "" },
-    F { name: "user", shape: Object(&AUTHENTICATION_V1_USER_INFO), flags: 0, merge_key: "" },
+    F { name: "authenticated", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "error", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "user", shape: Object(&AUTHENTICATION_V1_USER_INFO), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -772,15 +772,15 @@ static AUTHENTICATION_V1_USER_INFO: S = S {
     fields: &[
     F { name: "extra", shape: Map(&M { values: List(&L { items: String, kind: Atomic }), atomic: false }), flags: 0, merge_key: "" },
     F { name: "groups", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "uid", shape: String, flags: 0, merge_key: "" },
-    F { name: "username", shape: String, flags: 0, merge_key: "" },
+    F { name: "uid", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "username", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static AUTHORIZATION_V1_FIELD_SELECTOR_ATTRIBUTES: S = S {
     name: "io.k8s.api.authorization.v1.FieldSelectorAttributes", atomic: false,
     fields: &[
-    F { name: "rawSelector", shape: String, flags: 0, merge_key: "" },
+    F { name: "rawSelector", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "requirements", shape: List(&L { items: Object(&META_V1_FIELD_SELECTOR_REQUIREMENT), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -788,7 +788,7 @@ static AUTHORIZATION_V1_FIELD_SELECTOR_ATTRIBUTES: S = S {
 static AUTHORIZATION_V1_LABEL_SELECTOR_ATTRIBUTES: S = S {
     name: "io.k8s.api.authorization.v1.LabelSelectorAttributes", atomic: false,
     fields: &[
-    F { name: "rawSelector", shape: String, flags: 0, merge_key: "" },
+    F { name: "rawSelector", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "requirements", shape: List(&L { items: Object(&META_V1_LABEL_SELECTOR_REQUIREMENT), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -796,19 +796,19 @@ static AUTHORIZATION_V1_LABEL_SELECTOR_ATTRIBUTES: S = S {
 static AUTHORIZATION_V1_LOCAL_SUBJECT_ACCESS_REVIEW: S = S {
     name: "io.k8s.api.authorization.v1.LocalSubjectAccessReview", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTHORIZATION_V1_NON_RESOURCE_ATTRIBUTES: S = S {
     name: "io.k8s.api.authorization.v1.NonResourceAttributes", atomic: false,
     fields: &[
-    F { name: "path", shape: String, flags: 0, merge_key: "" },
-    F { name: "verb", shape: String, flags: 0, merge_key: "" },
+    F { name: "path", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "verb", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -824,14 +824,14 @@ static AUTHORIZATION_V1_RESOURCE_ATTRIBUTES: S = S {
     name: "io.k8s.api.authorization.v1.ResourceAttributes", atomic: false,
     fields: &[
     F { name: "fieldSelector", shape: Object(&AUTHORIZATION_V1_FIELD_SELECTOR_ATTRIBUTES), flags: 0, merge_key: "" },
-    F { name: "group", shape: String, flags: 0, merge_key: "" },
+    F { name: "group", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "labelSelector", shape: Object(&AUTHORIZATION_V1_LABEL_SELECTOR_ATTRIBUTES), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "namespace", shape: String, flags: 0, merge_key: "" },
-    F { name: "resource", shape: String, flags: 0, merge_key: "" },
-    F { name: "subresource", shape: String, flags: 0, merge_key: "" },
-    F { name: "verb", shape: String, flags: 0, merge_key: "" },
-    F { name: "version", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "namespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "resource", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "subresource", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "verb", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "version", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -848,11 +848,11 @@ static AUTHORIZATION_V1_RESOURCE_RULE: S = S {
 static AUTHORIZATION_V1_SELF_SUBJECT_ACCESS_REVIEW: S = S {
     name: "io.k8s.api.authorization.v1.SelfSubjectAccessReview", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&AUTHORIZATION_V1_SELF_SUBJECT_ACCESS_REVIEW_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&AUTHORIZATION_V1_SELF_SUBJECT_ACCESS_REVIEW_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -867,29 +867,29 @@ static AUTHORIZATION_V1_SELF_SUBJECT_ACCESS_REVIEW_SPEC: S = S {
 static AUTHORIZATION_V1_SELF_SUBJECT_RULES_REVIEW: S = S {
     name: "io.k8s.api.authorization.v1.SelfSubjectRulesReview", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&AUTHORIZATION_V1_SELF_SUBJECT_RULES_REVIEW_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&AUTHORIZATION_V1_SUBJECT_RULES_REVIEW_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&AUTHORIZATION_V1_SELF_SUBJECT_RULES_REVIEW_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTHORIZATION_V1_SUBJECT_RULES_REVIEW_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTHORIZATION_V1_SELF_SUBJECT_RULES_REVIEW_SPEC: S = S {
     name: "io.k8s.api.authorization.v1.SelfSubjectRulesReviewSpec", atomic: false,
     fields: &[
-    F { name: "namespace", shape: String, flags: 0, merge_key: "" },
+    F { name: "namespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW: S = S {
     name: "io.k8s.api.authorization.v1.SubjectAccessReview", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -900,26 +900,26 @@ static AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_SPEC: S = S {
     F { name: "groups", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "nonResourceAttributes", shape: Object(&AUTHORIZATION_V1_NON_RESOURCE_ATTRIBUTES), flags: 0, merge_key: "" },
     F { name: "resourceAttributes", shape: Object(&AUTHORIZATION_V1_RESOURCE_ATTRIBUTES), flags: 0, merge_key: "" },
-    F { name: "uid", shape: String, flags: 0, merge_key: "" },
-    F { name: "user", shape: String, flags: 0, merge_key: "" },
+    F { name: "uid", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "user", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static AUTHORIZATION_V1_SUBJECT_ACCESS_REVIEW_STATUS: S = S {
     name: "io.k8s.api.authorization.v1.SubjectAccessReviewStatus", atomic: false,
     fields: &[
-    F { name: "allowed", shape: Bool, flags: REQUIRED, merge_key: "" },
-    F { name: "denied", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "evaluationError", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
+    F { name: "allowed", shape: Bool, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "denied", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "evaluationError", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static AUTHORIZATION_V1_SUBJECT_RULES_REVIEW_STATUS: S = S {
     name: "io.k8s.api.authorization.v1.SubjectRulesReviewStatus", atomic: false,
     fields: &[
-    F { name: "evaluationError", shape: String, flags: 0, merge_key: "" },
-    F { name: "incomplete", shape: Bool, flags: REQUIRED, merge_key: "" },
+    F { name: "evaluationError", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "incomplete", shape: Bool, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "nonResourceRules", shape: List(&L { items: Object(&AUTHORIZATION_V1_NON_RESOURCE_RULE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
     F { name: "resourceRules", shape: List(&L { items: Object(&AUTHORIZATION_V1_RESOURCE_RULE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
     ],
@@ -928,39 +928,39 @@ static AUTHORIZATION_V1_SUBJECT_RULES_REVIEW_STATUS: S = S {
 static AUTOSCALING_V1_CROSS_VERSION_OBJECT_REFERENCE: S = S {
     name: "io.k8s.api.autoscaling.v1.CrossVersionObjectReference", atomic: true,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER: S = S {
     name: "io.k8s.api.autoscaling.v1.HorizontalPodAutoscaler", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER_LIST: S = S {
     name: "io.k8s.api.autoscaling.v1.HorizontalPodAutoscalerList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER_SPEC: S = S {
     name: "io.k8s.api.autoscaling.v1.HorizontalPodAutoscalerSpec", atomic: false,
     fields: &[
-    F { name: "maxReplicas", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "maxReplicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "minReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "scaleTargetRef", shape: Object(&AUTOSCALING_V1_CROSS_VERSION_OBJECT_REFERENCE), flags: REQUIRED, merge_key: "" },
+    F { name: "scaleTargetRef", shape: Object(&AUTOSCALING_V1_CROSS_VERSION_OBJECT_REFERENCE), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "targetCPUUtilizationPercentage", shape: Int32, flags: 0, merge_key: "" },
     ],
 };
@@ -969,8 +969,8 @@ static AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER_STATUS: S = S {
     name: "io.k8s.api.autoscaling.v1.HorizontalPodAutoscalerStatus", atomic: false,
     fields: &[
     F { name: "currentCPUUtilizationPercentage", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "currentReplicas", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "desiredReplicas", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "currentReplicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "desiredReplicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "lastScaleTime", shape: Time, flags: 0, merge_key: "" },
     F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
     ],
@@ -979,78 +979,78 @@ static AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER_STATUS: S = S {
 static AUTOSCALING_V1_SCALE: S = S {
     name: "io.k8s.api.autoscaling.v1.Scale", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&AUTOSCALING_V1_SCALE_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&AUTOSCALING_V1_SCALE_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&AUTOSCALING_V1_SCALE_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTOSCALING_V1_SCALE_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V1_SCALE_SPEC: S = S {
     name: "io.k8s.api.autoscaling.v1.ScaleSpec", atomic: false,
     fields: &[
-    F { name: "replicas", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "replicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V1_SCALE_STATUS: S = S {
     name: "io.k8s.api.autoscaling.v1.ScaleStatus", atomic: false,
     fields: &[
-    F { name: "replicas", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "selector", shape: String, flags: 0, merge_key: "" },
+    F { name: "replicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "selector", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_CONTAINER_RESOURCE_METRIC_SOURCE: S = S {
     name: "io.k8s.api.autoscaling.v2.ContainerResourceMetricSource", atomic: false,
     fields: &[
-    F { name: "container", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED, merge_key: "" },
+    F { name: "container", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_CONTAINER_RESOURCE_METRIC_STATUS: S = S {
     name: "io.k8s.api.autoscaling.v2.ContainerResourceMetricStatus", atomic: false,
     fields: &[
-    F { name: "container", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "container", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_CROSS_VERSION_OBJECT_REFERENCE: S = S {
     name: "io.k8s.api.autoscaling.v2.CrossVersionObjectReference", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_EXTERNAL_METRIC_SOURCE: S = S {
     name: "io.k8s.api.autoscaling.v2.ExternalMetricSource", atomic: false,
     fields: &[
-    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED, merge_key: "" },
-    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED, merge_key: "" },
+    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_EXTERNAL_METRIC_STATUS: S = S {
     name: "io.k8s.api.autoscaling.v2.ExternalMetricStatus", atomic: false,
     fields: &[
-    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED, merge_key: "" },
-    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED, merge_key: "" },
+    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_HPA_SCALING_POLICY: S = S {
     name: "io.k8s.api.autoscaling.v2.HPAScalingPolicy", atomic: false,
     fields: &[
-    F { name: "periodSeconds", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "value", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "periodSeconds", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "value", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1067,11 +1067,11 @@ static AUTOSCALING_V2_HPA_SCALING_RULES: S = S {
 static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER: S = S {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscaler", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1087,21 +1087,21 @@ static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_CONDITION: S = S {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_LIST: S = S {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1109,10 +1109,10 @@ static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_SPEC: S = S {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerSpec", atomic: false,
     fields: &[
     F { name: "behavior", shape: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_BEHAVIOR), flags: 0, merge_key: "" },
-    F { name: "maxReplicas", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "maxReplicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "metrics", shape: List(&L { items: Object(&AUTOSCALING_V2_METRIC_SPEC), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "minReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "scaleTargetRef", shape: Object(&AUTOSCALING_V2_CROSS_VERSION_OBJECT_REFERENCE), flags: REQUIRED, merge_key: "" },
+    F { name: "scaleTargetRef", shape: Object(&AUTOSCALING_V2_CROSS_VERSION_OBJECT_REFERENCE), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1121,8 +1121,8 @@ static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_STATUS: S = S {
     fields: &[
     F { name: "conditions", shape: List(&L { items: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
     F { name: "currentMetrics", shape: List(&L { items: Object(&AUTOSCALING_V2_METRIC_STATUS), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "currentReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "desiredReplicas", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "currentReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "desiredReplicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "lastScaleTime", shape: Time, flags: 0, merge_key: "" },
     F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
     ],
@@ -1131,7 +1131,7 @@ static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_STATUS: S = S {
 static AUTOSCALING_V2_METRIC_IDENTIFIER: S = S {
     name: "io.k8s.api.autoscaling.v2.MetricIdentifier", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     ],
 };
@@ -1144,7 +1144,7 @@ static AUTOSCALING_V2_METRIC_SPEC: S = S {
     F { name: "object", shape: Object(&AUTOSCALING_V2_OBJECT_METRIC_SOURCE), flags: 0, merge_key: "" },
     F { name: "pods", shape: Object(&AUTOSCALING_V2_PODS_METRIC_SOURCE), flags: 0, merge_key: "" },
     F { name: "resource", shape: Object(&AUTOSCALING_V2_RESOURCE_METRIC_SOURCE), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1156,7 +1156,7 @@ static AUTOSCALING_V2_METRIC_STATUS: S = S {
     F { name: "object", shape: Object(&AUTOSCALING_V2_OBJECT_METRIC_STATUS), flags: 0, merge_key: "" },
     F { name: "pods", shape: Object(&AUTOSCALING_V2_PODS_METRIC_STATUS), flags: 0, merge_key: "" },
     F { name: "resource", shape: Object(&AUTOSCALING_V2_RESOURCE_METRIC_STATUS), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1165,7 +1165,7 @@ static AUTOSCALING_V2_METRIC_TARGET: S = S {
     fields: &[
     F { name: "averageUtilization", shape: Int32, flags: 0, merge_key: "" },
     F { name: "averageValue", shape: Quantity, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "value", shape: Quantity, flags: 0, merge_key: "" },
     ],
 };
@@ -1182,81 +1182,81 @@ static AUTOSCALING_V2_METRIC_VALUE_STATUS: S = S {
 static AUTOSCALING_V2_OBJECT_METRIC_SOURCE: S = S {
     name: "io.k8s.api.autoscaling.v2.ObjectMetricSource", atomic: false,
     fields: &[
-    F { name: "describedObject", shape: Object(&AUTOSCALING_V2_CROSS_VERSION_OBJECT_REFERENCE), flags: REQUIRED, merge_key: "" },
-    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED, merge_key: "" },
-    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED, merge_key: "" },
+    F { name: "describedObject", shape: Object(&AUTOSCALING_V2_CROSS_VERSION_OBJECT_REFERENCE), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_OBJECT_METRIC_STATUS: S = S {
     name: "io.k8s.api.autoscaling.v2.ObjectMetricStatus", atomic: false,
     fields: &[
-    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED, merge_key: "" },
-    F { name: "describedObject", shape: Object(&AUTOSCALING_V2_CROSS_VERSION_OBJECT_REFERENCE), flags: REQUIRED, merge_key: "" },
-    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED, merge_key: "" },
+    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "describedObject", shape: Object(&AUTOSCALING_V2_CROSS_VERSION_OBJECT_REFERENCE), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_PODS_METRIC_SOURCE: S = S {
     name: "io.k8s.api.autoscaling.v2.PodsMetricSource", atomic: false,
     fields: &[
-    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED, merge_key: "" },
-    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED, merge_key: "" },
+    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_PODS_METRIC_STATUS: S = S {
     name: "io.k8s.api.autoscaling.v2.PodsMetricStatus", atomic: false,
     fields: &[
-    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED, merge_key: "" },
-    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED, merge_key: "" },
+    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "metric", shape: Object(&AUTOSCALING_V2_METRIC_IDENTIFIER), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_RESOURCE_METRIC_SOURCE: S = S {
     name: "io.k8s.api.autoscaling.v2.ResourceMetricSource", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "target", shape: Object(&AUTOSCALING_V2_METRIC_TARGET), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static AUTOSCALING_V2_RESOURCE_METRIC_STATUS: S = S {
     name: "io.k8s.api.autoscaling.v2.ResourceMetricStatus", atomic: false,
     fields: &[
-    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "current", shape: Object(&AUTOSCALING_V2_METRIC_VALUE_STATUS), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static BATCH_V1_CRON_JOB: S = S {
     name: "io.k8s.api.batch.v1.CronJob", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&BATCH_V1_CRON_JOB_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&BATCH_V1_CRON_JOB_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&BATCH_V1_CRON_JOB_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&BATCH_V1_CRON_JOB_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static BATCH_V1_CRON_JOB_LIST: S = S {
     name: "io.k8s.api.batch.v1.CronJobList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&BATCH_V1_CRON_JOB), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static BATCH_V1_CRON_JOB_SPEC: S = S {
     name: "io.k8s.api.batch.v1.CronJobSpec", atomic: false,
     fields: &[
-    F { name: "concurrencyPolicy", shape: String, flags: 0, merge_key: "" },
+    F { name: "concurrencyPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "failedJobsHistoryLimit", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "jobTemplate", shape: Object(&BATCH_V1_JOB_TEMPLATE_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "schedule", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "jobTemplate", shape: Object(&BATCH_V1_JOB_TEMPLATE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "schedule", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "startingDeadlineSeconds", shape: Int64, flags: 0, merge_key: "" },
     F { name: "successfulJobsHistoryLimit", shape: Int32, flags: 0, merge_key: "" },
     F { name: "suspend", shape: Bool, flags: 0, merge_key: "" },
@@ -1276,11 +1276,11 @@ static BATCH_V1_CRON_JOB_STATUS: S = S {
 static BATCH_V1_JOB: S = S {
     name: "io.k8s.api.batch.v1.Job", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&BATCH_V1_JOB_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&BATCH_V1_JOB_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&BATCH_V1_JOB_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&BATCH_V1_JOB_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1289,20 +1289,20 @@ static BATCH_V1_JOB_CONDITION: S = S {
     fields: &[
     F { name: "lastProbeTime", shape: Time, flags: 0, merge_key: "" },
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static BATCH_V1_JOB_LIST: S = S {
     name: "io.k8s.api.batch.v1.JobList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&BATCH_V1_JOB), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1334,7 +1334,7 @@ static BATCH_V1_JOB_SPEC: S = S {
     F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "successPolicy", shape: Object(&BATCH_V1_SUCCESS_POLICY), flags: 0, merge_key: "" },
     F { name: "suspend", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "ttlSecondsAfterFinished", shape: Int32, flags: 0, merge_key: "" },
     ],
 };
@@ -1342,15 +1342,15 @@ static BATCH_V1_JOB_SPEC: S = S {
 static BATCH_V1_JOB_STATUS: S = S {
     name: "io.k8s.api.batch.v1.JobStatus", atomic: false,
     fields: &[
-    F { name: "active", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "completedIndexes", shape: String, flags: 0, merge_key: "" },
+    F { name: "active", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "completedIndexes", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "completionTime", shape: Time, flags: 0, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&BATCH_V1_JOB_CONDITION), kind: Atomic }), flags: MERGE, merge_key: "type" },
-    F { name: "failed", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "failed", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "failedIndexes", shape: String, flags: 0, merge_key: "" },
     F { name: "ready", shape: Int32, flags: 0, merge_key: "" },
     F { name: "startTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "succeeded", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "succeeded", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "terminating", shape: Int32, flags: 0, merge_key: "" },
     F { name: "uncountedTerminatedPods", shape: Object(&BATCH_V1_UNCOUNTED_TERMINATED_PODS), flags: 0, merge_key: "" },
     ],
@@ -1359,8 +1359,8 @@ static BATCH_V1_JOB_STATUS: S = S {
 static BATCH_V1_JOB_TEMPLATE_SPEC: S = S {
     name: "io.k8s.api.batch.v1.JobTemplateSpec", atomic: false,
     fields: &[
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&BATCH_V1_JOB_SPEC), flags: 0, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&BATCH_V1_JOB_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1375,7 +1375,7 @@ static BATCH_V1_POD_FAILURE_POLICY_ON_EXIT_CODES_REQUIREMENT: S = S {
     name: "io.k8s.api.batch.v1.PodFailurePolicyOnExitCodesRequirement", atomic: false,
     fields: &[
     F { name: "containerName", shape: String, flags: 0, merge_key: "" },
-    F { name: "operator", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "operator", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "values", shape: List(&L { items: Int32, kind: Set }), flags: REQUIRED, merge_key: "" },
     ],
 };
@@ -1383,15 +1383,15 @@ static BATCH_V1_POD_FAILURE_POLICY_ON_EXIT_CODES_REQUIREMENT: S = S {
 static BATCH_V1_POD_FAILURE_POLICY_ON_POD_CONDITIONS_PATTERN: S = S {
     name: "io.k8s.api.batch.v1.PodFailurePolicyOnPodConditionsPattern", atomic: false,
     fields: &[
-    F { name: "status", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "status", shape: String, flags: ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static BATCH_V1_POD_FAILURE_POLICY_RULE: S = S {
     name: "io.k8s.api.batch.v1.PodFailurePolicyRule", atomic: false,
     fields: &[
-    F { name: "action", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "action", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "onExitCodes", shape: Object(&BATCH_V1_POD_FAILURE_POLICY_ON_EXIT_CODES_REQUIREMENT), flags: 0, merge_key: "" },
     F { name: "onPodConditions", shape: List(&L { items: Object(&BATCH_V1_POD_FAILURE_POLICY_ON_POD_CONDITIONS_PATTERN), kind: Atomic }), flags: 0, merge_key: "" },
     ],
@@ -1423,11 +1423,11 @@ static BATCH_V1_UNCOUNTED_TERMINATED_PODS: S = S {
 static CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST: S = S {
     name: "io.k8s.api.certificates.v1.CertificateSigningRequest", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1436,20 +1436,20 @@ static CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_CONDITION: S = S {
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
     F { name: "lastUpdateTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_LIST: S = S {
     name: "io.k8s.api.certificates.v1.CertificateSigningRequestList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1460,10 +1460,10 @@ static CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_SPEC: S = S {
     F { name: "extra", shape: Map(&M { values: List(&L { items: String, kind: Atomic }), atomic: false }), flags: 0, merge_key: "" },
     F { name: "groups", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "request", shape: Bytes, flags: REQUIRED, merge_key: "" },
-    F { name: "signerName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "uid", shape: String, flags: 0, merge_key: "" },
+    F { name: "signerName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "uid", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "usages", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "username", shape: String, flags: 0, merge_key: "" },
+    F { name: "username", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -1554,49 +1554,49 @@ static CERTIFICATES_V1_POD_CERTIFICATE_REQUEST_STATUS: S = S {
 static CERTIFICATES_V1BETA1_CLUSTER_TRUST_BUNDLE: S = S {
     name: "io.k8s.api.certificates.v1beta1.ClusterTrustBundle", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CERTIFICATES_V1BETA1_CLUSTER_TRUST_BUNDLE_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CERTIFICATES_V1BETA1_CLUSTER_TRUST_BUNDLE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CERTIFICATES_V1BETA1_CLUSTER_TRUST_BUNDLE_LIST: S = S {
     name: "io.k8s.api.certificates.v1beta1.ClusterTrustBundleList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CERTIFICATES_V1BETA1_CLUSTER_TRUST_BUNDLE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CERTIFICATES_V1BETA1_CLUSTER_TRUST_BUNDLE_SPEC: S = S {
     name: "io.k8s.api.certificates.v1beta1.ClusterTrustBundleSpec", atomic: false,
     fields: &[
-    F { name: "signerName", shape: String, flags: 0, merge_key: "" },
-    F { name: "trustBundle", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "signerName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "trustBundle", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST: S = S {
     name: "io.k8s.api.certificates.v1beta1.PodCertificateRequest", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_LIST: S = S {
     name: "io.k8s.api.certificates.v1beta1.PodCertificateRequestList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1604,15 +1604,15 @@ static CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_SPEC: S = S {
     name: "io.k8s.api.certificates.v1beta1.PodCertificateRequestSpec", atomic: false,
     fields: &[
     F { name: "maxExpirationSeconds", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "nodeName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "nodeUID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "nodeName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "nodeUID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "pkixPublicKey", shape: Bytes, flags: 0, merge_key: "" },
-    F { name: "podName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "podUID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "podName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "podUID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "proofOfPossession", shape: Bytes, flags: 0, merge_key: "" },
-    F { name: "serviceAccountName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "serviceAccountUID", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "signerName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "serviceAccountName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "serviceAccountUID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "signerName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "stubPKCS10Request", shape: Bytes, flags: REQUIRED, merge_key: "" },
     F { name: "unverifiedUserAnnotations", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
     ],
@@ -1622,7 +1622,7 @@ static CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_STATUS: S = S {
     name: "io.k8s.api.certificates.v1beta1.PodCertificateRequestStatus", atomic: false,
     fields: &[
     F { name: "beginRefreshAt", shape: Time, flags: 0, merge_key: "" },
-    F { name: "certificateChain", shape: String, flags: 0, merge_key: "" },
+    F { name: "certificateChain", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&META_V1_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
     F { name: "notAfter", shape: Time, flags: 0, merge_key: "" },
     F { name: "notBefore", shape: Time, flags: 0, merge_key: "" },
@@ -1632,20 +1632,20 @@ static CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_STATUS: S = S {
 static COORDINATION_V1_LEASE: S = S {
     name: "io.k8s.api.coordination.v1.Lease", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&COORDINATION_V1_LEASE_SPEC), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&COORDINATION_V1_LEASE_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static COORDINATION_V1_LEASE_LIST: S = S {
     name: "io.k8s.api.coordination.v1.LeaseList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&COORDINATION_V1_LEASE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1665,42 +1665,42 @@ static COORDINATION_V1_LEASE_SPEC: S = S {
 static COORDINATION_V1BETA1_LEASE_CANDIDATE: S = S {
     name: "io.k8s.api.coordination.v1beta1.LeaseCandidate", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&COORDINATION_V1BETA1_LEASE_CANDIDATE_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&COORDINATION_V1BETA1_LEASE_CANDIDATE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static COORDINATION_V1BETA1_LEASE_CANDIDATE_LIST: S = S {
     name: "io.k8s.api.coordination.v1beta1.LeaseCandidateList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&COORDINATION_V1BETA1_LEASE_CANDIDATE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static COORDINATION_V1BETA1_LEASE_CANDIDATE_SPEC: S = S {
     name: "io.k8s.api.coordination.v1beta1.LeaseCandidateSpec", atomic: false,
     fields: &[
-    F { name: "binaryVersion", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "emulationVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "leaseName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "binaryVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "emulationVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "leaseName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "pingTime", shape: MicroTime, flags: 0, merge_key: "" },
     F { name: "renewTime", shape: MicroTime, flags: 0, merge_key: "" },
-    F { name: "strategy", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "strategy", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_AWS_ELASTIC_BLOCK_STORE_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.AWSElasticBlockStoreVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "partition", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "volumeID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "partition", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "volumeID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1717,15 +1717,15 @@ static CORE_V1_APP_ARMOR_PROFILE: S = S {
     name: "io.k8s.api.core.v1.AppArmorProfile", atomic: false,
     fields: &[
     F { name: "localhostProfile", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_ATTACHED_VOLUME: S = S {
     name: "io.k8s.api.core.v1.AttachedVolume", atomic: false,
     fields: &[
-    F { name: "devicePath", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "devicePath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1733,8 +1733,8 @@ static CORE_V1_AZURE_DISK_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.AzureDiskVolumeSource", atomic: false,
     fields: &[
     F { name: "cachingMode", shape: String, flags: 0, merge_key: "" },
-    F { name: "diskName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "diskURI", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "diskName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "diskURI", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "fsType", shape: String, flags: 0, merge_key: "" },
     F { name: "kind", shape: String, flags: 0, merge_key: "" },
     F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
@@ -1744,29 +1744,29 @@ static CORE_V1_AZURE_DISK_VOLUME_SOURCE: S = S {
 static CORE_V1_AZURE_FILE_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.AzureFilePersistentVolumeSource", atomic: false,
     fields: &[
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "secretName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "secretName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "secretNamespace", shape: String, flags: 0, merge_key: "" },
-    F { name: "shareName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "shareName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_AZURE_FILE_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.AzureFileVolumeSource", atomic: false,
     fields: &[
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "secretName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "shareName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "secretName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "shareName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_BINDING: S = S {
     name: "io.k8s.api.core.v1.Binding", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "target", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "target", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1775,21 +1775,21 @@ static CORE_V1_CSI_PERSISTENT_VOLUME_SOURCE: S = S {
     fields: &[
     F { name: "controllerExpandSecretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
     F { name: "controllerPublishSecretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "driver", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
+    F { name: "driver", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "nodeExpandSecretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
     F { name: "nodePublishSecretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
     F { name: "nodeStageSecretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "volumeAttributes", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
-    F { name: "volumeHandle", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "volumeHandle", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_CSI_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.CSIVolumeSource", atomic: false,
     fields: &[
-    F { name: "driver", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "driver", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "fsType", shape: String, flags: 0, merge_key: "" },
     F { name: "nodePublishSecretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: 0, merge_key: "" },
     F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
@@ -1809,11 +1809,11 @@ static CORE_V1_CEPH_FS_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.CephFSPersistentVolumeSource", atomic: false,
     fields: &[
     F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "path", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "secretFile", shape: String, flags: 0, merge_key: "" },
+    F { name: "path", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "secretFile", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "user", shape: String, flags: 0, merge_key: "" },
+    F { name: "user", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -1821,31 +1821,31 @@ static CORE_V1_CEPH_FS_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.CephFSVolumeSource", atomic: false,
     fields: &[
     F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "path", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "secretFile", shape: String, flags: 0, merge_key: "" },
+    F { name: "path", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "secretFile", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "user", shape: String, flags: 0, merge_key: "" },
+    F { name: "user", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_CINDER_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.CinderPersistentVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "volumeID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "volumeID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_CINDER_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.CinderVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "volumeID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "volumeID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -1862,7 +1862,7 @@ static CORE_V1_CLUSTER_TRUST_BUNDLE_PROJECTION: S = S {
     F { name: "labelSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "name", shape: String, flags: 0, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "signerName", shape: String, flags: 0, merge_key: "" },
     F { name: "user", shape: Int64, flags: 0, merge_key: "" },
     ],
@@ -1871,49 +1871,49 @@ static CORE_V1_CLUSTER_TRUST_BUNDLE_PROJECTION: S = S {
 static CORE_V1_COMPONENT_CONDITION: S = S {
     name: "io.k8s.api.core.v1.ComponentCondition", atomic: false,
     fields: &[
-    F { name: "error", shape: String, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "error", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_COMPONENT_STATUS: S = S {
     name: "io.k8s.api.core.v1.ComponentStatus", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&CORE_V1_COMPONENT_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_COMPONENT_STATUS_LIST: S = S {
     name: "io.k8s.api.core.v1.ComponentStatusList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_COMPONENT_STATUS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_CONFIG_MAP: S = S {
     name: "io.k8s.api.core.v1.ConfigMap", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "binaryData", shape: Map(&M { values: Bytes, atomic: false }), flags: 0, merge_key: "" },
     F { name: "data", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
     F { name: "immutable", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_CONFIG_MAP_ENV_SOURCE: S = S {
     name: "io.k8s.api.core.v1.ConfigMapEnvSource", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
     ],
 };
@@ -1921,8 +1921,8 @@ static CORE_V1_CONFIG_MAP_ENV_SOURCE: S = S {
 static CORE_V1_CONFIG_MAP_KEY_SELECTOR: S = S {
     name: "io.k8s.api.core.v1.ConfigMapKeySelector", atomic: true,
     fields: &[
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
     ],
 };
@@ -1930,21 +1930,21 @@ static CORE_V1_CONFIG_MAP_KEY_SELECTOR: S = S {
 static CORE_V1_CONFIG_MAP_LIST: S = S {
     name: "io.k8s.api.core.v1.ConfigMapList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_CONFIG_MAP), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_CONFIG_MAP_NODE_CONFIG_SOURCE: S = S {
     name: "io.k8s.api.core.v1.ConfigMapNodeConfigSource", atomic: false,
     fields: &[
-    F { name: "kubeletConfigKey", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "namespace", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "resourceVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "uid", shape: String, flags: 0, merge_key: "" },
+    F { name: "kubeletConfigKey", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "namespace", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "resourceVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "uid", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -1952,7 +1952,7 @@ static CORE_V1_CONFIG_MAP_PROJECTION: S = S {
     name: "io.k8s.api.core.v1.ConfigMapProjection", atomic: false,
     fields: &[
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_KEY_TO_PATH), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
     ],
 };
@@ -1963,7 +1963,7 @@ static CORE_V1_CONFIG_MAP_VOLUME_SOURCE: S = S {
     F { name: "defaultMode", shape: Int32, flags: 0, merge_key: "" },
     F { name: "defaultUser", shape: Int64, flags: 0, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_KEY_TO_PATH), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
     ],
 };
@@ -1975,36 +1975,36 @@ static CORE_V1_CONTAINER: S = S {
     F { name: "command", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "env", shape: List(&L { items: Object(&CORE_V1_ENV_VAR), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     F { name: "envFrom", shape: List(&L { items: Object(&CORE_V1_ENV_FROM_SOURCE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "image", shape: String, flags: 0, merge_key: "" },
-    F { name: "imagePullPolicy", shape: String, flags: 0, merge_key: "" },
+    F { name: "image", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "imagePullPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "lifecycle", shape: Object(&CORE_V1_LIFECYCLE), flags: 0, merge_key: "" },
     F { name: "livenessProbe", shape: Object(&CORE_V1_PROBE), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "ports", shape: List(&L { items: Object(&CORE_V1_CONTAINER_PORT), kind: Keyed(&[K("containerPort", None), K("protocol", Some("TCP"))]) }), flags: MERGE, merge_key: "containerPort" },
     F { name: "readinessProbe", shape: Object(&CORE_V1_PROBE), flags: 0, merge_key: "" },
     F { name: "resizePolicy", shape: List(&L { items: Object(&CORE_V1_CONTAINER_RESIZE_POLICY), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "resources", shape: Object(&CORE_V1_RESOURCE_REQUIREMENTS), flags: 0, merge_key: "" },
+    F { name: "resources", shape: Object(&CORE_V1_RESOURCE_REQUIREMENTS), flags: ALWAYS, merge_key: "" },
     F { name: "restartPolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "restartPolicyRules", shape: List(&L { items: Object(&CORE_V1_CONTAINER_RESTART_RULE), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "securityContext", shape: Object(&CORE_V1_SECURITY_CONTEXT), flags: 0, merge_key: "" },
     F { name: "startupProbe", shape: Object(&CORE_V1_PROBE), flags: 0, merge_key: "" },
-    F { name: "stdin", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "stdinOnce", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "terminationMessagePath", shape: String, flags: 0, merge_key: "" },
-    F { name: "terminationMessagePolicy", shape: String, flags: 0, merge_key: "" },
-    F { name: "tty", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "stdin", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "stdinOnce", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "terminationMessagePath", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "terminationMessagePolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "tty", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "volumeDevices", shape: List(&L { items: Object(&CORE_V1_VOLUME_DEVICE), kind: Keyed(&[K("devicePath", None)]) }), flags: MERGE, merge_key: "devicePath" },
     F { name: "volumeMounts", shape: List(&L { items: Object(&CORE_V1_VOLUME_MOUNT), kind: Keyed(&[K("mountPath", None)]) }), flags: MERGE, merge_key: "mountPath" },
-    F { name: "workingDir", shape: String, flags: 0, merge_key: "" },
+    F { name: "workingDir", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_CONTAINER_EXTENDED_RESOURCE_REQUEST: S = S {
     name: "io.k8s.api.core.v1.ContainerExtendedResourceRequest", atomic: false,
     fields: &[
-    F { name: "containerName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "requestName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "resourceName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "containerName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "requestName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "resourceName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2012,33 +2012,33 @@ static CORE_V1_CONTAINER_IMAGE: S = S {
     name: "io.k8s.api.core.v1.ContainerImage", atomic: false,
     fields: &[
     F { name: "names", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "sizeBytes", shape: Int64, flags: 0, merge_key: "" },
+    F { name: "sizeBytes", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_CONTAINER_PORT: S = S {
     name: "io.k8s.api.core.v1.ContainerPort", atomic: false,
     fields: &[
-    F { name: "containerPort", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "hostIP", shape: String, flags: 0, merge_key: "" },
-    F { name: "hostPort", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "protocol", shape: String, flags: 0, merge_key: "" },
+    F { name: "containerPort", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "hostIP", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "hostPort", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "protocol", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_CONTAINER_RESIZE_POLICY: S = S {
     name: "io.k8s.api.core.v1.ContainerResizePolicy", atomic: false,
     fields: &[
-    F { name: "resourceName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "restartPolicy", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "resourceName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "restartPolicy", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_CONTAINER_RESTART_RULE: S = S {
     name: "io.k8s.api.core.v1.ContainerRestartRule", atomic: false,
     fields: &[
-    F { name: "action", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "action", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     F { name: "exitCodes", shape: Object(&CORE_V1_CONTAINER_RESTART_RULE_ON_EXIT_CODES), flags: 0, merge_key: "" },
     ],
 };
@@ -2046,7 +2046,7 @@ static CORE_V1_CONTAINER_RESTART_RULE: S = S {
 static CORE_V1_CONTAINER_RESTART_RULE_ON_EXIT_CODES: S = S {
     name: "io.k8s.api.core.v1.ContainerRestartRuleOnExitCodes", atomic: false,
     fields: &[
-    F { name: "operator", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "operator", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     F { name: "values", shape: List(&L { items: Int32, kind: Set }), flags: 0, merge_key: "" },
     ],
 };
@@ -2070,12 +2070,12 @@ static CORE_V1_CONTAINER_STATE_RUNNING: S = S {
 static CORE_V1_CONTAINER_STATE_TERMINATED: S = S {
     name: "io.k8s.api.core.v1.ContainerStateTerminated", atomic: false,
     fields: &[
-    F { name: "containerID", shape: String, flags: 0, merge_key: "" },
-    F { name: "exitCode", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "containerID", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "exitCode", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "finishedAt", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "signal", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "signal", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "startedAt", shape: Time, flags: 0, merge_key: "" },
     ],
 };
@@ -2083,8 +2083,8 @@ static CORE_V1_CONTAINER_STATE_TERMINATED: S = S {
 static CORE_V1_CONTAINER_STATE_WAITING: S = S {
     name: "io.k8s.api.core.v1.ContainerStateWaiting", atomic: false,
     fields: &[
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -2093,16 +2093,16 @@ static CORE_V1_CONTAINER_STATUS: S = S {
     fields: &[
     F { name: "allocatedResources", shape: Map(&M { values: Quantity, atomic: false }), flags: 0, merge_key: "" },
     F { name: "allocatedResourcesStatus", shape: List(&L { items: Object(&CORE_V1_RESOURCE_STATUS), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
-    F { name: "containerID", shape: String, flags: 0, merge_key: "" },
-    F { name: "image", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "imageID", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "lastState", shape: Object(&CORE_V1_CONTAINER_STATE), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "ready", shape: Bool, flags: REQUIRED, merge_key: "" },
+    F { name: "containerID", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "image", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "imageID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "lastState", shape: Object(&CORE_V1_CONTAINER_STATE), flags: ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "ready", shape: Bool, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "resources", shape: Object(&CORE_V1_RESOURCE_REQUIREMENTS), flags: 0, merge_key: "" },
-    F { name: "restartCount", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "restartCount", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "started", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "state", shape: Object(&CORE_V1_CONTAINER_STATE), flags: 0, merge_key: "" },
+    F { name: "state", shape: Object(&CORE_V1_CONTAINER_STATE), flags: ALWAYS, merge_key: "" },
     F { name: "stopSignal", shape: String, flags: 0, merge_key: "" },
     F { name: "user", shape: Object(&CORE_V1_CONTAINER_USER), flags: 0, merge_key: "" },
     F { name: "volumeMounts", shape: List(&L { items: Object(&CORE_V1_VOLUME_MOUNT_STATUS), kind: Keyed(&[K("mountPath", None)]) }), flags: MERGE, merge_key: "mountPath" },
@@ -2119,7 +2119,7 @@ static CORE_V1_CONTAINER_USER: S = S {
 static CORE_V1_DAEMON_ENDPOINT: S = S {
     name: "io.k8s.api.core.v1.DaemonEndpoint", atomic: false,
     fields: &[
-    F { name: "Port", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "Port", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2135,7 +2135,7 @@ static CORE_V1_DOWNWARD_API_VOLUME_FILE: S = S {
     fields: &[
     F { name: "fieldRef", shape: Object(&CORE_V1_OBJECT_FIELD_SELECTOR), flags: 0, merge_key: "" },
     F { name: "mode", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "resourceFieldRef", shape: Object(&CORE_V1_RESOURCE_FIELD_SELECTOR), flags: 0, merge_key: "" },
     F { name: "user", shape: Int64, flags: 0, merge_key: "" },
     ],
@@ -2153,7 +2153,7 @@ static CORE_V1_DOWNWARD_API_VOLUME_SOURCE: S = S {
 static CORE_V1_EMPTY_DIR_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.EmptyDirVolumeSource", atomic: false,
     fields: &[
-    F { name: "medium", shape: String, flags: 0, merge_key: "" },
+    F { name: "medium", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "mode", shape: Int32, flags: 0, merge_key: "" },
     F { name: "sizeLimit", shape: Quantity, flags: 0, merge_key: "" },
     ],
@@ -2162,8 +2162,8 @@ static CORE_V1_EMPTY_DIR_VOLUME_SOURCE: S = S {
 static CORE_V1_ENDPOINT_ADDRESS: S = S {
     name: "io.k8s.api.core.v1.EndpointAddress", atomic: true,
     fields: &[
-    F { name: "hostname", shape: String, flags: 0, merge_key: "" },
-    F { name: "ip", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "hostname", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "ip", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "nodeName", shape: String, flags: 0, merge_key: "" },
     F { name: "targetRef", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: 0, merge_key: "" },
     ],
@@ -2173,9 +2173,9 @@ static CORE_V1_ENDPOINT_PORT: S = S {
     name: "io.k8s.api.core.v1.EndpointPort", atomic: true,
     fields: &[
     F { name: "appProtocol", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "port", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "protocol", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "port", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "protocol", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -2191,9 +2191,9 @@ static CORE_V1_ENDPOINT_SUBSET: S = S {
 static CORE_V1_ENDPOINTS: S = S {
     name: "io.k8s.api.core.v1.Endpoints", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "subsets", shape: List(&L { items: Object(&CORE_V1_ENDPOINT_SUBSET), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -2201,10 +2201,10 @@ static CORE_V1_ENDPOINTS: S = S {
 static CORE_V1_ENDPOINTS_LIST: S = S {
     name: "io.k8s.api.core.v1.EndpointsList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_ENDPOINTS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2212,7 +2212,7 @@ static CORE_V1_ENV_FROM_SOURCE: S = S {
     name: "io.k8s.api.core.v1.EnvFromSource", atomic: false,
     fields: &[
     F { name: "configMapRef", shape: Object(&CORE_V1_CONFIG_MAP_ENV_SOURCE), flags: 0, merge_key: "" },
-    F { name: "prefix", shape: String, flags: 0, merge_key: "" },
+    F { name: "prefix", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_SECRET_ENV_SOURCE), flags: 0, merge_key: "" },
     ],
 };
@@ -2220,8 +2220,8 @@ static CORE_V1_ENV_FROM_SOURCE: S = S {
 static CORE_V1_ENV_VAR: S = S {
     name: "io.k8s.api.core.v1.EnvVar", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "value", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "value", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "valueFrom", shape: Object(&CORE_V1_ENV_VAR_SOURCE), flags: 0, merge_key: "" },
     ],
 };
@@ -2244,28 +2244,28 @@ static CORE_V1_EPHEMERAL_CONTAINER: S = S {
     F { name: "command", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "env", shape: List(&L { items: Object(&CORE_V1_ENV_VAR), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     F { name: "envFrom", shape: List(&L { items: Object(&CORE_V1_ENV_FROM_SOURCE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "image", shape: String, flags: 0, merge_key: "" },
-    F { name: "imagePullPolicy", shape: String, flags: 0, merge_key: "" },
+    F { name: "image", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "imagePullPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "lifecycle", shape: Object(&CORE_V1_LIFECYCLE), flags: 0, merge_key: "" },
     F { name: "livenessProbe", shape: Object(&CORE_V1_PROBE), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "ports", shape: List(&L { items: Object(&CORE_V1_CONTAINER_PORT), kind: Keyed(&[K("containerPort", None), K("protocol", Some("TCP"))]) }), flags: MERGE, merge_key: "containerPort" },
     F { name: "readinessProbe", shape: Object(&CORE_V1_PROBE), flags: 0, merge_key: "" },
     F { name: "resizePolicy", shape: List(&L { items: Object(&CORE_V1_CONTAINER_RESIZE_POLICY), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "resources", shape: Object(&CORE_V1_RESOURCE_REQUIREMENTS), flags: 0, merge_key: "" },
+    F { name: "resources", shape: Object(&CORE_V1_RESOURCE_REQUIREMENTS), flags: ALWAYS, merge_key: "" },
     F { name: "restartPolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "restartPolicyRules", shape: List(&L { items: Object(&CORE_V1_CONTAINER_RESTART_RULE), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "securityContext", shape: Object(&CORE_V1_SECURITY_CONTEXT), flags: 0, merge_key: "" },
     F { name: "startupProbe", shape: Object(&CORE_V1_PROBE), flags: 0, merge_key: "" },
-    F { name: "stdin", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "stdinOnce", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "targetContainerName", shape: String, flags: 0, merge_key: "" },
-    F { name: "terminationMessagePath", shape: String, flags: 0, merge_key: "" },
-    F { name: "terminationMessagePolicy", shape: String, flags: 0, merge_key: "" },
-    F { name: "tty", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "stdin", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "stdinOnce", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "targetContainerName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "terminationMessagePath", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "terminationMessagePolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "tty", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "volumeDevices", shape: List(&L { items: Object(&CORE_V1_VOLUME_DEVICE), kind: Keyed(&[K("devicePath", None)]) }), flags: MERGE, merge_key: "devicePath" },
     F { name: "volumeMounts", shape: List(&L { items: Object(&CORE_V1_VOLUME_MOUNT), kind: Keyed(&[K("mountPath", None)]) }), flags: MERGE, merge_key: "mountPath" },
-    F { name: "workingDir", shape: String, flags: 0, merge_key: "" },
+    F { name: "workingDir", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -2279,40 +2279,40 @@ static CORE_V1_EPHEMERAL_VOLUME_SOURCE: S = S {
 static CORE_V1_EVENT: S = S {
     name: "io.k8s.api.core.v1.Event", atomic: false,
     fields: &[
-    F { name: "action", shape: String, flags: 0, merge_key: "" },
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "count", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "action", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "count", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "eventTime", shape: MicroTime, flags: 0, merge_key: "" },
     F { name: "firstTimestamp", shape: Time, flags: 0, merge_key: "" },
-    F { name: "involvedObject", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
+    F { name: "involvedObject", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "lastTimestamp", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: REQUIRED, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "related", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "reportingComponent", shape: String, flags: 0, merge_key: "" },
-    F { name: "reportingInstance", shape: String, flags: 0, merge_key: "" },
+    F { name: "reportingComponent", shape: String, flags: ALWAYS, merge_key: "" },
+    F { name: "reportingInstance", shape: String, flags: ALWAYS, merge_key: "" },
     F { name: "series", shape: Object(&CORE_V1_EVENT_SERIES), flags: 0, merge_key: "" },
-    F { name: "source", shape: Object(&CORE_V1_EVENT_SOURCE), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "source", shape: Object(&CORE_V1_EVENT_SOURCE), flags: ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_EVENT_LIST: S = S {
     name: "io.k8s.api.core.v1.EventList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_EVENT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_EVENT_SERIES: S = S {
     name: "io.k8s.api.core.v1.EventSeries", atomic: false,
     fields: &[
-    F { name: "count", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "count", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "lastObservedTime", shape: MicroTime, flags: 0, merge_key: "" },
     ],
 };
@@ -2320,8 +2320,8 @@ static CORE_V1_EVENT_SERIES: S = S {
 static CORE_V1_EVENT_SOURCE: S = S {
     name: "io.k8s.api.core.v1.EventSource", atomic: false,
     fields: &[
-    F { name: "component", shape: String, flags: 0, merge_key: "" },
-    F { name: "host", shape: String, flags: 0, merge_key: "" },
+    F { name: "component", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "host", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -2343,9 +2343,9 @@ static CORE_V1_EXEC_ACTION: S = S {
 static CORE_V1_FC_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.FCVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "lun", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "targetWWNs", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "wwids", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
@@ -2354,20 +2354,20 @@ static CORE_V1_FC_VOLUME_SOURCE: S = S {
 static CORE_V1_FILE_KEY_SELECTOR: S = S {
     name: "io.k8s.api.core.v1.FileKeySelector", atomic: true,
     fields: &[
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "volumeName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "volumeName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_FLEX_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.FlexPersistentVolumeSource", atomic: false,
     fields: &[
-    F { name: "driver", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
+    F { name: "driver", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "options", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
     ],
 };
@@ -2375,10 +2375,10 @@ static CORE_V1_FLEX_PERSISTENT_VOLUME_SOURCE: S = S {
 static CORE_V1_FLEX_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.FlexVolumeSource", atomic: false,
     fields: &[
-    F { name: "driver", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
+    F { name: "driver", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "options", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: 0, merge_key: "" },
     ],
 };
@@ -2386,18 +2386,18 @@ static CORE_V1_FLEX_VOLUME_SOURCE: S = S {
 static CORE_V1_FLOCKER_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.FlockerVolumeSource", atomic: false,
     fields: &[
-    F { name: "datasetName", shape: String, flags: 0, merge_key: "" },
-    F { name: "datasetUUID", shape: String, flags: 0, merge_key: "" },
+    F { name: "datasetName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "datasetUUID", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_GCE_PERSISTENT_DISK_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.GCEPersistentDiskVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "partition", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "pdName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "partition", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "pdName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -2405,7 +2405,7 @@ static CORE_V1_GRPC_ACTION: S = S {
     name: "io.k8s.api.core.v1.GRPCAction", atomic: false,
     fields: &[
     F { name: "mode", shape: String, flags: 0, merge_key: "" },
-    F { name: "port", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "port", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "service", shape: String, flags: 0, merge_key: "" },
     ],
 };
@@ -2413,48 +2413,48 @@ static CORE_V1_GRPC_ACTION: S = S {
 static CORE_V1_GIT_REPO_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.GitRepoVolumeSource", atomic: false,
     fields: &[
-    F { name: "directory", shape: String, flags: 0, merge_key: "" },
-    F { name: "repository", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "revision", shape: String, flags: 0, merge_key: "" },
+    F { name: "directory", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "repository", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "revision", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_GLUSTERFS_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.GlusterfsPersistentVolumeSource", atomic: false,
     fields: &[
-    F { name: "endpoints", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "endpoints", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "endpointsNamespace", shape: String, flags: 0, merge_key: "" },
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_GLUSTERFS_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.GlusterfsVolumeSource", atomic: false,
     fields: &[
-    F { name: "endpoints", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "endpoints", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_HTTP_GET_ACTION: S = S {
     name: "io.k8s.api.core.v1.HTTPGetAction", atomic: false,
     fields: &[
-    F { name: "host", shape: String, flags: 0, merge_key: "" },
+    F { name: "host", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "httpHeaders", shape: List(&L { items: Object(&CORE_V1_HTTP_HEADER), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "path", shape: String, flags: 0, merge_key: "" },
-    F { name: "port", shape: IntOrString, flags: REQUIRED, merge_key: "" },
+    F { name: "path", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "port", shape: IntOrString, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "protocol", shape: String, flags: 0, merge_key: "" },
-    F { name: "scheme", shape: String, flags: 0, merge_key: "" },
+    F { name: "scheme", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_HTTP_HEADER: S = S {
     name: "io.k8s.api.core.v1.HTTPHeader", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "value", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "value", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2462,21 +2462,21 @@ static CORE_V1_HOST_ALIAS: S = S {
     name: "io.k8s.api.core.v1.HostAlias", atomic: false,
     fields: &[
     F { name: "hostnames", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "ip", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "ip", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_HOST_IP: S = S {
     name: "io.k8s.api.core.v1.HostIP", atomic: false,
     fields: &[
-    F { name: "ip", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "ip", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_HOST_PATH_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.HostPathVolumeSource", atomic: false,
     fields: &[
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "type", shape: String, flags: 0, merge_key: "" },
     ],
 };
@@ -2484,58 +2484,58 @@ static CORE_V1_HOST_PATH_VOLUME_SOURCE: S = S {
 static CORE_V1_ISCSI_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.ISCSIPersistentVolumeSource", atomic: false,
     fields: &[
-    F { name: "chapAuthDiscovery", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "chapAuthSession", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
+    F { name: "chapAuthDiscovery", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "chapAuthSession", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "initiatorName", shape: String, flags: 0, merge_key: "" },
-    F { name: "iqn", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "iscsiInterface", shape: String, flags: 0, merge_key: "" },
-    F { name: "lun", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "iqn", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "iscsiInterface", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "lun", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "portals", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "targetPortal", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "targetPortal", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_ISCSI_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.ISCSIVolumeSource", atomic: false,
     fields: &[
-    F { name: "chapAuthDiscovery", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "chapAuthSession", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
+    F { name: "chapAuthDiscovery", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "chapAuthSession", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "initiatorName", shape: String, flags: 0, merge_key: "" },
-    F { name: "iqn", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "iscsiInterface", shape: String, flags: 0, merge_key: "" },
-    F { name: "lun", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "iqn", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "iscsiInterface", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "lun", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "portals", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "targetPortal", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "targetPortal", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_IMAGE_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.ImageVolumeSource", atomic: false,
     fields: &[
-    F { name: "pullPolicy", shape: String, flags: 0, merge_key: "" },
-    F { name: "reference", shape: String, flags: 0, merge_key: "" },
+    F { name: "pullPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reference", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_IMAGE_VOLUME_STATUS: S = S {
     name: "io.k8s.api.core.v1.ImageVolumeStatus", atomic: false,
     fields: &[
-    F { name: "imageRef", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "imageRef", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_KEY_TO_PATH: S = S {
     name: "io.k8s.api.core.v1.KeyToPath", atomic: false,
     fields: &[
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "mode", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "user", shape: Int64, flags: 0, merge_key: "" },
     ],
 };
@@ -2562,10 +2562,10 @@ static CORE_V1_LIFECYCLE_HANDLER: S = S {
 static CORE_V1_LIMIT_RANGE: S = S {
     name: "io.k8s.api.core.v1.LimitRange", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_LIMIT_RANGE_SPEC), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_LIMIT_RANGE_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2577,17 +2577,17 @@ static CORE_V1_LIMIT_RANGE_ITEM: S = S {
     F { name: "max", shape: Map(&M { values: Quantity, atomic: false }), flags: 0, merge_key: "" },
     F { name: "maxLimitRequestRatio", shape: Map(&M { values: Quantity, atomic: false }), flags: 0, merge_key: "" },
     F { name: "min", shape: Map(&M { values: Quantity, atomic: false }), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_LIMIT_RANGE_LIST: S = S {
     name: "io.k8s.api.core.v1.LimitRangeList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_LIMIT_RANGE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2601,17 +2601,17 @@ static CORE_V1_LIMIT_RANGE_SPEC: S = S {
 static CORE_V1_LINUX_CONTAINER_USER: S = S {
     name: "io.k8s.api.core.v1.LinuxContainerUser", atomic: false,
     fields: &[
-    F { name: "gid", shape: Int64, flags: REQUIRED, merge_key: "" },
+    F { name: "gid", shape: Int64, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "supplementalGroups", shape: List(&L { items: Int64, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "uid", shape: Int64, flags: REQUIRED, merge_key: "" },
+    F { name: "uid", shape: Int64, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_LOAD_BALANCER_INGRESS: S = S {
     name: "io.k8s.api.core.v1.LoadBalancerIngress", atomic: false,
     fields: &[
-    F { name: "hostname", shape: String, flags: 0, merge_key: "" },
-    F { name: "ip", shape: String, flags: 0, merge_key: "" },
+    F { name: "hostname", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "ip", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "ipMode", shape: String, flags: 0, merge_key: "" },
     F { name: "ports", shape: List(&L { items: Object(&CORE_V1_PORT_STATUS), kind: Atomic }), flags: 0, merge_key: "" },
     ],
@@ -2627,7 +2627,7 @@ static CORE_V1_LOAD_BALANCER_STATUS: S = S {
 static CORE_V1_LOCAL_OBJECT_REFERENCE: S = S {
     name: "io.k8s.api.core.v1.LocalObjectReference", atomic: true,
     fields: &[
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -2635,35 +2635,35 @@ static CORE_V1_LOCAL_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.LocalVolumeSource", atomic: false,
     fields: &[
     F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_MODIFY_VOLUME_STATUS: S = S {
     name: "io.k8s.api.core.v1.ModifyVolumeStatus", atomic: false,
     fields: &[
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "targetVolumeAttributesClassName", shape: String, flags: 0, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "targetVolumeAttributesClassName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_NFS_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.NFSVolumeSource", atomic: false,
     fields: &[
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "server", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "server", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_NAMESPACE: S = S {
     name: "io.k8s.api.core.v1.Namespace", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_NAMESPACE_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&CORE_V1_NAMESPACE_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_NAMESPACE_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CORE_V1_NAMESPACE_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2671,20 +2671,20 @@ static CORE_V1_NAMESPACE_CONDITION: S = S {
     name: "io.k8s.api.core.v1.NamespaceCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_NAMESPACE_LIST: S = S {
     name: "io.k8s.api.core.v1.NamespaceList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_NAMESPACE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2699,26 +2699,26 @@ static CORE_V1_NAMESPACE_STATUS: S = S {
     name: "io.k8s.api.core.v1.NamespaceStatus", atomic: false,
     fields: &[
     F { name: "conditions", shape: List(&L { items: Object(&CORE_V1_NAMESPACE_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "phase", shape: String, flags: 0, merge_key: "" },
+    F { name: "phase", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_NODE: S = S {
     name: "io.k8s.api.core.v1.Node", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_NODE_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&CORE_V1_NODE_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_NODE_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CORE_V1_NODE_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_NODE_ADDRESS: S = S {
     name: "io.k8s.api.core.v1.NodeAddress", atomic: false,
     fields: &[
-    F { name: "address", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "address", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2753,7 +2753,7 @@ static CORE_V1_NODE_ALLOCATABLE_RESOURCE_CLAIM_STATUS: S = S {
     F { name: "containers", shape: List(&L { items: String, kind: Set }), flags: 0, merge_key: "" },
     F { name: "mapping", shape: List(&L { items: Object(&CORE_V1_NODE_ALLOCATABLE_MAPPED_RESOURCES), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     F { name: "overhead", shape: List(&L { items: Object(&CORE_V1_NODE_ALLOCATABLE_OVERHEAD_RESOURCES), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
-    F { name: "resourceClaimName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "resourceClaimName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2762,10 +2762,10 @@ static CORE_V1_NODE_CONDITION: S = S {
     fields: &[
     F { name: "lastHeartbeatTime", shape: Time, flags: 0, merge_key: "" },
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2781,7 +2781,7 @@ static CORE_V1_NODE_CONFIG_STATUS: S = S {
     fields: &[
     F { name: "active", shape: Object(&CORE_V1_NODE_CONFIG_SOURCE), flags: 0, merge_key: "" },
     F { name: "assigned", shape: Object(&CORE_V1_NODE_CONFIG_SOURCE), flags: 0, merge_key: "" },
-    F { name: "error", shape: String, flags: 0, merge_key: "" },
+    F { name: "error", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "lastKnownGood", shape: Object(&CORE_V1_NODE_CONFIG_SOURCE), flags: 0, merge_key: "" },
     ],
 };
@@ -2789,7 +2789,7 @@ static CORE_V1_NODE_CONFIG_STATUS: S = S {
 static CORE_V1_NODE_DAEMON_ENDPOINTS: S = S {
     name: "io.k8s.api.core.v1.NodeDaemonEndpoints", atomic: false,
     fields: &[
-    F { name: "kubeletEndpoint", shape: Object(&CORE_V1_DAEMON_ENDPOINT), flags: 0, merge_key: "" },
+    F { name: "kubeletEndpoint", shape: Object(&CORE_V1_DAEMON_ENDPOINT), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2803,10 +2803,10 @@ static CORE_V1_NODE_FEATURES: S = S {
 static CORE_V1_NODE_LIST: S = S {
     name: "io.k8s.api.core.v1.NodeList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_NODE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2821,7 +2821,7 @@ static CORE_V1_NODE_RUNTIME_HANDLER: S = S {
     name: "io.k8s.api.core.v1.NodeRuntimeHandler", atomic: false,
     fields: &[
     F { name: "features", shape: Object(&CORE_V1_NODE_RUNTIME_HANDLER_FEATURES), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2843,8 +2843,8 @@ static CORE_V1_NODE_SELECTOR: S = S {
 static CORE_V1_NODE_SELECTOR_REQUIREMENT: S = S {
     name: "io.k8s.api.core.v1.NodeSelectorRequirement", atomic: false,
     fields: &[
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "operator", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "operator", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "values", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -2861,13 +2861,13 @@ static CORE_V1_NODE_SPEC: S = S {
     name: "io.k8s.api.core.v1.NodeSpec", atomic: false,
     fields: &[
     F { name: "configSource", shape: Object(&CORE_V1_NODE_CONFIG_SOURCE), flags: 0, merge_key: "" },
-    F { name: "externalID", shape: String, flags: 0, merge_key: "" },
-    F { name: "podCIDR", shape: String, flags: 0, merge_key: "" },
+    F { name: "externalID", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "podCIDR", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "podCIDRs", shape: List(&L { items: String, kind: Set }), flags: MERGE, merge_key: "" },
     F { name: "podPreemptionPolicy", shape: Object(&CORE_V1_NODE_POD_PREEMPTION_POLICY), flags: 0, merge_key: "" },
-    F { name: "providerID", shape: String, flags: 0, merge_key: "" },
+    F { name: "providerID", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "taints", shape: List(&L { items: Object(&CORE_V1_TAINT), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "unschedulable", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "unschedulable", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -2879,12 +2879,12 @@ static CORE_V1_NODE_STATUS: S = S {
     F { name: "capacity", shape: Map(&M { values: Quantity, atomic: false }), flags: 0, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&CORE_V1_NODE_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
     F { name: "config", shape: Object(&CORE_V1_NODE_CONFIG_STATUS), flags: 0, merge_key: "" },
-    F { name: "daemonEndpoints", shape: Object(&CORE_V1_NODE_DAEMON_ENDPOINTS), flags: 0, merge_key: "" },
+    F { name: "daemonEndpoints", shape: Object(&CORE_V1_NODE_DAEMON_ENDPOINTS), flags: ALWAYS, merge_key: "" },
     F { name: "declaredFeatures", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "features", shape: Object(&CORE_V1_NODE_FEATURES), flags: 0, merge_key: "" },
     F { name: "images", shape: List(&L { items: Object(&CORE_V1_CONTAINER_IMAGE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "nodeInfo", shape: Object(&CORE_V1_NODE_SYSTEM_INFO), flags: 0, merge_key: "" },
-    F { name: "phase", shape: String, flags: 0, merge_key: "" },
+    F { name: "nodeInfo", shape: Object(&CORE_V1_NODE_SYSTEM_INFO), flags: ALWAYS, merge_key: "" },
+    F { name: "phase", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "runtimeHandlers", shape: List(&L { items: Object(&CORE_V1_NODE_RUNTIME_HANDLER), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "volumesAttached", shape: List(&L { items: Object(&CORE_V1_ATTACHED_VOLUME), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "volumesInUse", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
@@ -2901,61 +2901,61 @@ static CORE_V1_NODE_SWAP_STATUS: S = S {
 static CORE_V1_NODE_SYSTEM_INFO: S = S {
     name: "io.k8s.api.core.v1.NodeSystemInfo", atomic: false,
     fields: &[
-    F { name: "architecture", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "bootID", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "containerRuntimeVersion", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "kernelVersion", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "kubeProxyVersion", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "kubeletVersion", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "machineID", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "operatingSystem", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "osImage", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "architecture", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "bootID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "containerRuntimeVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "kernelVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "kubeProxyVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "kubeletVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "machineID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "operatingSystem", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "osImage", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "runningInUserNamespace", shape: Bool, flags: 0, merge_key: "" },
     F { name: "swap", shape: Object(&CORE_V1_NODE_SWAP_STATUS), flags: 0, merge_key: "" },
-    F { name: "systemUUID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "systemUUID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_OBJECT_FIELD_SELECTOR: S = S {
     name: "io.k8s.api.core.v1.ObjectFieldSelector", atomic: true,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "fieldPath", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "fieldPath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_OBJECT_REFERENCE: S = S {
     name: "io.k8s.api.core.v1.ObjectReference", atomic: true,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "fieldPath", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "namespace", shape: String, flags: 0, merge_key: "" },
-    F { name: "resourceVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "uid", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "fieldPath", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "namespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "resourceVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "uid", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_PERSISTENT_VOLUME: S = S {
     name: "io.k8s.api.core.v1.PersistentVolume", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_PERSISTENT_VOLUME_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&CORE_V1_PERSISTENT_VOLUME_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_PERSISTENT_VOLUME_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CORE_V1_PERSISTENT_VOLUME_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_PERSISTENT_VOLUME_CLAIM: S = S {
     name: "io.k8s.api.core.v1.PersistentVolumeClaim", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2964,20 +2964,20 @@ static CORE_V1_PERSISTENT_VOLUME_CLAIM_CONDITION: S = S {
     fields: &[
     F { name: "lastProbeTime", shape: Time, flags: 0, merge_key: "" },
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_PERSISTENT_VOLUME_CLAIM_LIST: S = S {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2987,12 +2987,12 @@ static CORE_V1_PERSISTENT_VOLUME_CLAIM_SPEC: S = S {
     F { name: "accessModes", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "dataSource", shape: Object(&CORE_V1_TYPED_LOCAL_OBJECT_REFERENCE), flags: 0, merge_key: "" },
     F { name: "dataSourceRef", shape: Object(&CORE_V1_TYPED_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "resources", shape: Object(&CORE_V1_VOLUME_RESOURCE_REQUIREMENTS), flags: 0, merge_key: "" },
+    F { name: "resources", shape: Object(&CORE_V1_VOLUME_RESOURCE_REQUIREMENTS), flags: ALWAYS, merge_key: "" },
     F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "storageClassName", shape: String, flags: 0, merge_key: "" },
     F { name: "volumeAttributesClassName", shape: String, flags: 0, merge_key: "" },
     F { name: "volumeMode", shape: String, flags: 0, merge_key: "" },
-    F { name: "volumeName", shape: String, flags: 0, merge_key: "" },
+    F { name: "volumeName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -3007,33 +3007,33 @@ static CORE_V1_PERSISTENT_VOLUME_CLAIM_STATUS: S = S {
     F { name: "currentVolumeAttributesClassName", shape: String, flags: 0, merge_key: "" },
     F { name: "healthStatus", shape: Object(&CORE_V1_VOLUME_HEALTH_STATUS), flags: 0, merge_key: "" },
     F { name: "modifyVolumeStatus", shape: Object(&CORE_V1_MODIFY_VOLUME_STATUS), flags: 0, merge_key: "" },
-    F { name: "phase", shape: String, flags: 0, merge_key: "" },
+    F { name: "phase", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_PERSISTENT_VOLUME_CLAIM_TEMPLATE: S = S {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimTemplate", atomic: false,
     fields: &[
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_PERSISTENT_VOLUME_CLAIM_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimVolumeSource", atomic: false,
     fields: &[
-    F { name: "claimName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "claimName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_PERSISTENT_VOLUME_LIST: S = S {
     name: "io.k8s.api.core.v1.PersistentVolumeList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_PERSISTENT_VOLUME), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3060,13 +3060,13 @@ static CORE_V1_PERSISTENT_VOLUME_SPEC: S = S {
     F { name: "mountOptions", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "nfs", shape: Object(&CORE_V1_NFS_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "nodeAffinity", shape: Object(&CORE_V1_VOLUME_NODE_AFFINITY), flags: 0, merge_key: "" },
-    F { name: "persistentVolumeReclaimPolicy", shape: String, flags: 0, merge_key: "" },
+    F { name: "persistentVolumeReclaimPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "photonPersistentDisk", shape: Object(&CORE_V1_PHOTON_PERSISTENT_DISK_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "portworxVolume", shape: Object(&CORE_V1_PORTWORX_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "quobyte", shape: Object(&CORE_V1_QUOBYTE_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "rbd", shape: Object(&CORE_V1_RBD_PERSISTENT_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "scaleIO", shape: Object(&CORE_V1_SCALE_IO_PERSISTENT_VOLUME_SOURCE), flags: 0, merge_key: "" },
-    F { name: "storageClassName", shape: String, flags: 0, merge_key: "" },
+    F { name: "storageClassName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "storageos", shape: Object(&CORE_V1_STORAGE_OS_PERSISTENT_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "volumeAttributesClassName", shape: String, flags: 0, merge_key: "" },
     F { name: "volumeMode", shape: String, flags: 0, merge_key: "" },
@@ -3078,28 +3078,28 @@ static CORE_V1_PERSISTENT_VOLUME_STATUS: S = S {
     name: "io.k8s.api.core.v1.PersistentVolumeStatus", atomic: false,
     fields: &[
     F { name: "lastPhaseTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "phase", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "phase", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_PHOTON_PERSISTENT_DISK_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.PhotonPersistentDiskVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "pdID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "pdID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_POD: S = S {
     name: "io.k8s.api.core.v1.Pod", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_POD_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&CORE_V1_POD_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_POD_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CORE_V1_POD_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3119,7 +3119,7 @@ static CORE_V1_POD_AFFINITY_TERM: S = S {
     F { name: "mismatchLabelKeys", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "namespaceSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "namespaces", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "topologyKey", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "topologyKey", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3134,12 +3134,12 @@ static CORE_V1_POD_ANTI_AFFINITY: S = S {
 static CORE_V1_POD_CERTIFICATE_PROJECTION: S = S {
     name: "io.k8s.api.core.v1.PodCertificateProjection", atomic: false,
     fields: &[
-    F { name: "certificateChainPath", shape: String, flags: 0, merge_key: "" },
-    F { name: "credentialBundlePath", shape: String, flags: 0, merge_key: "" },
-    F { name: "keyPath", shape: String, flags: 0, merge_key: "" },
-    F { name: "keyType", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "certificateChainPath", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "credentialBundlePath", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "keyPath", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "keyType", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     F { name: "maxExpirationSeconds", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "signerName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "signerName", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     F { name: "user", shape: Int64, flags: 0, merge_key: "" },
     F { name: "userAnnotations", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
     ],
@@ -3150,11 +3150,11 @@ static CORE_V1_POD_CONDITION: S = S {
     fields: &[
     F { name: "lastProbeTime", shape: Time, flags: 0, merge_key: "" },
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3170,7 +3170,7 @@ static CORE_V1_POD_DNS_CONFIG: S = S {
 static CORE_V1_POD_DNS_CONFIG_OPTION: S = S {
     name: "io.k8s.api.core.v1.PodDNSConfigOption", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "value", shape: String, flags: 0, merge_key: "" },
     ],
 };
@@ -3179,45 +3179,45 @@ static CORE_V1_POD_EXTENDED_RESOURCE_CLAIM_STATUS: S = S {
     name: "io.k8s.api.core.v1.PodExtendedResourceClaimStatus", atomic: false,
     fields: &[
     F { name: "requestMappings", shape: List(&L { items: Object(&CORE_V1_CONTAINER_EXTENDED_RESOURCE_REQUEST), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "resourceClaimName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "resourceClaimName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_POD_IP: S = S {
     name: "io.k8s.api.core.v1.PodIP", atomic: false,
     fields: &[
-    F { name: "ip", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "ip", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_POD_LIST: S = S {
     name: "io.k8s.api.core.v1.PodList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_POD), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_POD_OS: S = S {
     name: "io.k8s.api.core.v1.PodOS", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_POD_READINESS_GATE: S = S {
     name: "io.k8s.api.core.v1.PodReadinessGate", atomic: false,
     fields: &[
-    F { name: "conditionType", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "conditionType", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_POD_RESOURCE_CLAIM: S = S {
     name: "io.k8s.api.core.v1.PodResourceClaim", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "resourceClaimName", shape: String, flags: 0, merge_key: "" },
     F { name: "resourceClaimTemplateName", shape: String, flags: 0, merge_key: "" },
     ],
@@ -3226,7 +3226,7 @@ static CORE_V1_POD_RESOURCE_CLAIM: S = S {
 static CORE_V1_POD_RESOURCE_CLAIM_STATUS: S = S {
     name: "io.k8s.api.core.v1.PodResourceClaimStatus", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "resourceClaimName", shape: String, flags: 0, merge_key: "" },
     ],
 };
@@ -3234,7 +3234,7 @@ static CORE_V1_POD_RESOURCE_CLAIM_STATUS: S = S {
 static CORE_V1_POD_SCHEDULING_GATE: S = S {
     name: "io.k8s.api.core.v1.PodSchedulingGate", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3272,40 +3272,40 @@ static CORE_V1_POD_SPEC: S = S {
     F { name: "automountServiceAccountToken", shape: Bool, flags: 0, merge_key: "" },
     F { name: "containers", shape: List(&L { items: Object(&CORE_V1_CONTAINER), kind: Keyed(&[K("name", None)]) }), flags: REQUIRED | MERGE, merge_key: "name" },
     F { name: "dnsConfig", shape: Object(&CORE_V1_POD_DNS_CONFIG), flags: 0, merge_key: "" },
-    F { name: "dnsPolicy", shape: String, flags: 0, merge_key: "" },
+    F { name: "dnsPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "enableServiceLinks", shape: Bool, flags: 0, merge_key: "" },
     F { name: "ephemeralContainers", shape: List(&L { items: Object(&CORE_V1_EPHEMERAL_CONTAINER), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     F { name: "evictionResponders", shape: List(&L { items: Object(&CORE_V1_EVICTION_RESPONDER), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     F { name: "hostAliases", shape: List(&L { items: Object(&CORE_V1_HOST_ALIAS), kind: Keyed(&[K("ip", None)]) }), flags: MERGE, merge_key: "ip" },
-    F { name: "hostIPC", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "hostNetwork", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "hostPID", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "hostIPC", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "hostNetwork", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "hostPID", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "hostUsers", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "hostname", shape: String, flags: 0, merge_key: "" },
+    F { name: "hostname", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "hostnameOverride", shape: String, flags: 0, merge_key: "" },
     F { name: "imagePullSecrets", shape: List(&L { items: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), kind: Keyed(&[K("name", Some(""))]) }), flags: MERGE, merge_key: "name" },
     F { name: "initContainers", shape: List(&L { items: Object(&CORE_V1_CONTAINER), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
-    F { name: "nodeName", shape: String, flags: 0, merge_key: "" },
+    F { name: "nodeName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "nodeSelector", shape: Map(&M { values: String, atomic: true }), flags: 0, merge_key: "" },
     F { name: "os", shape: Object(&CORE_V1_POD_OS), flags: 0, merge_key: "" },
     F { name: "overhead", shape: Map(&M { values: Quantity, atomic: false }), flags: 0, merge_key: "" },
     F { name: "preemptionPolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "priority", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "priorityClassName", shape: String, flags: 0, merge_key: "" },
+    F { name: "priorityClassName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "readinessGates", shape: List(&L { items: Object(&CORE_V1_POD_READINESS_GATE), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "resourceClaims", shape: List(&L { items: Object(&CORE_V1_POD_RESOURCE_CLAIM), kind: Keyed(&[K("name", None)]) }), flags: MERGE | RETAIN, merge_key: "name" },
     F { name: "resources", shape: Object(&CORE_V1_RESOURCE_REQUIREMENTS), flags: 0, merge_key: "" },
-    F { name: "restartPolicy", shape: String, flags: 0, merge_key: "" },
+    F { name: "restartPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "runtimeClassName", shape: String, flags: 0, merge_key: "" },
-    F { name: "schedulerName", shape: String, flags: 0, merge_key: "" },
+    F { name: "schedulerName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "schedulingGates", shape: List(&L { items: Object(&CORE_V1_POD_SCHEDULING_GATE), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     F { name: "schedulingGroup", shape: Object(&CORE_V1_POD_SCHEDULING_GROUP), flags: 0, merge_key: "" },
     F { name: "securityContext", shape: Object(&CORE_V1_POD_SECURITY_CONTEXT), flags: 0, merge_key: "" },
-    F { name: "serviceAccount", shape: String, flags: 0, merge_key: "" },
-    F { name: "serviceAccountName", shape: String, flags: 0, merge_key: "" },
+    F { name: "serviceAccount", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "serviceAccountName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "setHostnameAsFQDN", shape: Bool, flags: 0, merge_key: "" },
     F { name: "shareProcessNamespace", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "subdomain", shape: String, flags: 0, merge_key: "" },
+    F { name: "subdomain", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "terminationGracePeriodSeconds", shape: Int64, flags: 0, merge_key: "" },
     F { name: "tolerations", shape: List(&L { items: Object(&CORE_V1_TOLERATION), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "topologySpreadConstraints", shape: List(&L { items: Object(&CORE_V1_TOPOLOGY_SPREAD_CONSTRAINT), kind: Keyed(&[K("topologyKey", None), K("whenUnsatisfiable", None)]) }), flags: MERGE, merge_key: "topologyKey" },
@@ -3321,19 +3321,19 @@ static CORE_V1_POD_STATUS: S = S {
     F { name: "containerStatuses", shape: List(&L { items: Object(&CORE_V1_CONTAINER_STATUS), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "ephemeralContainerStatuses", shape: List(&L { items: Object(&CORE_V1_CONTAINER_STATUS), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "extendedResourceClaimStatus", shape: Object(&CORE_V1_POD_EXTENDED_RESOURCE_CLAIM_STATUS), flags: 0, merge_key: "" },
-    F { name: "hostIP", shape: String, flags: 0, merge_key: "" },
+    F { name: "hostIP", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "hostIPs", shape: List(&L { items: Object(&CORE_V1_HOST_IP), kind: Atomic }), flags: MERGE, merge_key: "ip" },
     F { name: "initContainerStatuses", shape: List(&L { items: Object(&CORE_V1_CONTAINER_STATUS), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "nodeAllocatableResourceClaimStatuses", shape: List(&L { items: Object(&CORE_V1_NODE_ALLOCATABLE_RESOURCE_CLAIM_STATUS), kind: Keyed(&[K("resourceClaimName", None)]) }), flags: MERGE, merge_key: "resourceClaimName" },
-    F { name: "nominatedNodeName", shape: String, flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "phase", shape: String, flags: 0, merge_key: "" },
-    F { name: "podIP", shape: String, flags: 0, merge_key: "" },
+    F { name: "nominatedNodeName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "phase", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "podIP", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "podIPs", shape: List(&L { items: Object(&CORE_V1_POD_IP), kind: Keyed(&[K("ip", None)]) }), flags: MERGE, merge_key: "ip" },
-    F { name: "qosClass", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "resize", shape: String, flags: 0, merge_key: "" },
+    F { name: "qosClass", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "resize", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "resourceClaimStatuses", shape: List(&L { items: Object(&CORE_V1_POD_RESOURCE_CLAIM_STATUS), kind: Keyed(&[K("name", None)]) }), flags: MERGE | RETAIN, merge_key: "name" },
     F { name: "resources", shape: Object(&CORE_V1_RESOURCE_REQUIREMENTS), flags: 0, merge_key: "" },
     F { name: "startTime", shape: Time, flags: 0, merge_key: "" },
@@ -3344,28 +3344,28 @@ static CORE_V1_POD_STATUS: S = S {
 static CORE_V1_POD_TEMPLATE: S = S {
     name: "io.k8s.api.core.v1.PodTemplate", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_POD_TEMPLATE_LIST: S = S {
     name: "io.k8s.api.core.v1.PodTemplateList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_POD_TEMPLATE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_POD_TEMPLATE_SPEC: S = S {
     name: "io.k8s.api.core.v1.PodTemplateSpec", atomic: false,
     fields: &[
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_POD_SPEC), flags: 0, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_POD_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3382,25 +3382,25 @@ static CORE_V1_PORT_STATUS: S = S {
     name: "io.k8s.api.core.v1.PortStatus", atomic: false,
     fields: &[
     F { name: "error", shape: String, flags: 0, merge_key: "" },
-    F { name: "port", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "protocol", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "port", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "protocol", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_PORTWORX_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.PortworxVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "volumeID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "volumeID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_PREFERRED_SCHEDULING_TERM: S = S {
     name: "io.k8s.api.core.v1.PreferredSchedulingTerm", atomic: false,
     fields: &[
-    F { name: "preference", shape: Object(&CORE_V1_NODE_SELECTOR_TERM), flags: REQUIRED, merge_key: "" },
-    F { name: "weight", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "preference", shape: Object(&CORE_V1_NODE_SELECTOR_TERM), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "weight", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3408,15 +3408,15 @@ static CORE_V1_PROBE: S = S {
     name: "io.k8s.api.core.v1.Probe", atomic: false,
     fields: &[
     F { name: "exec", shape: Object(&CORE_V1_EXEC_ACTION), flags: 0, merge_key: "" },
-    F { name: "failureThreshold", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "failureThreshold", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "grpc", shape: Object(&CORE_V1_GRPC_ACTION), flags: 0, merge_key: "" },
     F { name: "httpGet", shape: Object(&CORE_V1_HTTP_GET_ACTION), flags: 0, merge_key: "" },
-    F { name: "initialDelaySeconds", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "periodSeconds", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "successThreshold", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "initialDelaySeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "periodSeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "successThreshold", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "tcpSocket", shape: Object(&CORE_V1_TCP_SOCKET_ACTION), flags: 0, merge_key: "" },
     F { name: "terminationGracePeriodSeconds", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "timeoutSeconds", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "timeoutSeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -3432,51 +3432,51 @@ static CORE_V1_PROJECTED_VOLUME_SOURCE: S = S {
 static CORE_V1_QUOBYTE_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.QuobyteVolumeSource", atomic: false,
     fields: &[
-    F { name: "group", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "registry", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "tenant", shape: String, flags: 0, merge_key: "" },
-    F { name: "user", shape: String, flags: 0, merge_key: "" },
-    F { name: "volume", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "group", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "registry", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "tenant", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "user", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "volume", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_RBD_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.RBDPersistentVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "image", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "keyring", shape: String, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "image", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "keyring", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "pool", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "pool", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "user", shape: String, flags: 0, merge_key: "" },
+    F { name: "user", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_RBD_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.RBDVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "image", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "keyring", shape: String, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "image", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "keyring", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "pool", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "pool", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "user", shape: String, flags: 0, merge_key: "" },
+    F { name: "user", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_REPLICATION_CONTROLLER: S = S {
     name: "io.k8s.api.core.v1.ReplicationController", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_REPLICATION_CONTROLLER_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&CORE_V1_REPLICATION_CONTROLLER_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_REPLICATION_CONTROLLER_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CORE_V1_REPLICATION_CONTROLLER_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3484,27 +3484,27 @@ static CORE_V1_REPLICATION_CONTROLLER_CONDITION: S = S {
     name: "io.k8s.api.core.v1.ReplicationControllerCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_REPLICATION_CONTROLLER_LIST: S = S {
     name: "io.k8s.api.core.v1.ReplicationControllerList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_REPLICATION_CONTROLLER), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_REPLICATION_CONTROLLER_SPEC: S = S {
     name: "io.k8s.api.core.v1.ReplicationControllerSpec", atomic: false,
     fields: &[
-    F { name: "minReadySeconds", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "minReadySeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "replicas", shape: Int32, flags: 0, merge_key: "" },
     F { name: "selector", shape: Map(&M { values: String, atomic: true }), flags: 0, merge_key: "" },
     F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: 0, merge_key: "" },
@@ -3514,59 +3514,59 @@ static CORE_V1_REPLICATION_CONTROLLER_SPEC: S = S {
 static CORE_V1_REPLICATION_CONTROLLER_STATUS: S = S {
     name: "io.k8s.api.core.v1.ReplicationControllerStatus", atomic: false,
     fields: &[
-    F { name: "availableReplicas", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "availableReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&CORE_V1_REPLICATION_CONTROLLER_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "fullyLabeledReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "readyReplicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "replicas", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "fullyLabeledReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readyReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "replicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_RESOURCE_CLAIM: S = S {
     name: "io.k8s.api.core.v1.ResourceClaim", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "request", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "request", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_RESOURCE_FIELD_SELECTOR: S = S {
     name: "io.k8s.api.core.v1.ResourceFieldSelector", atomic: true,
     fields: &[
-    F { name: "containerName", shape: String, flags: 0, merge_key: "" },
-    F { name: "divisor", shape: Quantity, flags: 0, merge_key: "" },
-    F { name: "resource", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "containerName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "divisor", shape: Quantity, flags: ALWAYS, merge_key: "" },
+    F { name: "resource", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_RESOURCE_HEALTH: S = S {
     name: "io.k8s.api.core.v1.ResourceHealth", atomic: false,
     fields: &[
-    F { name: "health", shape: String, flags: 0, merge_key: "" },
+    F { name: "health", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "resourceID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "resourceID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_RESOURCE_QUOTA: S = S {
     name: "io.k8s.api.core.v1.ResourceQuota", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_RESOURCE_QUOTA_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&CORE_V1_RESOURCE_QUOTA_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_RESOURCE_QUOTA_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CORE_V1_RESOURCE_QUOTA_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_RESOURCE_QUOTA_LIST: S = S {
     name: "io.k8s.api.core.v1.ResourceQuotaList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_RESOURCE_QUOTA), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3599,7 +3599,7 @@ static CORE_V1_RESOURCE_REQUIREMENTS: S = S {
 static CORE_V1_RESOURCE_STATUS: S = S {
     name: "io.k8s.api.core.v1.ResourceStatus", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "resources", shape: List(&L { items: Object(&CORE_V1_RESOURCE_HEALTH), kind: Keyed(&[K("resourceID", None)]) }), flags: 0, merge_key: "" },
     ],
 };
@@ -3607,42 +3607,42 @@ static CORE_V1_RESOURCE_STATUS: S = S {
 static CORE_V1_SE_LINUX_OPTIONS: S = S {
     name: "io.k8s.api.core.v1.SELinuxOptions", atomic: false,
     fields: &[
-    F { name: "level", shape: String, flags: 0, merge_key: "" },
-    F { name: "role", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
-    F { name: "user", shape: String, flags: 0, merge_key: "" },
+    F { name: "level", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "role", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "type", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "user", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_SCALE_IO_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.ScaleIOPersistentVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "gateway", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "protectionDomain", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "gateway", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "protectionDomain", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: REQUIRED, merge_key: "" },
-    F { name: "sslEnabled", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "storageMode", shape: String, flags: 0, merge_key: "" },
-    F { name: "storagePool", shape: String, flags: 0, merge_key: "" },
-    F { name: "system", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "volumeName", shape: String, flags: 0, merge_key: "" },
+    F { name: "sslEnabled", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "storageMode", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "storagePool", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "system", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "volumeName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_SCALE_IO_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.ScaleIOVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "gateway", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "protectionDomain", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "gateway", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "protectionDomain", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: REQUIRED, merge_key: "" },
-    F { name: "sslEnabled", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "storageMode", shape: String, flags: 0, merge_key: "" },
-    F { name: "storagePool", shape: String, flags: 0, merge_key: "" },
-    F { name: "system", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "volumeName", shape: String, flags: 0, merge_key: "" },
+    F { name: "sslEnabled", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "storageMode", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "storagePool", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "system", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "volumeName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -3656,8 +3656,8 @@ static CORE_V1_SCOPE_SELECTOR: S = S {
 static CORE_V1_SCOPED_RESOURCE_SELECTOR_REQUIREMENT: S = S {
     name: "io.k8s.api.core.v1.ScopedResourceSelectorRequirement", atomic: false,
     fields: &[
-    F { name: "operator", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "scopeName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "operator", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "scopeName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "values", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -3666,27 +3666,27 @@ static CORE_V1_SECCOMP_PROFILE: S = S {
     name: "io.k8s.api.core.v1.SeccompProfile", atomic: false,
     fields: &[
     F { name: "localhostProfile", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_SECRET: S = S {
     name: "io.k8s.api.core.v1.Secret", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "data", shape: Map(&M { values: Bytes, atomic: false }), flags: 0, merge_key: "" },
     F { name: "immutable", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "stringData", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "type", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_SECRET_ENV_SOURCE: S = S {
     name: "io.k8s.api.core.v1.SecretEnvSource", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
     ],
 };
@@ -3694,8 +3694,8 @@ static CORE_V1_SECRET_ENV_SOURCE: S = S {
 static CORE_V1_SECRET_KEY_SELECTOR: S = S {
     name: "io.k8s.api.core.v1.SecretKeySelector", atomic: true,
     fields: &[
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
     ],
 };
@@ -3703,10 +3703,10 @@ static CORE_V1_SECRET_KEY_SELECTOR: S = S {
 static CORE_V1_SECRET_LIST: S = S {
     name: "io.k8s.api.core.v1.SecretList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_SECRET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3714,7 +3714,7 @@ static CORE_V1_SECRET_PROJECTION: S = S {
     name: "io.k8s.api.core.v1.SecretProjection", atomic: false,
     fields: &[
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_KEY_TO_PATH), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
     ],
 };
@@ -3722,8 +3722,8 @@ static CORE_V1_SECRET_PROJECTION: S = S {
 static CORE_V1_SECRET_REFERENCE: S = S {
     name: "io.k8s.api.core.v1.SecretReference", atomic: true,
     fields: &[
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "namespace", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "namespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -3734,7 +3734,7 @@ static CORE_V1_SECRET_VOLUME_SOURCE: S = S {
     F { name: "defaultUser", shape: Int64, flags: 0, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_KEY_TO_PATH), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "optional", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "secretName", shape: String, flags: 0, merge_key: "" },
+    F { name: "secretName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -3759,22 +3759,22 @@ static CORE_V1_SECURITY_CONTEXT: S = S {
 static CORE_V1_SERVICE: S = S {
     name: "io.k8s.api.core.v1.Service", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&CORE_V1_SERVICE_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&CORE_V1_SERVICE_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&CORE_V1_SERVICE_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&CORE_V1_SERVICE_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_SERVICE_ACCOUNT: S = S {
     name: "io.k8s.api.core.v1.ServiceAccount", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "automountServiceAccountToken", shape: Bool, flags: 0, merge_key: "" },
     F { name: "imagePullSecrets", shape: List(&L { items: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "secrets", shape: List(&L { items: Object(&CORE_V1_OBJECT_REFERENCE), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
     ],
 };
@@ -3782,19 +3782,19 @@ static CORE_V1_SERVICE_ACCOUNT: S = S {
 static CORE_V1_SERVICE_ACCOUNT_LIST: S = S {
     name: "io.k8s.api.core.v1.ServiceAccountList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_SERVICE_ACCOUNT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_SERVICE_ACCOUNT_TOKEN_PROJECTION: S = S {
     name: "io.k8s.api.core.v1.ServiceAccountTokenProjection", atomic: false,
     fields: &[
-    F { name: "audience", shape: String, flags: 0, merge_key: "" },
+    F { name: "audience", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "expirationSeconds", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "path", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "path", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "user", shape: Int64, flags: 0, merge_key: "" },
     ],
 };
@@ -3802,10 +3802,10 @@ static CORE_V1_SERVICE_ACCOUNT_TOKEN_PROJECTION: S = S {
 static CORE_V1_SERVICE_LIST: S = S {
     name: "io.k8s.api.core.v1.ServiceList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&CORE_V1_SERVICE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3813,11 +3813,11 @@ static CORE_V1_SERVICE_PORT: S = S {
     name: "io.k8s.api.core.v1.ServicePort", atomic: false,
     fields: &[
     F { name: "appProtocol", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "nodePort", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "port", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "protocol", shape: String, flags: 0, merge_key: "" },
-    F { name: "targetPort", shape: IntOrString, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "nodePort", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "port", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "protocol", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "targetPort", shape: IntOrString, flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3825,25 +3825,25 @@ static CORE_V1_SERVICE_SPEC: S = S {
     name: "io.k8s.api.core.v1.ServiceSpec", atomic: false,
     fields: &[
     F { name: "allocateLoadBalancerNodePorts", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "clusterIP", shape: String, flags: 0, merge_key: "" },
+    F { name: "clusterIP", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "clusterIPs", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "externalIPs", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "externalName", shape: String, flags: 0, merge_key: "" },
-    F { name: "externalTrafficPolicy", shape: String, flags: 0, merge_key: "" },
-    F { name: "healthCheckNodePort", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "externalName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "externalTrafficPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "healthCheckNodePort", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "internalTrafficPolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "ipFamilies", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "ipFamilyPolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "loadBalancerClass", shape: String, flags: 0, merge_key: "" },
-    F { name: "loadBalancerIP", shape: String, flags: 0, merge_key: "" },
+    F { name: "loadBalancerIP", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "loadBalancerSourceRanges", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "ports", shape: List(&L { items: Object(&CORE_V1_SERVICE_PORT), kind: Keyed(&[K("port", None), K("protocol", Some("TCP"))]) }), flags: MERGE, merge_key: "port" },
-    F { name: "publishNotReadyAddresses", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "publishNotReadyAddresses", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "selector", shape: Map(&M { values: String, atomic: true }), flags: 0, merge_key: "" },
-    F { name: "sessionAffinity", shape: String, flags: 0, merge_key: "" },
+    F { name: "sessionAffinity", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "sessionAffinityConfig", shape: Object(&CORE_V1_SESSION_AFFINITY_CONFIG), flags: 0, merge_key: "" },
     F { name: "trafficDistribution", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "type", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -3851,7 +3851,7 @@ static CORE_V1_SERVICE_STATUS: S = S {
     name: "io.k8s.api.core.v1.ServiceStatus", atomic: false,
     fields: &[
     F { name: "conditions", shape: List(&L { items: Object(&META_V1_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "loadBalancer", shape: Object(&CORE_V1_LOAD_BALANCER_STATUS), flags: 0, merge_key: "" },
+    F { name: "loadBalancer", shape: Object(&CORE_V1_LOAD_BALANCER_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3865,73 +3865,73 @@ static CORE_V1_SESSION_AFFINITY_CONFIG: S = S {
 static CORE_V1_SLEEP_ACTION: S = S {
     name: "io.k8s.api.core.v1.SleepAction", atomic: false,
     fields: &[
-    F { name: "seconds", shape: Int64, flags: REQUIRED, merge_key: "" },
+    F { name: "seconds", shape: Int64, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_STORAGE_OS_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.StorageOSPersistentVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "volumeName", shape: String, flags: 0, merge_key: "" },
-    F { name: "volumeNamespace", shape: String, flags: 0, merge_key: "" },
+    F { name: "volumeName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "volumeNamespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_STORAGE_OS_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.StorageOSVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "volumeName", shape: String, flags: 0, merge_key: "" },
-    F { name: "volumeNamespace", shape: String, flags: 0, merge_key: "" },
+    F { name: "volumeName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "volumeNamespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_SYSCTL: S = S {
     name: "io.k8s.api.core.v1.Sysctl", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "value", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "value", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_TCP_SOCKET_ACTION: S = S {
     name: "io.k8s.api.core.v1.TCPSocketAction", atomic: false,
     fields: &[
-    F { name: "host", shape: String, flags: 0, merge_key: "" },
-    F { name: "port", shape: IntOrString, flags: REQUIRED, merge_key: "" },
+    F { name: "host", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "port", shape: IntOrString, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_TAINT: S = S {
     name: "io.k8s.api.core.v1.Taint", atomic: false,
     fields: &[
-    F { name: "effect", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "effect", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "timeAdded", shape: Time, flags: 0, merge_key: "" },
-    F { name: "value", shape: String, flags: 0, merge_key: "" },
+    F { name: "value", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_TOLERATION: S = S {
     name: "io.k8s.api.core.v1.Toleration", atomic: false,
     fields: &[
-    F { name: "effect", shape: String, flags: 0, merge_key: "" },
-    F { name: "key", shape: String, flags: 0, merge_key: "" },
-    F { name: "operator", shape: String, flags: 0, merge_key: "" },
+    F { name: "effect", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "key", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "operator", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "tolerationSeconds", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "value", shape: String, flags: 0, merge_key: "" },
+    F { name: "value", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_TOPOLOGY_SELECTOR_LABEL_REQUIREMENT: S = S {
     name: "io.k8s.api.core.v1.TopologySelectorLabelRequirement", atomic: false,
     fields: &[
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "values", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
     ],
 };
@@ -3948,12 +3948,12 @@ static CORE_V1_TOPOLOGY_SPREAD_CONSTRAINT: S = S {
     fields: &[
     F { name: "labelSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "matchLabelKeys", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "maxSkew", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "maxSkew", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "minDomains", shape: Int32, flags: 0, merge_key: "" },
     F { name: "nodeAffinityPolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "nodeTaintsPolicy", shape: String, flags: 0, merge_key: "" },
-    F { name: "topologyKey", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "whenUnsatisfiable", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "topologyKey", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "whenUnsatisfiable", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3961,8 +3961,8 @@ static CORE_V1_TYPED_LOCAL_OBJECT_REFERENCE: S = S {
     name: "io.k8s.api.core.v1.TypedLocalObjectReference", atomic: true,
     fields: &[
     F { name: "apiGroup", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -3970,8 +3970,8 @@ static CORE_V1_TYPED_OBJECT_REFERENCE: S = S {
     name: "io.k8s.api.core.v1.TypedObjectReference", atomic: false,
     fields: &[
     F { name: "apiGroup", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "namespace", shape: String, flags: 0, merge_key: "" },
     ],
 };
@@ -3998,7 +3998,7 @@ static CORE_V1_VOLUME: S = S {
     F { name: "hostPath", shape: Object(&CORE_V1_HOST_PATH_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "image", shape: Object(&CORE_V1_IMAGE_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "iscsi", shape: Object(&CORE_V1_ISCSI_VOLUME_SOURCE), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "nfs", shape: Object(&CORE_V1_NFS_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "persistentVolumeClaim", shape: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM_VOLUME_SOURCE), flags: 0, merge_key: "" },
     F { name: "photonPersistentDisk", shape: Object(&CORE_V1_PHOTON_PERSISTENT_DISK_VOLUME_SOURCE), flags: 0, merge_key: "" },
@@ -4016,8 +4016,8 @@ static CORE_V1_VOLUME: S = S {
 static CORE_V1_VOLUME_DEVICE: S = S {
     name: "io.k8s.api.core.v1.VolumeDevice", atomic: false,
     fields: &[
-    F { name: "devicePath", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "devicePath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4042,22 +4042,22 @@ static CORE_V1_VOLUME_MOUNT: S = S {
     name: "io.k8s.api.core.v1.VolumeMount", atomic: false,
     fields: &[
     F { name: "bindMountOptions", shape: List(&L { items: String, kind: Set }), flags: 0, merge_key: "" },
-    F { name: "mountPath", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "mountPath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "mountPropagation", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "recursiveReadOnly", shape: String, flags: 0, merge_key: "" },
-    F { name: "subPath", shape: String, flags: 0, merge_key: "" },
-    F { name: "subPathExpr", shape: String, flags: 0, merge_key: "" },
+    F { name: "subPath", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "subPathExpr", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static CORE_V1_VOLUME_MOUNT_STATUS: S = S {
     name: "io.k8s.api.core.v1.VolumeMountStatus", atomic: false,
     fields: &[
-    F { name: "mountPath", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "readOnly", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "mountPath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "recursiveReadOnly", shape: String, flags: 0, merge_key: "" },
     F { name: "volumeStatus", shape: Object(&CORE_V1_VOLUME_STATUS), flags: 0, merge_key: "" },
     ],
@@ -4100,18 +4100,18 @@ static CORE_V1_VOLUME_STATUS: S = S {
 static CORE_V1_VSPHERE_VIRTUAL_DISK_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.VsphereVirtualDiskVolumeSource", atomic: false,
     fields: &[
-    F { name: "fsType", shape: String, flags: 0, merge_key: "" },
-    F { name: "storagePolicyID", shape: String, flags: 0, merge_key: "" },
-    F { name: "storagePolicyName", shape: String, flags: 0, merge_key: "" },
-    F { name: "volumePath", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "storagePolicyID", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "storagePolicyName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "volumePath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static CORE_V1_WEIGHTED_POD_AFFINITY_TERM: S = S {
     name: "io.k8s.api.core.v1.WeightedPodAffinityTerm", atomic: false,
     fields: &[
-    F { name: "podAffinityTerm", shape: Object(&CORE_V1_POD_AFFINITY_TERM), flags: REQUIRED, merge_key: "" },
-    F { name: "weight", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "podAffinityTerm", shape: Object(&CORE_V1_POD_AFFINITY_TERM), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "weight", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4129,7 +4129,7 @@ static DISCOVERY_V1_ENDPOINT: S = S {
     name: "io.k8s.api.discovery.v1.Endpoint", atomic: false,
     fields: &[
     F { name: "addresses", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
-    F { name: "conditions", shape: Object(&DISCOVERY_V1_ENDPOINT_CONDITIONS), flags: 0, merge_key: "" },
+    F { name: "conditions", shape: Object(&DISCOVERY_V1_ENDPOINT_CONDITIONS), flags: ALWAYS, merge_key: "" },
     F { name: "deprecatedTopology", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
     F { name: "hints", shape: Object(&DISCOVERY_V1_ENDPOINT_HINTS), flags: 0, merge_key: "" },
     F { name: "hostname", shape: String, flags: 0, merge_key: "" },
@@ -4169,11 +4169,11 @@ static DISCOVERY_V1_ENDPOINT_PORT: S = S {
 static DISCOVERY_V1_ENDPOINT_SLICE: S = S {
     name: "io.k8s.api.discovery.v1.EndpointSlice", atomic: false,
     fields: &[
-    F { name: "addressType", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "addressType", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "endpoints", shape: List(&L { items: Object(&DISCOVERY_V1_ENDPOINT), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "ports", shape: List(&L { items: Object(&DISCOVERY_V1_ENDPOINT_PORT), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -4181,64 +4181,64 @@ static DISCOVERY_V1_ENDPOINT_SLICE: S = S {
 static DISCOVERY_V1_ENDPOINT_SLICE_LIST: S = S {
     name: "io.k8s.api.discovery.v1.EndpointSliceList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&DISCOVERY_V1_ENDPOINT_SLICE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static DISCOVERY_V1_FOR_NODE: S = S {
     name: "io.k8s.api.discovery.v1.ForNode", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static DISCOVERY_V1_FOR_ZONE: S = S {
     name: "io.k8s.api.discovery.v1.ForZone", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static EVENTS_V1_EVENT: S = S {
     name: "io.k8s.api.events.v1.Event", atomic: false,
     fields: &[
-    F { name: "action", shape: String, flags: 0, merge_key: "" },
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "deprecatedCount", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "action", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "deprecatedCount", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "deprecatedFirstTimestamp", shape: Time, flags: 0, merge_key: "" },
     F { name: "deprecatedLastTimestamp", shape: Time, flags: 0, merge_key: "" },
-    F { name: "deprecatedSource", shape: Object(&CORE_V1_EVENT_SOURCE), flags: 0, merge_key: "" },
+    F { name: "deprecatedSource", shape: Object(&CORE_V1_EVENT_SOURCE), flags: ALWAYS, merge_key: "" },
     F { name: "eventTime", shape: MicroTime, flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "note", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "regarding", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "note", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "regarding", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: ALWAYS, merge_key: "" },
     F { name: "related", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "reportingController", shape: String, flags: 0, merge_key: "" },
-    F { name: "reportingInstance", shape: String, flags: 0, merge_key: "" },
+    F { name: "reportingController", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reportingInstance", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "series", shape: Object(&EVENTS_V1_EVENT_SERIES), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
+    F { name: "type", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static EVENTS_V1_EVENT_LIST: S = S {
     name: "io.k8s.api.events.v1.EventList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&EVENTS_V1_EVENT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static EVENTS_V1_EVENT_SERIES: S = S {
     name: "io.k8s.api.events.v1.EventSeries", atomic: false,
     fields: &[
-    F { name: "count", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "count", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "lastObservedTime", shape: MicroTime, flags: REQUIRED, merge_key: "" },
     ],
 };
@@ -4254,18 +4254,18 @@ static FLOWCONTROL_V1_EXEMPT_PRIORITY_LEVEL_CONFIGURATION: S = S {
 static FLOWCONTROL_V1_FLOW_DISTINGUISHER_METHOD: S = S {
     name: "io.k8s.api.flowcontrol.v1.FlowDistinguisherMethod", atomic: false,
     fields: &[
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static FLOWCONTROL_V1_FLOW_SCHEMA: S = S {
     name: "io.k8s.api.flowcontrol.v1.FlowSchema", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&FLOWCONTROL_V1_FLOW_SCHEMA_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&FLOWCONTROL_V1_FLOW_SCHEMA_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&FLOWCONTROL_V1_FLOW_SCHEMA_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&FLOWCONTROL_V1_FLOW_SCHEMA_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4273,20 +4273,20 @@ static FLOWCONTROL_V1_FLOW_SCHEMA_CONDITION: S = S {
     name: "io.k8s.api.flowcontrol.v1.FlowSchemaCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static FLOWCONTROL_V1_FLOW_SCHEMA_LIST: S = S {
     name: "io.k8s.api.flowcontrol.v1.FlowSchemaList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&FLOWCONTROL_V1_FLOW_SCHEMA), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4294,8 +4294,8 @@ static FLOWCONTROL_V1_FLOW_SCHEMA_SPEC: S = S {
     name: "io.k8s.api.flowcontrol.v1.FlowSchemaSpec", atomic: false,
     fields: &[
     F { name: "distinguisherMethod", shape: Object(&FLOWCONTROL_V1_FLOW_DISTINGUISHER_METHOD), flags: 0, merge_key: "" },
-    F { name: "matchingPrecedence", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "priorityLevelConfiguration", shape: Object(&FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_REFERENCE), flags: REQUIRED, merge_key: "" },
+    F { name: "matchingPrecedence", shape: Int32, flags: ALWAYS, merge_key: "" },
+    F { name: "priorityLevelConfiguration", shape: Object(&FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_REFERENCE), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "rules", shape: List(&L { items: Object(&FLOWCONTROL_V1_POLICY_RULES_WITH_SUBJECTS), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -4310,7 +4310,7 @@ static FLOWCONTROL_V1_FLOW_SCHEMA_STATUS: S = S {
 static FLOWCONTROL_V1_GROUP_SUBJECT: S = S {
     name: "io.k8s.api.flowcontrol.v1.GroupSubject", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4318,7 +4318,7 @@ static FLOWCONTROL_V1_LIMIT_RESPONSE: S = S {
     name: "io.k8s.api.flowcontrol.v1.LimitResponse", atomic: false,
     fields: &[
     F { name: "queuing", shape: Object(&FLOWCONTROL_V1_QUEUING_CONFIGURATION), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4327,7 +4327,7 @@ static FLOWCONTROL_V1_LIMITED_PRIORITY_LEVEL_CONFIGURATION: S = S {
     fields: &[
     F { name: "borrowingLimitPercent", shape: Int32, flags: 0, merge_key: "" },
     F { name: "lendablePercent", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "limitResponse", shape: Object(&FLOWCONTROL_V1_LIMIT_RESPONSE), flags: REQUIRED, merge_key: "" },
+    F { name: "limitResponse", shape: Object(&FLOWCONTROL_V1_LIMIT_RESPONSE), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "nominalConcurrencyShares", shape: Int32, flags: 0, merge_key: "" },
     ],
 };
@@ -4352,11 +4352,11 @@ static FLOWCONTROL_V1_POLICY_RULES_WITH_SUBJECTS: S = S {
 static FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION: S = S {
     name: "io.k8s.api.flowcontrol.v1.PriorityLevelConfiguration", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4364,27 +4364,27 @@ static FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_CONDITION: S = S {
     name: "io.k8s.api.flowcontrol.v1.PriorityLevelConfigurationCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_LIST: S = S {
     name: "io.k8s.api.flowcontrol.v1.PriorityLevelConfigurationList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_REFERENCE: S = S {
     name: "io.k8s.api.flowcontrol.v1.PriorityLevelConfigurationReference", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4393,7 +4393,7 @@ static FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_SPEC: S = S {
     fields: &[
     F { name: "exempt", shape: Object(&FLOWCONTROL_V1_EXEMPT_PRIORITY_LEVEL_CONFIGURATION), flags: 0, merge_key: "" },
     F { name: "limited", shape: Object(&FLOWCONTROL_V1_LIMITED_PRIORITY_LEVEL_CONFIGURATION), flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4407,9 +4407,9 @@ static FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_STATUS: S = S {
 static FLOWCONTROL_V1_QUEUING_CONFIGURATION: S = S {
     name: "io.k8s.api.flowcontrol.v1.QueuingConfiguration", atomic: false,
     fields: &[
-    F { name: "handSize", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "queueLengthLimit", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "queues", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "handSize", shape: Int32, flags: ALWAYS, merge_key: "" },
+    F { name: "queueLengthLimit", shape: Int32, flags: ALWAYS, merge_key: "" },
+    F { name: "queues", shape: Int32, flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4417,7 +4417,7 @@ static FLOWCONTROL_V1_RESOURCE_POLICY_RULE: S = S {
     name: "io.k8s.api.flowcontrol.v1.ResourcePolicyRule", atomic: false,
     fields: &[
     F { name: "apiGroups", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
-    F { name: "clusterScope", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "clusterScope", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "namespaces", shape: List(&L { items: String, kind: Set }), flags: 0, merge_key: "" },
     F { name: "resources", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
     F { name: "verbs", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
@@ -4427,8 +4427,8 @@ static FLOWCONTROL_V1_RESOURCE_POLICY_RULE: S = S {
 static FLOWCONTROL_V1_SERVICE_ACCOUNT_SUBJECT: S = S {
     name: "io.k8s.api.flowcontrol.v1.ServiceAccountSubject", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "namespace", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "namespace", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4436,7 +4436,7 @@ static FLOWCONTROL_V1_SUBJECT: S = S {
     name: "io.k8s.api.flowcontrol.v1.Subject", atomic: false,
     fields: &[
     F { name: "group", shape: Object(&FLOWCONTROL_V1_GROUP_SUBJECT), flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "serviceAccount", shape: Object(&FLOWCONTROL_V1_SERVICE_ACCOUNT_SUBJECT), flags: 0, merge_key: "" },
     F { name: "user", shape: Object(&FLOWCONTROL_V1_USER_SUBJECT), flags: 0, merge_key: "" },
     ],
@@ -4445,15 +4445,15 @@ static FLOWCONTROL_V1_SUBJECT: S = S {
 static FLOWCONTROL_V1_USER_SUBJECT: S = S {
     name: "io.k8s.api.flowcontrol.v1.UserSubject", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_HTTP_INGRESS_PATH: S = S {
     name: "io.k8s.api.networking.v1.HTTPIngressPath", atomic: false,
     fields: &[
-    F { name: "backend", shape: Object(&NETWORKING_V1_INGRESS_BACKEND), flags: REQUIRED, merge_key: "" },
-    F { name: "path", shape: String, flags: 0, merge_key: "" },
+    F { name: "backend", shape: Object(&NETWORKING_V1_INGRESS_BACKEND), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "path", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "pathType", shape: String, flags: REQUIRED, merge_key: "" },
     ],
 };
@@ -4468,20 +4468,20 @@ static NETWORKING_V1_HTTP_INGRESS_RULE_VALUE: S = S {
 static NETWORKING_V1_IP_ADDRESS: S = S {
     name: "io.k8s.api.networking.v1.IPAddress", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&NETWORKING_V1_IP_ADDRESS_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&NETWORKING_V1_IP_ADDRESS_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_IP_ADDRESS_LIST: S = S {
     name: "io.k8s.api.networking.v1.IPAddressList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_IP_ADDRESS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4495,7 +4495,7 @@ static NETWORKING_V1_IP_ADDRESS_SPEC: S = S {
 static NETWORKING_V1_IP_BLOCK: S = S {
     name: "io.k8s.api.networking.v1.IPBlock", atomic: false,
     fields: &[
-    F { name: "cidr", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "cidr", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "except", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -4503,11 +4503,11 @@ static NETWORKING_V1_IP_BLOCK: S = S {
 static NETWORKING_V1_INGRESS: S = S {
     name: "io.k8s.api.networking.v1.Ingress", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&NETWORKING_V1_INGRESS_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&NETWORKING_V1_INGRESS_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&NETWORKING_V1_INGRESS_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&NETWORKING_V1_INGRESS_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4522,20 +4522,20 @@ static NETWORKING_V1_INGRESS_BACKEND: S = S {
 static NETWORKING_V1_INGRESS_CLASS: S = S {
     name: "io.k8s.api.networking.v1.IngressClass", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&NETWORKING_V1_INGRESS_CLASS_SPEC), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&NETWORKING_V1_INGRESS_CLASS_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_INGRESS_CLASS_LIST: S = S {
     name: "io.k8s.api.networking.v1.IngressClassList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_INGRESS_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4543,8 +4543,8 @@ static NETWORKING_V1_INGRESS_CLASS_PARAMETERS_REFERENCE: S = S {
     name: "io.k8s.api.networking.v1.IngressClassParametersReference", atomic: false,
     fields: &[
     F { name: "apiGroup", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "namespace", shape: String, flags: 0, merge_key: "" },
     F { name: "scope", shape: String, flags: 0, merge_key: "" },
     ],
@@ -4553,7 +4553,7 @@ static NETWORKING_V1_INGRESS_CLASS_PARAMETERS_REFERENCE: S = S {
 static NETWORKING_V1_INGRESS_CLASS_SPEC: S = S {
     name: "io.k8s.api.networking.v1.IngressClassSpec", atomic: false,
     fields: &[
-    F { name: "controller", shape: String, flags: 0, merge_key: "" },
+    F { name: "controller", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "parameters", shape: Object(&NETWORKING_V1_INGRESS_CLASS_PARAMETERS_REFERENCE), flags: 0, merge_key: "" },
     ],
 };
@@ -4561,18 +4561,18 @@ static NETWORKING_V1_INGRESS_CLASS_SPEC: S = S {
 static NETWORKING_V1_INGRESS_LIST: S = S {
     name: "io.k8s.api.networking.v1.IngressList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_INGRESS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_INGRESS_LOAD_BALANCER_INGRESS: S = S {
     name: "io.k8s.api.networking.v1.IngressLoadBalancerIngress", atomic: false,
     fields: &[
-    F { name: "hostname", shape: String, flags: 0, merge_key: "" },
-    F { name: "ip", shape: String, flags: 0, merge_key: "" },
+    F { name: "hostname", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "ip", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "ports", shape: List(&L { items: Object(&NETWORKING_V1_INGRESS_PORT_STATUS), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -4588,15 +4588,15 @@ static NETWORKING_V1_INGRESS_PORT_STATUS: S = S {
     name: "io.k8s.api.networking.v1.IngressPortStatus", atomic: false,
     fields: &[
     F { name: "error", shape: String, flags: 0, merge_key: "" },
-    F { name: "port", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "protocol", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "port", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "protocol", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_INGRESS_RULE: S = S {
     name: "io.k8s.api.networking.v1.IngressRule", atomic: false,
     fields: &[
-    F { name: "host", shape: String, flags: 0, merge_key: "" },
+    F { name: "host", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "http", shape: Object(&NETWORKING_V1_HTTP_INGRESS_RULE_VALUE), flags: 0, merge_key: "" },
     ],
 };
@@ -4604,8 +4604,8 @@ static NETWORKING_V1_INGRESS_RULE: S = S {
 static NETWORKING_V1_INGRESS_SERVICE_BACKEND: S = S {
     name: "io.k8s.api.networking.v1.IngressServiceBackend", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "port", shape: Object(&NETWORKING_V1_SERVICE_BACKEND_PORT), flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "port", shape: Object(&NETWORKING_V1_SERVICE_BACKEND_PORT), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4622,7 +4622,7 @@ static NETWORKING_V1_INGRESS_SPEC: S = S {
 static NETWORKING_V1_INGRESS_STATUS: S = S {
     name: "io.k8s.api.networking.v1.IngressStatus", atomic: false,
     fields: &[
-    F { name: "loadBalancer", shape: Object(&NETWORKING_V1_INGRESS_LOAD_BALANCER_STATUS), flags: 0, merge_key: "" },
+    F { name: "loadBalancer", shape: Object(&NETWORKING_V1_INGRESS_LOAD_BALANCER_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4630,17 +4630,17 @@ static NETWORKING_V1_INGRESS_TLS: S = S {
     name: "io.k8s.api.networking.v1.IngressTLS", atomic: false,
     fields: &[
     F { name: "hosts", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "secretName", shape: String, flags: 0, merge_key: "" },
+    F { name: "secretName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_NETWORK_POLICY: S = S {
     name: "io.k8s.api.networking.v1.NetworkPolicy", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&NETWORKING_V1_NETWORK_POLICY_SPEC), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&NETWORKING_V1_NETWORK_POLICY_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4663,10 +4663,10 @@ static NETWORKING_V1_NETWORK_POLICY_INGRESS_RULE: S = S {
 static NETWORKING_V1_NETWORK_POLICY_LIST: S = S {
     name: "io.k8s.api.networking.v1.NetworkPolicyList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_NETWORK_POLICY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4693,7 +4693,7 @@ static NETWORKING_V1_NETWORK_POLICY_SPEC: S = S {
     fields: &[
     F { name: "egress", shape: List(&L { items: Object(&NETWORKING_V1_NETWORK_POLICY_EGRESS_RULE), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "ingress", shape: List(&L { items: Object(&NETWORKING_V1_NETWORK_POLICY_INGRESS_RULE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "podSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
+    F { name: "podSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: ALWAYS, merge_key: "" },
     F { name: "policyTypes", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -4701,39 +4701,39 @@ static NETWORKING_V1_NETWORK_POLICY_SPEC: S = S {
 static NETWORKING_V1_PARENT_REFERENCE: S = S {
     name: "io.k8s.api.networking.v1.ParentReference", atomic: false,
     fields: &[
-    F { name: "group", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "namespace", shape: String, flags: 0, merge_key: "" },
-    F { name: "resource", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "group", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
+    F { name: "namespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "resource", shape: String, flags: REQUIRED | OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_SERVICE_BACKEND_PORT: S = S {
     name: "io.k8s.api.networking.v1.ServiceBackendPort", atomic: true,
     fields: &[
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "number", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "number", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_SERVICE_CIDR: S = S {
     name: "io.k8s.api.networking.v1.ServiceCIDR", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&NETWORKING_V1_SERVICE_CIDR_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&NETWORKING_V1_SERVICE_CIDR_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&NETWORKING_V1_SERVICE_CIDR_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&NETWORKING_V1_SERVICE_CIDR_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_SERVICE_CIDR_LIST: S = S {
     name: "io.k8s.api.networking.v1.ServiceCIDRList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_SERVICE_CIDR), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4761,10 +4761,10 @@ static NODE_V1_OVERHEAD: S = S {
 static NODE_V1_RUNTIME_CLASS: S = S {
     name: "io.k8s.api.node.v1.RuntimeClass", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "handler", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "handler", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "overhead", shape: Object(&NODE_V1_OVERHEAD), flags: 0, merge_key: "" },
     F { name: "scheduling", shape: Object(&NODE_V1_SCHEDULING), flags: 0, merge_key: "" },
     ],
@@ -4773,10 +4773,10 @@ static NODE_V1_RUNTIME_CLASS: S = S {
 static NODE_V1_RUNTIME_CLASS_LIST: S = S {
     name: "io.k8s.api.node.v1.RuntimeClassList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&NODE_V1_RUNTIME_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4791,31 +4791,31 @@ static NODE_V1_SCHEDULING: S = S {
 static POLICY_V1_EVICTION: S = S {
     name: "io.k8s.api.policy.v1.Eviction", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "deleteOptions", shape: Object(&META_V1_DELETE_OPTIONS), flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static POLICY_V1_POD_DISRUPTION_BUDGET: S = S {
     name: "io.k8s.api.policy.v1.PodDisruptionBudget", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&POLICY_V1_POD_DISRUPTION_BUDGET_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&POLICY_V1_POD_DISRUPTION_BUDGET_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&POLICY_V1_POD_DISRUPTION_BUDGET_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&POLICY_V1_POD_DISRUPTION_BUDGET_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static POLICY_V1_POD_DISRUPTION_BUDGET_LIST: S = S {
     name: "io.k8s.api.policy.v1.PodDisruptionBudgetList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&POLICY_V1_POD_DISRUPTION_BUDGET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4833,12 +4833,12 @@ static POLICY_V1_POD_DISRUPTION_BUDGET_STATUS: S = S {
     name: "io.k8s.api.policy.v1.PodDisruptionBudgetStatus", atomic: false,
     fields: &[
     F { name: "conditions", shape: List(&L { items: Object(&META_V1_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "currentHealthy", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "desiredHealthy", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "currentHealthy", shape: Int32, flags: ALWAYS, merge_key: "" },
+    F { name: "desiredHealthy", shape: Int32, flags: ALWAYS, merge_key: "" },
     F { name: "disruptedPods", shape: Map(&M { values: Time, atomic: false }), flags: 0, merge_key: "" },
-    F { name: "disruptionsAllowed", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "expectedPods", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
+    F { name: "disruptionsAllowed", shape: Int32, flags: ALWAYS, merge_key: "" },
+    F { name: "expectedPods", shape: Int32, flags: ALWAYS, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -4853,9 +4853,9 @@ static RBAC_V1_CLUSTER_ROLE: S = S {
     name: "io.k8s.api.rbac.v1.ClusterRole", atomic: false,
     fields: &[
     F { name: "aggregationRule", shape: Object(&RBAC_V1_AGGREGATION_RULE), flags: 0, merge_key: "" },
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "rules", shape: List(&L { items: Object(&RBAC_V1_POLICY_RULE), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -4863,10 +4863,10 @@ static RBAC_V1_CLUSTER_ROLE: S = S {
 static RBAC_V1_CLUSTER_ROLE_BINDING: S = S {
     name: "io.k8s.api.rbac.v1.ClusterRoleBinding", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "roleRef", shape: Object(&RBAC_V1_ROLE_REF), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "roleRef", shape: Object(&RBAC_V1_ROLE_REF), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "subjects", shape: List(&L { items: Object(&RBAC_V1_SUBJECT), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -4874,20 +4874,20 @@ static RBAC_V1_CLUSTER_ROLE_BINDING: S = S {
 static RBAC_V1_CLUSTER_ROLE_BINDING_LIST: S = S {
     name: "io.k8s.api.rbac.v1.ClusterRoleBindingList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&RBAC_V1_CLUSTER_ROLE_BINDING), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static RBAC_V1_CLUSTER_ROLE_LIST: S = S {
     name: "io.k8s.api.rbac.v1.ClusterRoleList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&RBAC_V1_CLUSTER_ROLE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4905,9 +4905,9 @@ static RBAC_V1_POLICY_RULE: S = S {
 static RBAC_V1_ROLE: S = S {
     name: "io.k8s.api.rbac.v1.Role", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "rules", shape: List(&L { items: Object(&RBAC_V1_POLICY_RULE), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -4915,10 +4915,10 @@ static RBAC_V1_ROLE: S = S {
 static RBAC_V1_ROLE_BINDING: S = S {
     name: "io.k8s.api.rbac.v1.RoleBinding", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "roleRef", shape: Object(&RBAC_V1_ROLE_REF), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "roleRef", shape: Object(&RBAC_V1_ROLE_REF), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "subjects", shape: List(&L { items: Object(&RBAC_V1_SUBJECT), kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -4926,39 +4926,39 @@ static RBAC_V1_ROLE_BINDING: S = S {
 static RBAC_V1_ROLE_BINDING_LIST: S = S {
     name: "io.k8s.api.rbac.v1.RoleBindingList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&RBAC_V1_ROLE_BINDING), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static RBAC_V1_ROLE_LIST: S = S {
     name: "io.k8s.api.rbac.v1.RoleList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&RBAC_V1_ROLE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static RBAC_V1_ROLE_REF: S = S {
     name: "io.k8s.api.rbac.v1.RoleRef", atomic: true,
     fields: &[
-    F { name: "apiGroup", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "apiGroup", shape: String, flags: ALWAYS, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static RBAC_V1_SUBJECT: S = S {
     name: "io.k8s.api.rbac.v1.Subject", atomic: true,
     fields: &[
-    F { name: "apiGroup", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "namespace", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiGroup", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "namespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -4967,10 +4967,10 @@ static RESOURCE_V1_ALLOCATED_DEVICE_STATUS: S = S {
     fields: &[
     F { name: "conditions", shape: List(&L { items: Object(&META_V1_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: 0, merge_key: "" },
     F { name: "data", shape: Any("io.k8s.apimachinery.pkg.runtime.RawExtension"), flags: 0, merge_key: "" },
-    F { name: "device", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "driver", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "device", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "driver", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "networkData", shape: Object(&RESOURCE_V1_NETWORK_DEVICE_DATA), flags: 0, merge_key: "" },
-    F { name: "pool", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "pool", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "shareID", shape: String, flags: 0, merge_key: "" },
     ],
 };
@@ -4979,7 +4979,7 @@ static RESOURCE_V1_ALLOCATION_RESULT: S = S {
     name: "io.k8s.api.resource.v1.AllocationResult", atomic: false,
     fields: &[
     F { name: "allocationTimestamp", shape: Time, flags: 0, merge_key: "" },
-    F { name: "devices", shape: Object(&RESOURCE_V1_DEVICE_ALLOCATION_RESULT), flags: 0, merge_key: "" },
+    F { name: "devices", shape: Object(&RESOURCE_V1_DEVICE_ALLOCATION_RESULT), flags: ALWAYS, merge_key: "" },
     F { name: "nodeSelector", shape: Object(&CORE_V1_NODE_SELECTOR), flags: 0, merge_key: "" },
     ],
 };
@@ -4987,7 +4987,7 @@ static RESOURCE_V1_ALLOCATION_RESULT: S = S {
 static RESOURCE_V1_CEL_DEVICE_SELECTOR: S = S {
     name: "io.k8s.api.resource.v1.CELDeviceSelector", atomic: false,
     fields: &[
-    F { name: "expression", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "expression", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5019,7 +5019,7 @@ static RESOURCE_V1_CAPACITY_REQUIREMENTS: S = S {
 static RESOURCE_V1_COUNTER: S = S {
     name: "io.k8s.api.resource.v1.Counter", atomic: false,
     fields: &[
-    F { name: "value", shape: Quantity, flags: REQUIRED, merge_key: "" },
+    F { name: "value", shape: Quantity, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5027,7 +5027,7 @@ static RESOURCE_V1_COUNTER_SET: S = S {
     name: "io.k8s.api.resource.v1.CounterSet", atomic: false,
     fields: &[
     F { name: "counters", shape: Map(&M { values: Object(&RESOURCE_V1_COUNTER), atomic: false }), flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5042,7 +5042,7 @@ static RESOURCE_V1_DEVICE: S = S {
     F { name: "bindsToNode", shape: Bool, flags: 0, merge_key: "" },
     F { name: "capacity", shape: Map(&M { values: Object(&RESOURCE_V1_DEVICE_CAPACITY), atomic: false }), flags: 0, merge_key: "" },
     F { name: "consumesCounters", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_COUNTER_CONSUMPTION), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "nodeAllocatableResources", shape: Map(&M { values: Object(&RESOURCE_V1_NODE_ALLOCATABLE_RESOURCE), atomic: false }), flags: 0, merge_key: "" },
     F { name: "nodeName", shape: String, flags: 0, merge_key: "" },
     F { name: "nodeSelector", shape: Object(&CORE_V1_NODE_SELECTOR), flags: 0, merge_key: "" },
@@ -5055,7 +5055,7 @@ static RESOURCE_V1_DEVICE_ALLOCATION_CONFIGURATION: S = S {
     fields: &[
     F { name: "opaque", shape: Object(&RESOURCE_V1_OPAQUE_DEVICE_CONFIGURATION), flags: 0, merge_key: "" },
     F { name: "requests", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "source", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "source", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5085,7 +5085,7 @@ static RESOURCE_V1_DEVICE_CAPACITY: S = S {
     name: "io.k8s.api.resource.v1.DeviceCapacity", atomic: false,
     fields: &[
     F { name: "requestPolicy", shape: Object(&RESOURCE_V1_CAPACITY_REQUEST_POLICY), flags: 0, merge_key: "" },
-    F { name: "value", shape: Quantity, flags: REQUIRED, merge_key: "" },
+    F { name: "value", shape: Quantity, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5109,10 +5109,10 @@ static RESOURCE_V1_DEVICE_CLAIM_CONFIGURATION: S = S {
 static RESOURCE_V1_DEVICE_CLASS: S = S {
     name: "io.k8s.api.resource.v1.DeviceClass", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&RESOURCE_V1_DEVICE_CLASS_SPEC), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&RESOURCE_V1_DEVICE_CLASS_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5126,10 +5126,10 @@ static RESOURCE_V1_DEVICE_CLASS_CONFIGURATION: S = S {
 static RESOURCE_V1_DEVICE_CLASS_LIST: S = S {
     name: "io.k8s.api.resource.v1.DeviceClassList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5155,7 +5155,7 @@ static RESOURCE_V1_DEVICE_COUNTER_CONSUMPTION: S = S {
     name: "io.k8s.api.resource.v1.DeviceCounterConsumption", atomic: false,
     fields: &[
     F { name: "compatibilityGroups", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "counterSet", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "counterSet", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "counters", shape: Map(&M { values: Object(&RESOURCE_V1_COUNTER), atomic: false }), flags: REQUIRED, merge_key: "" },
     ],
 };
@@ -5173,7 +5173,7 @@ static RESOURCE_V1_DEVICE_REQUEST: S = S {
     fields: &[
     F { name: "exactly", shape: Object(&RESOURCE_V1_EXACT_DEVICE_REQUEST), flags: 0, merge_key: "" },
     F { name: "firstAvailable", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_SUB_REQUEST), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5184,10 +5184,10 @@ static RESOURCE_V1_DEVICE_REQUEST_ALLOCATION_RESULT: S = S {
     F { name: "bindingConditions", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "bindingFailureConditions", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "consumedCapacity", shape: Map(&M { values: Quantity, atomic: false }), flags: 0, merge_key: "" },
-    F { name: "device", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "driver", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "pool", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "request", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "device", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "driver", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "pool", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "request", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "shareID", shape: String, flags: 0, merge_key: "" },
     F { name: "skipNodeOperations", shape: List(&L { items: String, kind: Set }), flags: 0, merge_key: "" },
     F { name: "tolerations", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_TOLERATION), kind: Atomic }), flags: 0, merge_key: "" },
@@ -5204,12 +5204,12 @@ static RESOURCE_V1_DEVICE_SELECTOR: S = S {
 static RESOURCE_V1_DEVICE_SUB_REQUEST: S = S {
     name: "io.k8s.api.resource.v1.DeviceSubRequest", atomic: false,
     fields: &[
-    F { name: "allocationMode", shape: String, flags: 0, merge_key: "" },
+    F { name: "allocationMode", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "capacity", shape: Object(&RESOURCE_V1_CAPACITY_REQUIREMENTS), flags: 0, merge_key: "" },
-    F { name: "count", shape: Int64, flags: 0, merge_key: "" },
+    F { name: "count", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     F { name: "derivedAttributes", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_DERIVED_ATTRIBUTE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "deviceClassName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "deviceClassName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "selectors", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_SELECTOR), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "tolerations", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_TOLERATION), kind: Atomic }), flags: 0, merge_key: "" },
     ],
@@ -5218,10 +5218,10 @@ static RESOURCE_V1_DEVICE_SUB_REQUEST: S = S {
 static RESOURCE_V1_DEVICE_TAINT: S = S {
     name: "io.k8s.api.resource.v1.DeviceTaint", atomic: false,
     fields: &[
-    F { name: "effect", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "effect", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "timeAdded", shape: Time, flags: 0, merge_key: "" },
-    F { name: "value", shape: String, flags: 0, merge_key: "" },
+    F { name: "value", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -5273,11 +5273,11 @@ static RESOURCE_V1_DEVICE_TAINT_SELECTOR: S = S {
 static RESOURCE_V1_DEVICE_TOLERATION: S = S {
     name: "io.k8s.api.resource.v1.DeviceToleration", atomic: false,
     fields: &[
-    F { name: "effect", shape: String, flags: 0, merge_key: "" },
-    F { name: "key", shape: String, flags: 0, merge_key: "" },
-    F { name: "operator", shape: String, flags: 0, merge_key: "" },
+    F { name: "effect", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "key", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "operator", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "tolerationSeconds", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "value", shape: String, flags: 0, merge_key: "" },
+    F { name: "value", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -5285,11 +5285,11 @@ static RESOURCE_V1_EXACT_DEVICE_REQUEST: S = S {
     name: "io.k8s.api.resource.v1.ExactDeviceRequest", atomic: false,
     fields: &[
     F { name: "adminAccess", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "allocationMode", shape: String, flags: 0, merge_key: "" },
+    F { name: "allocationMode", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "capacity", shape: Object(&RESOURCE_V1_CAPACITY_REQUIREMENTS), flags: 0, merge_key: "" },
-    F { name: "count", shape: Int64, flags: 0, merge_key: "" },
+    F { name: "count", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     F { name: "derivedAttributes", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_DERIVED_ATTRIBUTE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "deviceClassName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "deviceClassName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "selectors", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_SELECTOR), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "tolerations", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_TOLERATION), kind: Atomic }), flags: 0, merge_key: "" },
     ],
@@ -5298,8 +5298,8 @@ static RESOURCE_V1_EXACT_DEVICE_REQUEST: S = S {
 static RESOURCE_V1_NETWORK_DEVICE_DATA: S = S {
     name: "io.k8s.api.resource.v1.NetworkDeviceData", atomic: false,
     fields: &[
-    F { name: "hardwareAddress", shape: String, flags: 0, merge_key: "" },
-    F { name: "interfaceName", shape: String, flags: 0, merge_key: "" },
+    F { name: "hardwareAddress", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "interfaceName", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "ips", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -5332,7 +5332,7 @@ static RESOURCE_V1_NODE_ALLOCATABLE_RESOURCE: S = S {
 static RESOURCE_V1_OPAQUE_DEVICE_CONFIGURATION: S = S {
     name: "io.k8s.api.resource.v1.OpaqueDeviceConfiguration", atomic: false,
     fields: &[
-    F { name: "driver", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "driver", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "parameters", shape: Any("io.k8s.apimachinery.pkg.runtime.RawExtension"), flags: REQUIRED, merge_key: "" },
     ],
 };
@@ -5340,38 +5340,38 @@ static RESOURCE_V1_OPAQUE_DEVICE_CONFIGURATION: S = S {
 static RESOURCE_V1_RESOURCE_CLAIM: S = S {
     name: "io.k8s.api.resource.v1.ResourceClaim", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&RESOURCE_V1_RESOURCE_CLAIM_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&RESOURCE_V1_RESOURCE_CLAIM_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&RESOURCE_V1_RESOURCE_CLAIM_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&RESOURCE_V1_RESOURCE_CLAIM_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static RESOURCE_V1_RESOURCE_CLAIM_CONSUMER_REFERENCE: S = S {
     name: "io.k8s.api.resource.v1.ResourceClaimConsumerReference", atomic: false,
     fields: &[
-    F { name: "apiGroup", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "resource", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "uid", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "apiGroup", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "resource", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "uid", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static RESOURCE_V1_RESOURCE_CLAIM_LIST: S = S {
     name: "io.k8s.api.resource.v1.ResourceClaimList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_RESOURCE_CLAIM), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static RESOURCE_V1_RESOURCE_CLAIM_SPEC: S = S {
     name: "io.k8s.api.resource.v1.ResourceClaimSpec", atomic: false,
     fields: &[
-    F { name: "devices", shape: Object(&RESOURCE_V1_DEVICE_CLAIM), flags: 0, merge_key: "" },
+    F { name: "devices", shape: Object(&RESOURCE_V1_DEVICE_CLAIM), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5387,57 +5387,57 @@ static RESOURCE_V1_RESOURCE_CLAIM_STATUS: S = S {
 static RESOURCE_V1_RESOURCE_CLAIM_TEMPLATE: S = S {
     name: "io.k8s.api.resource.v1.ResourceClaimTemplate", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&RESOURCE_V1_RESOURCE_CLAIM_TEMPLATE_SPEC), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&RESOURCE_V1_RESOURCE_CLAIM_TEMPLATE_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static RESOURCE_V1_RESOURCE_CLAIM_TEMPLATE_LIST: S = S {
     name: "io.k8s.api.resource.v1.ResourceClaimTemplateList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_RESOURCE_CLAIM_TEMPLATE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static RESOURCE_V1_RESOURCE_CLAIM_TEMPLATE_SPEC: S = S {
     name: "io.k8s.api.resource.v1.ResourceClaimTemplateSpec", atomic: false,
     fields: &[
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&RESOURCE_V1_RESOURCE_CLAIM_SPEC), flags: 0, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&RESOURCE_V1_RESOURCE_CLAIM_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static RESOURCE_V1_RESOURCE_POOL: S = S {
     name: "io.k8s.api.resource.v1.ResourcePool", atomic: false,
     fields: &[
-    F { name: "generation", shape: Int64, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "resourceSliceCount", shape: Int64, flags: REQUIRED, merge_key: "" },
+    F { name: "generation", shape: Int64, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "resourceSliceCount", shape: Int64, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static RESOURCE_V1_RESOURCE_SLICE: S = S {
     name: "io.k8s.api.resource.v1.ResourceSlice", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&RESOURCE_V1_RESOURCE_SLICE_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&RESOURCE_V1_RESOURCE_SLICE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static RESOURCE_V1_RESOURCE_SLICE_LIST: S = S {
     name: "io.k8s.api.resource.v1.ResourceSliceList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_RESOURCE_SLICE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5446,12 +5446,12 @@ static RESOURCE_V1_RESOURCE_SLICE_SPEC: S = S {
     fields: &[
     F { name: "allNodes", shape: Bool, flags: 0, merge_key: "" },
     F { name: "devices", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "driver", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "driver", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "nodeName", shape: String, flags: 0, merge_key: "" },
     F { name: "nodeSelector", shape: Object(&CORE_V1_NODE_SELECTOR), flags: 0, merge_key: "" },
     F { name: "partitionTypeAttribute", shape: String, flags: 0, merge_key: "" },
     F { name: "perDeviceNodeSelection", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "pool", shape: Object(&RESOURCE_V1_RESOURCE_POOL), flags: REQUIRED, merge_key: "" },
+    F { name: "pool", shape: Object(&RESOURCE_V1_RESOURCE_POOL), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "sharedCounters", shape: List(&L { items: Object(&RESOURCE_V1_COUNTER_SET), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "skipNodeOperations", shape: List(&L { items: String, kind: Set }), flags: 0, merge_key: "" },
     ],
@@ -5460,23 +5460,23 @@ static RESOURCE_V1_RESOURCE_SLICE_SPEC: S = S {
 static SCHEDULING_V1_PRIORITY_CLASS: S = S {
     name: "io.k8s.api.scheduling.v1.PriorityClass", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "description", shape: String, flags: 0, merge_key: "" },
-    F { name: "globalDefault", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "description", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "globalDefault", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "preemptionPolicy", shape: String, flags: 0, merge_key: "" },
-    F { name: "value", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "value", shape: Int32, flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static SCHEDULING_V1_PRIORITY_CLASS_LIST: S = S {
     name: "io.k8s.api.scheduling.v1.PriorityClassList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&SCHEDULING_V1_PRIORITY_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5547,20 +5547,20 @@ static SCHEDULING_V1ALPHA3_WORKLOAD_POD_GROUP_SINGLE_DISRUPTION_MODE: S = S {
 static STORAGE_V1_CSI_DRIVER: S = S {
     name: "io.k8s.api.storage.v1.CSIDriver", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&STORAGE_V1_CSI_DRIVER_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&STORAGE_V1_CSI_DRIVER_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static STORAGE_V1_CSI_DRIVER_LIST: S = S {
     name: "io.k8s.api.storage.v1.CSIDriverList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_CSI_DRIVER), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5584,10 +5584,10 @@ static STORAGE_V1_CSI_DRIVER_SPEC: S = S {
 static STORAGE_V1_CSI_NODE: S = S {
     name: "io.k8s.api.storage.v1.CSINode", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&STORAGE_V1_CSI_NODE_SPEC), flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&STORAGE_V1_CSI_NODE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "status", shape: Object(&STORAGE_V1_CSI_NODE_STATUS), flags: 0, merge_key: "" },
     ],
 };
@@ -5596,8 +5596,8 @@ static STORAGE_V1_CSI_NODE_DRIVER: S = S {
     name: "io.k8s.api.storage.v1.CSINodeDriver", atomic: false,
     fields: &[
     F { name: "allocatable", shape: Object(&STORAGE_V1_VOLUME_NODE_RESOURCES), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "nodeID", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "nodeID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "topologyKeys", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -5605,10 +5605,10 @@ static STORAGE_V1_CSI_NODE_DRIVER: S = S {
 static STORAGE_V1_CSI_NODE_LIST: S = S {
     name: "io.k8s.api.storage.v1.CSINodeList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_CSI_NODE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5629,23 +5629,23 @@ static STORAGE_V1_CSI_NODE_STATUS: S = S {
 static STORAGE_V1_CSI_STORAGE_CAPACITY: S = S {
     name: "io.k8s.api.storage.v1.CSIStorageCapacity", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "capacity", shape: Quantity, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "maximumVolumeSize", shape: Quantity, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "nodeTopology", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
-    F { name: "storageClassName", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "storageClassName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static STORAGE_V1_CSI_STORAGE_CAPACITY_LIST: S = S {
     name: "io.k8s.api.storage.v1.CSIStorageCapacityList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_CSI_STORAGE_CAPACITY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5654,12 +5654,12 @@ static STORAGE_V1_STORAGE_CLASS: S = S {
     fields: &[
     F { name: "allowVolumeExpansion", shape: Bool, flags: 0, merge_key: "" },
     F { name: "allowedTopologies", shape: List(&L { items: Object(&CORE_V1_TOPOLOGY_SELECTOR_TERM), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "mountOptions", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "parameters", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
-    F { name: "provisioner", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "provisioner", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "reclaimPolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "volumeBindingMode", shape: String, flags: 0, merge_key: "" },
     ],
@@ -5668,10 +5668,10 @@ static STORAGE_V1_STORAGE_CLASS: S = S {
 static STORAGE_V1_STORAGE_CLASS_LIST: S = S {
     name: "io.k8s.api.storage.v1.StorageClassList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_STORAGE_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5698,7 +5698,7 @@ static STORAGE_V1_STORAGE_HEALTH_CONDITION: S = S {
 static STORAGE_V1_TOKEN_REQUEST: S = S {
     name: "io.k8s.api.storage.v1.TokenRequest", atomic: false,
     fields: &[
-    F { name: "audience", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "audience", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "expirationSeconds", shape: Int64, flags: 0, merge_key: "" },
     ],
 };
@@ -5706,21 +5706,21 @@ static STORAGE_V1_TOKEN_REQUEST: S = S {
 static STORAGE_V1_VOLUME_ATTACHMENT: S = S {
     name: "io.k8s.api.storage.v1.VolumeAttachment", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&STORAGE_V1_VOLUME_ATTACHMENT_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&STORAGE_V1_VOLUME_ATTACHMENT_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&STORAGE_V1_VOLUME_ATTACHMENT_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&STORAGE_V1_VOLUME_ATTACHMENT_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static STORAGE_V1_VOLUME_ATTACHMENT_LIST: S = S {
     name: "io.k8s.api.storage.v1.VolumeAttachmentList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_VOLUME_ATTACHMENT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5735,9 +5735,9 @@ static STORAGE_V1_VOLUME_ATTACHMENT_SOURCE: S = S {
 static STORAGE_V1_VOLUME_ATTACHMENT_SPEC: S = S {
     name: "io.k8s.api.storage.v1.VolumeAttachmentSpec", atomic: false,
     fields: &[
-    F { name: "attacher", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "nodeName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "source", shape: Object(&STORAGE_V1_VOLUME_ATTACHMENT_SOURCE), flags: REQUIRED, merge_key: "" },
+    F { name: "attacher", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "nodeName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "source", shape: Object(&STORAGE_V1_VOLUME_ATTACHMENT_SOURCE), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5745,7 +5745,7 @@ static STORAGE_V1_VOLUME_ATTACHMENT_STATUS: S = S {
     name: "io.k8s.api.storage.v1.VolumeAttachmentStatus", atomic: false,
     fields: &[
     F { name: "attachError", shape: Object(&STORAGE_V1_VOLUME_ERROR), flags: 0, merge_key: "" },
-    F { name: "attached", shape: Bool, flags: REQUIRED, merge_key: "" },
+    F { name: "attached", shape: Bool, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "attachmentMetadata", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
     F { name: "detachError", shape: Object(&STORAGE_V1_VOLUME_ERROR), flags: 0, merge_key: "" },
     ],
@@ -5754,10 +5754,10 @@ static STORAGE_V1_VOLUME_ATTACHMENT_STATUS: S = S {
 static STORAGE_V1_VOLUME_ATTRIBUTES_CLASS: S = S {
     name: "io.k8s.api.storage.v1.VolumeAttributesClass", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "driverName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "driverName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "parameters", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
     ],
 };
@@ -5765,10 +5765,10 @@ static STORAGE_V1_VOLUME_ATTRIBUTES_CLASS: S = S {
 static STORAGE_V1_VOLUME_ATTRIBUTES_CLASS_LIST: S = S {
     name: "io.k8s.api.storage.v1.VolumeAttributesClassList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_VOLUME_ATTRIBUTES_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5776,7 +5776,7 @@ static STORAGE_V1_VOLUME_ERROR: S = S {
     name: "io.k8s.api.storage.v1.VolumeError", atomic: false,
     fields: &[
     F { name: "errorCode", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "time", shape: Time, flags: 0, merge_key: "" },
     ],
 };
@@ -5827,28 +5827,28 @@ static STORAGEMIGRATION_V1_STORAGE_VERSION_MIGRATION_STATUS: S = S {
 static STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION: S = S {
     name: "io.k8s.api.storagemigration.v1beta1.StorageVersionMigration", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION_LIST: S = S {
     name: "io.k8s.api.storagemigration.v1beta1.StorageVersionMigrationList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
 static STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION_SPEC: S = S {
     name: "io.k8s.api.storagemigration.v1beta1.StorageVersionMigrationSpec", atomic: false,
     fields: &[
-    F { name: "resource", shape: Object(&META_V1_GROUP_RESOURCE), flags: REQUIRED, merge_key: "" },
+    F { name: "resource", shape: Object(&META_V1_GROUP_RESOURCE), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5856,26 +5856,26 @@ static STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION_STATUS: S = S {
     name: "io.k8s.api.storagemigration.v1beta1.StorageVersionMigrationStatus", atomic: false,
     fields: &[
     F { name: "conditions", shape: List(&L { items: Object(&META_V1_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "resourceVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "resourceVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static APIEXTENSIONS_V1_CUSTOM_RESOURCE_COLUMN_DEFINITION: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceColumnDefinition", atomic: false,
     fields: &[
-    F { name: "description", shape: String, flags: 0, merge_key: "" },
-    F { name: "format", shape: String, flags: 0, merge_key: "" },
-    F { name: "jsonPath", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "priority", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "description", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "format", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "jsonPath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "priority", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static APIEXTENSIONS_V1_CUSTOM_RESOURCE_CONVERSION: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceConversion", atomic: false,
     fields: &[
-    F { name: "strategy", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "strategy", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "webhook", shape: Object(&APIEXTENSIONS_V1_WEBHOOK_CONVERSION), flags: 0, merge_key: "" },
     ],
 };
@@ -5883,11 +5883,11 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_CONVERSION: S = S {
 static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_SPEC), flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5895,21 +5895,21 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_CONDITION: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_LIST: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5917,11 +5917,11 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_NAMES: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionNames", atomic: false,
     fields: &[
     F { name: "categories", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "listKind", shape: String, flags: 0, merge_key: "" },
-    F { name: "plural", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "listKind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "plural", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "shortNames", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "singular", shape: String, flags: 0, merge_key: "" },
+    F { name: "singular", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -5929,10 +5929,10 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_SPEC: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionSpec", atomic: false,
     fields: &[
     F { name: "conversion", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_CONVERSION), flags: 0, merge_key: "" },
-    F { name: "group", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "names", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_NAMES), flags: REQUIRED, merge_key: "" },
-    F { name: "preserveUnknownFields", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "scope", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "group", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "names", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_NAMES), flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "preserveUnknownFields", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "scope", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "versions", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_VERSION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
     ],
 };
@@ -5940,9 +5940,9 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_SPEC: S = S {
 static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_STATUS: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionStatus", atomic: false,
     fields: &[
-    F { name: "acceptedNames", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_NAMES), flags: 0, merge_key: "" },
+    F { name: "acceptedNames", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_NAMES), flags: ALWAYS, merge_key: "" },
     F { name: "conditions", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: 0, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     F { name: "storedVersions", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -5951,13 +5951,13 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_VERSION: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionVersion", atomic: false,
     fields: &[
     F { name: "additionalPrinterColumns", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_COLUMN_DEFINITION), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "deprecated", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "deprecated", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "deprecationWarning", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "schema", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_VALIDATION), flags: 0, merge_key: "" },
     F { name: "selectableFields", shape: List(&L { items: Object(&APIEXTENSIONS_V1_SELECTABLE_FIELD), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "served", shape: Bool, flags: REQUIRED, merge_key: "" },
-    F { name: "storage", shape: Bool, flags: REQUIRED, merge_key: "" },
+    F { name: "served", shape: Bool, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "storage", shape: Bool, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "subresources", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_SUBRESOURCES), flags: 0, merge_key: "" },
     ],
 };
@@ -5966,8 +5966,8 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_SUBRESOURCE_SCALE: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceSubresourceScale", atomic: false,
     fields: &[
     F { name: "labelSelectorPath", shape: String, flags: 0, merge_key: "" },
-    F { name: "specReplicasPath", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "statusReplicasPath", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "specReplicasPath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "statusReplicasPath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5995,8 +5995,8 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_VALIDATION: S = S {
 static APIEXTENSIONS_V1_EXTERNAL_DOCUMENTATION: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.ExternalDocumentation", atomic: false,
     fields: &[
-    F { name: "description", shape: String, flags: 0, merge_key: "" },
-    F { name: "url", shape: String, flags: 0, merge_key: "" },
+    F { name: "description", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "url", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -6004,7 +6004,7 @@ static APIEXTENSIONS_V1_JSON_SCHEMA_PROPS: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps", atomic: false,
     fields: &[
     F { name: "$ref", shape: String, flags: 0, merge_key: "" },
-    F { name: "$schema", shape: String, flags: 0, merge_key: "" },
+    F { name: "$schema", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "additionalItems", shape: Any("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrBool"), flags: 0, merge_key: "" },
     F { name: "additionalProperties", shape: Any("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrBool"), flags: 0, merge_key: "" },
     F { name: "allOf", shape: List(&L { items: Object(&APIEXTENSIONS_V1_JSON_SCHEMA_PROPS), kind: Atomic }), flags: 0, merge_key: "" },
@@ -6012,14 +6012,14 @@ static APIEXTENSIONS_V1_JSON_SCHEMA_PROPS: S = S {
     F { name: "default", shape: Any("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON"), flags: 0, merge_key: "" },
     F { name: "definitions", shape: Map(&M { values: Object(&APIEXTENSIONS_V1_JSON_SCHEMA_PROPS), atomic: false }), flags: 0, merge_key: "" },
     F { name: "dependencies", shape: Map(&M { values: Any("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrStringArray"), atomic: false }), flags: 0, merge_key: "" },
-    F { name: "description", shape: String, flags: 0, merge_key: "" },
+    F { name: "description", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "enum", shape: List(&L { items: Any("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON"), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "example", shape: Any("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON"), flags: 0, merge_key: "" },
-    F { name: "exclusiveMaximum", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "exclusiveMinimum", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "exclusiveMaximum", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "exclusiveMinimum", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "externalDocs", shape: Object(&APIEXTENSIONS_V1_EXTERNAL_DOCUMENTATION), flags: 0, merge_key: "" },
-    F { name: "format", shape: String, flags: 0, merge_key: "" },
-    F { name: "id", shape: String, flags: 0, merge_key: "" },
+    F { name: "format", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "id", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: Any("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrArray"), flags: 0, merge_key: "" },
     F { name: "maxItems", shape: Int64, flags: 0, merge_key: "" },
     F { name: "maxLength", shape: Int64, flags: 0, merge_key: "" },
@@ -6031,17 +6031,17 @@ static APIEXTENSIONS_V1_JSON_SCHEMA_PROPS: S = S {
     F { name: "minimum", shape: Number, flags: 0, merge_key: "" },
     F { name: "multipleOf", shape: Number, flags: 0, merge_key: "" },
     F { name: "not", shape: Object(&APIEXTENSIONS_V1_JSON_SCHEMA_PROPS), flags: 0, merge_key: "" },
-    F { name: "nullable", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "nullable", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "oneOf", shape: List(&L { items: Object(&APIEXTENSIONS_V1_JSON_SCHEMA_PROPS), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "pattern", shape: String, flags: 0, merge_key: "" },
+    F { name: "pattern", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "patternProperties", shape: Map(&M { values: Object(&APIEXTENSIONS_V1_JSON_SCHEMA_PROPS), atomic: false }), flags: 0, merge_key: "" },
     F { name: "properties", shape: Map(&M { values: Object(&APIEXTENSIONS_V1_JSON_SCHEMA_PROPS), atomic: false }), flags: 0, merge_key: "" },
     F { name: "required", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "title", shape: String, flags: 0, merge_key: "" },
-    F { name: "type", shape: String, flags: 0, merge_key: "" },
-    F { name: "uniqueItems", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "x-kubernetes-embedded-resource", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "x-kubernetes-int-or-string", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "title", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "type", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "uniqueItems", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "x-kubernetes-embedded-resource", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "x-kubernetes-int-or-string", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "x-kubernetes-list-map-keys", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "x-kubernetes-list-type", shape: String, flags: 0, merge_key: "" },
     F { name: "x-kubernetes-map-type", shape: String, flags: 0, merge_key: "" },
@@ -6053,15 +6053,15 @@ static APIEXTENSIONS_V1_JSON_SCHEMA_PROPS: S = S {
 static APIEXTENSIONS_V1_SELECTABLE_FIELD: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.SelectableField", atomic: false,
     fields: &[
-    F { name: "jsonPath", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "jsonPath", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static APIEXTENSIONS_V1_SERVICE_REFERENCE: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.ServiceReference", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "namespace", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "namespace", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "path", shape: String, flags: 0, merge_key: "" },
     F { name: "port", shape: Int32, flags: 0, merge_key: "" },
     ],
@@ -6070,12 +6070,12 @@ static APIEXTENSIONS_V1_SERVICE_REFERENCE: S = S {
 static APIEXTENSIONS_V1_VALIDATION_RULE: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.ValidationRule", atomic: false,
     fields: &[
-    F { name: "fieldPath", shape: String, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "messageExpression", shape: String, flags: 0, merge_key: "" },
+    F { name: "fieldPath", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "messageExpression", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "optionalOldSelf", shape: Bool, flags: 0, merge_key: "" },
     F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "rule", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "rule", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -6099,10 +6099,10 @@ static APIEXTENSIONS_V1_WEBHOOK_CONVERSION: S = S {
 static META_V1_API_GROUP: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.APIGroup", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "preferredVersion", shape: Object(&META_V1_GROUP_VERSION_FOR_DISCOVERY), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "preferredVersion", shape: Object(&META_V1_GROUP_VERSION_FOR_DISCOVERY), flags: ALWAYS, merge_key: "" },
     F { name: "serverAddressByClientCIDRs", shape: List(&L { items: Object(&META_V1_SERVER_ADDRESS_BY_CLIENT_CIDR), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "versions", shape: List(&L { items: Object(&META_V1_GROUP_VERSION_FOR_DISCOVERY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
     ],
@@ -6111,9 +6111,9 @@ static META_V1_API_GROUP: S = S {
 static META_V1_API_GROUP_LIST: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.APIGroupList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "groups", shape: List(&L { items: Object(&META_V1_API_GROUP), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -6121,24 +6121,24 @@ static META_V1_API_RESOURCE: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.APIResource", atomic: false,
     fields: &[
     F { name: "categories", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "group", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "namespaced", shape: Bool, flags: REQUIRED, merge_key: "" },
+    F { name: "group", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "namespaced", shape: Bool, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "shortNames", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "singularName", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "storageVersionHash", shape: String, flags: 0, merge_key: "" },
+    F { name: "singularName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "storageVersionHash", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "verbs", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "version", shape: String, flags: 0, merge_key: "" },
+    F { name: "version", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static META_V1_API_RESOURCE_LIST: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "groupVersion", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "groupVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "resources", shape: List(&L { items: Object(&META_V1_API_RESOURCE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
     ],
 };
@@ -6146,8 +6146,8 @@ static META_V1_API_RESOURCE_LIST: S = S {
 static META_V1_API_VERSIONS: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.APIVersions", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "serverAddressByClientCIDRs", shape: List(&L { items: Object(&META_V1_SERVER_ADDRESS_BY_CLIENT_CIDR), kind: Atomic }), flags: REQUIRED, merge_key: "" },
     F { name: "versions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
     ],
@@ -6157,22 +6157,22 @@ static META_V1_CONDITION: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.Condition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: REQUIRED, merge_key: "" },
-    F { name: "message", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static META_V1_DELETE_OPTIONS: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "dryRun", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "gracePeriodSeconds", shape: Int64, flags: 0, merge_key: "" },
     F { name: "ignoreStoreReadErrorWithClusterBreakingPotential", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "orphanDependents", shape: Bool, flags: 0, merge_key: "" },
     F { name: "preconditions", shape: Object(&META_V1_PRECONDITIONS), flags: 0, merge_key: "" },
     F { name: "propagationPolicy", shape: String, flags: 0, merge_key: "" },
@@ -6182,8 +6182,8 @@ static META_V1_DELETE_OPTIONS: S = S {
 static META_V1_FIELD_SELECTOR_REQUIREMENT: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.FieldSelectorRequirement", atomic: false,
     fields: &[
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "operator", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "operator", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "values", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -6191,16 +6191,16 @@ static META_V1_FIELD_SELECTOR_REQUIREMENT: S = S {
 static META_V1_GROUP_RESOURCE: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.GroupResource", atomic: false,
     fields: &[
-    F { name: "group", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "resource", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "group", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "resource", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static META_V1_GROUP_VERSION_FOR_DISCOVERY: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.GroupVersionForDiscovery", atomic: false,
     fields: &[
-    F { name: "groupVersion", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "version", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "groupVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "version", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -6215,8 +6215,8 @@ static META_V1_LABEL_SELECTOR: S = S {
 static META_V1_LABEL_SELECTOR_REQUIREMENT: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelectorRequirement", atomic: false,
     fields: &[
-    F { name: "key", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "operator", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "operator", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "values", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     ],
 };
@@ -6224,10 +6224,10 @@ static META_V1_LABEL_SELECTOR_REQUIREMENT: S = S {
 static META_V1_LIST_META: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta", atomic: false,
     fields: &[
-    F { name: "continue", shape: String, flags: 0, merge_key: "" },
+    F { name: "continue", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "remainingItemCount", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "resourceVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "selfLink", shape: String, flags: 0, merge_key: "" },
+    F { name: "resourceVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "selfLink", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "shardInfo", shape: Object(&META_V1_SHARD_INFO), flags: 0, merge_key: "" },
     ],
 };
@@ -6235,12 +6235,12 @@ static META_V1_LIST_META: S = S {
 static META_V1_MANAGED_FIELDS_ENTRY: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.ManagedFieldsEntry", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "fieldsType", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "fieldsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "fieldsV1", shape: Any("io.k8s.apimachinery.pkg.apis.meta.v1.FieldsV1"), flags: 0, merge_key: "" },
-    F { name: "manager", shape: String, flags: 0, merge_key: "" },
-    F { name: "operation", shape: String, flags: 0, merge_key: "" },
-    F { name: "subresource", shape: String, flags: 0, merge_key: "" },
+    F { name: "manager", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "operation", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "subresource", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "time", shape: Time, flags: 0, merge_key: "" },
     ],
 };
@@ -6253,28 +6253,28 @@ static META_V1_OBJECT_META: S = S {
     F { name: "deletionGracePeriodSeconds", shape: Int64, flags: 0, merge_key: "" },
     F { name: "deletionTimestamp", shape: Time, flags: 0, merge_key: "" },
     F { name: "finalizers", shape: List(&L { items: String, kind: Set }), flags: MERGE, merge_key: "" },
-    F { name: "generateName", shape: String, flags: 0, merge_key: "" },
-    F { name: "generation", shape: Int64, flags: 0, merge_key: "" },
+    F { name: "generateName", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "generation", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     F { name: "labels", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
     F { name: "managedFields", shape: List(&L { items: Object(&META_V1_MANAGED_FIELDS_ENTRY), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "namespace", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "namespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "ownerReferences", shape: List(&L { items: Object(&META_V1_OWNER_REFERENCE), kind: Keyed(&[K("uid", None)]) }), flags: MERGE, merge_key: "uid" },
-    F { name: "resourceVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "selfLink", shape: String, flags: 0, merge_key: "" },
-    F { name: "uid", shape: String, flags: 0, merge_key: "" },
+    F { name: "resourceVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "selfLink", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "uid", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static META_V1_OWNER_REFERENCE: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.OwnerReference", atomic: true,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "blockOwnerDeletion", shape: Bool, flags: 0, merge_key: "" },
     F { name: "controller", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "name", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "uid", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "uid", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -6289,38 +6289,38 @@ static META_V1_PRECONDITIONS: S = S {
 static META_V1_SERVER_ADDRESS_BY_CLIENT_CIDR: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.ServerAddressByClientCIDR", atomic: false,
     fields: &[
-    F { name: "clientCIDR", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "serverAddress", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "clientCIDR", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "serverAddress", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static META_V1_SHARD_INFO: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.ShardInfo", atomic: false,
     fields: &[
-    F { name: "selector", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "selector", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static META_V1_STATUS: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.Status", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "code", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "code", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "details", shape: Object(&META_V1_STATUS_DETAILS), flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
 static META_V1_STATUS_CAUSE: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.StatusCause", atomic: false,
     fields: &[
-    F { name: "field", shape: String, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
+    F { name: "field", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -6328,11 +6328,11 @@ static META_V1_STATUS_DETAILS: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.StatusDetails", atomic: false,
     fields: &[
     F { name: "causes", shape: List(&L { items: Object(&META_V1_STATUS_CAUSE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "group", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "retryAfterSeconds", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "uid", shape: String, flags: 0, merge_key: "" },
+    F { name: "group", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "retryAfterSeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "uid", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
 
@@ -6340,37 +6340,37 @@ static META_V1_WATCH_EVENT: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent", atomic: false,
     fields: &[
     F { name: "object", shape: Any("io.k8s.apimachinery.pkg.runtime.RawExtension"), flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static VERSION_INFO: S = S {
     name: "io.k8s.apimachinery.pkg.version.Info", atomic: false,
     fields: &[
-    F { name: "buildDate", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "compiler", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "emulationMajor", shape: String, flags: 0, merge_key: "" },
-    F { name: "emulationMinor", shape: String, flags: 0, merge_key: "" },
-    F { name: "gitCommit", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "gitTreeState", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "gitVersion", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "goVersion", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "major", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "minCompatibilityMajor", shape: String, flags: 0, merge_key: "" },
-    F { name: "minCompatibilityMinor", shape: String, flags: 0, merge_key: "" },
-    F { name: "minor", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "platform", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "buildDate", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "compiler", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "emulationMajor", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "emulationMinor", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "gitCommit", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "gitTreeState", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "gitVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "goVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "major", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "minCompatibilityMajor", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "minCompatibilityMinor", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "minor", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "platform", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static APIREGISTRATION_V1_API_SERVICE: S = S {
     name: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: 0, merge_key: "" },
-    F { name: "spec", shape: Object(&APIREGISTRATION_V1_API_SERVICE_SPEC), flags: 0, merge_key: "" },
-    F { name: "status", shape: Object(&APIREGISTRATION_V1_API_SERVICE_STATUS), flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
+    F { name: "spec", shape: Object(&APIREGISTRATION_V1_API_SERVICE_SPEC), flags: ALWAYS, merge_key: "" },
+    F { name: "status", shape: Object(&APIREGISTRATION_V1_API_SERVICE_STATUS), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -6378,20 +6378,20 @@ static APIREGISTRATION_V1_API_SERVICE_CONDITION: S = S {
     name: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIServiceCondition", atomic: false,
     fields: &[
     F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "message", shape: String, flags: 0, merge_key: "" },
-    F { name: "reason", shape: String, flags: 0, merge_key: "" },
-    F { name: "status", shape: String, flags: REQUIRED, merge_key: "" },
-    F { name: "type", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "type", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
 static APIREGISTRATION_V1_API_SERVICE_LIST: S = S {
     name: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIServiceList", atomic: false,
     fields: &[
-    F { name: "apiVersion", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "items", shape: List(&L { items: Object(&APIREGISTRATION_V1_API_SERVICE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "kind", shape: String, flags: 0, merge_key: "" },
-    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: 0, merge_key: "" },
+    F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -6399,12 +6399,12 @@ static APIREGISTRATION_V1_API_SERVICE_SPEC: S = S {
     name: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIServiceSpec", atomic: false,
     fields: &[
     F { name: "caBundle", shape: Bytes, flags: 0, merge_key: "" },
-    F { name: "group", shape: String, flags: 0, merge_key: "" },
-    F { name: "groupPriorityMinimum", shape: Int32, flags: REQUIRED, merge_key: "" },
-    F { name: "insecureSkipTLSVerify", shape: Bool, flags: 0, merge_key: "" },
+    F { name: "group", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "groupPriorityMinimum", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
+    F { name: "insecureSkipTLSVerify", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "service", shape: Object(&APIREGISTRATION_V1_SERVICE_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "version", shape: String, flags: 0, merge_key: "" },
-    F { name: "versionPriority", shape: Int32, flags: REQUIRED, merge_key: "" },
+    F { name: "version", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "versionPriority", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -6418,8 +6418,8 @@ static APIREGISTRATION_V1_API_SERVICE_STATUS: S = S {
 static APIREGISTRATION_V1_SERVICE_REFERENCE: S = S {
     name: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.ServiceReference", atomic: false,
     fields: &[
-    F { name: "name", shape: String, flags: 0, merge_key: "" },
-    F { name: "namespace", shape: String, flags: 0, merge_key: "" },
+    F { name: "name", shape: String, flags: OMIT_ZERO, merge_key: "" },
+    F { name: "namespace", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "port", shape: Int32, flags: 0, merge_key: "" },
     ],
 };

@@ -13,6 +13,10 @@ pub(crate) const MERGE: u8 = 2;
 pub(crate) const RETAIN: u8 = 4;
 /// Patch strategy `replace`.
 pub(crate) const REPLACE: u8 = 8;
+/// A string, number or boolean that is no pointer in Go and has `omitempty`: zero means absent.
+pub(crate) const OMIT_ZERO: u8 = 16;
+/// A struct that is no pointer in Go, or such a scalar without `omitempty`: absent means zero.
+pub(crate) const ALWAYS: u8 = 32;
 
 /// What a value may be.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +61,7 @@ pub(crate) struct Struct {
 pub(crate) struct Field {
     pub(crate) name: &'static str,
     pub(crate) shape: Shape,
-    /// [`REQUIRED`], [`MERGE`], [`RETAIN`], [`REPLACE`].
+    /// [`REQUIRED`], [`MERGE`], [`RETAIN`], [`REPLACE`], [`OMIT_ZERO`], [`ALWAYS`].
     pub(crate) flags: u8,
     /// Merge key of strategic merge patches, or empty.
     pub(crate) merge_key: &'static str,

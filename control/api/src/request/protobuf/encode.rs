@@ -108,7 +108,7 @@ fn put(
 }
 
 fn write(message: &Message, object: &Map<String, Value>, out: &mut Vec<u8>) -> Result<(), Error> {
-    for Field(field, name, kind, shape, _) in message.fields {
+    for Field(field, name, kind, shape) in message.fields {
         if name.is_empty() {
             // An embedded type: its fields are those of the object around it.
             if let Kind::Message(index) = kind {
@@ -256,26 +256,58 @@ mod tests {
         }
     }
 
-    /// Without what a reader takes as zero: null, and empty lists, maps, strings and numbers that are not given.
-    fn bare(value: &Value) -> Value {
-        match value {
-            Value::Object(fields) => {
-                let kept = fields.iter().map(|(k, v)| (k.clone(), bare(v)));
-                Value::Object(kept.filter(|(_, v)| !is_nothing(v)).collect())
-            }
-            Value::Array(items) => Value::Array(items.iter().map(bare).collect()),
-            other => other.clone(),
-        }
-    }
-
-    fn is_nothing(value: &Value) -> bool {
-        match value {
-            Value::Null => true,
-            Value::Bool(on) => !on,
-            Value::Number(n) => n.as_i64() == Some(0),
-            Value::String(text) => text.is_empty(),
-            Value::Array(items) => items.is_empty(),
-            Value::Object(fields) => fields.is_empty(),
+    #[test]
+    fn zero_values_of_pointers_and_required_counts_read_back() {
+        let template = json!({"metadata": {}, "spec": {"hostUsers": false, "runtimeClassName": ""}});
+        let job = json!({"suspend": false, "backoffLimit": 0, "parallelism": 0, "template": template});
+        for (version, kind, mut object) in [
+            (
+                "batch/v1",
+                "Job",
+                json!({"spec": job, "status": {"ready": 0, "terminating": 0}}),
+            ),
+            (
+                "batch/v1",
+                "CronJob",
+                json!({"status": {}, "spec": {"schedule": "@daily", "suspend": false,
+                "failedJobsHistoryLimit": 0, "jobTemplate": {"metadata": {}, "spec": job}}}),
+            ),
+            (
+                "apps/v1",
+                "StatefulSet",
+                json!({
+                "spec": {"replicas": 0, "serviceName": "", "template": template,
+                    "updateStrategy": {"rollingUpdate": {"partition": 0}}, "ordinals": {"start": 0}},
+                "status": {"replicas": 0, "availableReplicas": 0, "collisionCount": 0}}),
+            ),
+            (
+                "apps/v1",
+                "DaemonSet",
+                json!({
+                "spec": {"template": template, "updateStrategy": {"rollingUpdate": {"maxSurge": 0}}},
+                "status": {"currentNumberScheduled": 0, "desiredNumberScheduled": 0, "numberMisscheduled": 0,
+                    "numberReady": 0}}),
+            ),
+            (
+                "v1",
+                "ReplicationController",
+                json!({"spec": {"replicas": 0, "template": template}, "status": {"replicas": 0}}),
+            ),
+            ("v1", "PodTemplate", json!({"template": template})),
+            (
+                "storage.k8s.io/v1",
+                "StorageClass",
+                json!({"provisioner": "p", "allowVolumeExpansion": false}),
+            ),
+            (
+                "node.k8s.io/v1",
+                "RuntimeClass",
+                json!({"handler": "h", "overhead": {"podFixed": {"cpu": "0"}}}),
+            ),
+        ] {
+            (object["apiVersion"], object["kind"], object["metadata"]) =
+                (json!(version), json!(kind), json!({}));
+            assert_eq!(decode(&encode(&object).unwrap(), version, kind).unwrap(), object);
         }
     }
 
@@ -293,7 +325,8 @@ mod tests {
             row.strategy.from_storage(&mut sample);
             assert!(knows(&version, &kind), "{version} {kind}");
             let read = decode(&encode(&sample).unwrap(), &version, &kind).unwrap();
-            assert_eq!(bare(&read), bare(&sample), "{version} {kind}");
+            skiff_schema::canonicalize(&mut sample, skiff_schema::lookup(&version, &kind).unwrap());
+            assert_eq!(read, sample, "{version} {kind}");
         }
         for row in skiff_resources::table() {
             let version = if row.group.is_empty() {

@@ -3,8 +3,8 @@
 //! answers from JSON values by the same table.
 //!
 //! Field numbers and JSON names are facts from the published `.proto` files and OpenAPI definitions, in
-//! `generated.rs`. Go clients put every field that is no pointer on the wire, zero or not: the table says where zero
-//! means "not given".
+//! `generated.rs`. Go clients put every field that is no pointer on the wire, zero or not: canonical form drops
+//! those where zero means "not given".
 
 mod encode;
 #[rustfmt::skip]
@@ -30,9 +30,8 @@ struct Message {
     fields: &'static [Field],
 }
 
-/// Number, JSON name (empty: the fields of this message belong to the object around it), kind, shape, and whether
-/// zero means absent.
-struct Field(u32, &'static str, Kind, Shape, bool);
+/// Number, JSON name (empty: the fields of this message belong to the object around it), kind and shape.
+struct Field(u32, &'static str, Kind, Shape);
 
 #[derive(Clone, Copy)]
 enum Shape {
@@ -103,7 +102,13 @@ pub(crate) fn decode(bytes: &[u8], api_version: &str, kind: &str) -> Result<Valu
     object.insert("apiVersion".into(), json!(api_version));
     object.insert("kind".into(), json!(kind));
     read(message, raw, &mut object)?;
-    Ok(Value::Object(object))
+    let mut object = Value::Object(object);
+    // Options have one type, whatever version they are sent under.
+    if let Some(ty) = skiff_schema::lookup(&api_version, &kind).or_else(|| skiff_schema::lookup("v1", &kind))
+    {
+        skiff_schema::canonicalize(&mut object, ty);
+    }
+    Ok(object)
 }
 
 /// The message of a kind: `apps/v1` is in `api.apps.v1`, `rbac.authorization.k8s.io/v1` in `api.rbac.v1`; options such
@@ -193,7 +198,7 @@ fn read(message: &Message, bytes: &[u8], object: &mut Map<String, Value>) -> Res
         let Ok(at) = message.fields.binary_search_by_key(&number, |f| f.0) else {
             continue;
         };
-        let Field(_, name, kind, shape, absent_when_zero) = &message.fields[at];
+        let Field(_, name, kind, shape) = &message.fields[at];
         match (shape, wire) {
             (Shape::One, Wire::Bytes(inner)) if name.is_empty() => {
                 if let Kind::Message(index) = kind {
@@ -202,8 +207,7 @@ fn read(message: &Message, bytes: &[u8], object: &mut Map<String, Value>) -> Res
             }
             (Shape::One, wire) => {
                 let value = value(*kind, wire)?;
-                let absent = value.is_null() || (*absent_when_zero && is_zero(&value));
-                if !absent {
+                if !value.is_null() {
                     object.insert((*name).to_owned(), value);
                 }
             }
@@ -253,15 +257,6 @@ fn empty(kind: Kind) -> Wire<'static> {
     match kind {
         Kind::Bool | Kind::Int => Wire::Varint(0),
         _ => Wire::Bytes(&[]),
-    }
-}
-
-fn is_zero(value: &Value) -> bool {
-    match value {
-        Value::String(text) => text.is_empty(),
-        Value::Bool(on) => !on,
-        Value::Number(number) => number.as_i64() == Some(0),
-        _ => false,
     }
 }
 
@@ -390,7 +385,7 @@ mod tests {
         let body = envelope("apps/v1", "Deployment", &bytes(2, &spec));
         assert_eq!(
             decode(&body, "apps/v1", "Deployment").unwrap()["spec"],
-            json!({"replicas": 0})
+            json!({"replicas": 0, "strategy": {}, "template": {"metadata": {}, "spec": {}}})
         );
     }
 
