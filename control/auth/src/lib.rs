@@ -80,6 +80,8 @@ pub struct Attributes<'a> {
     pub namespace: &'a str,
     /// Object name or empty.
     pub name: &'a str,
+    /// The label selector of a list or watch, as sent; else empty.
+    pub label_selector: &'a str,
     /// The path of a request that is not for a resource, else empty.
     pub path: &'a str,
 }

@@ -9,6 +9,8 @@ pub trait Graph: Send + Sync {
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
     /// The node a pod is bound to.
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String>;
+    /// Whether a PersistentVolume has [`VOLUME_NODE_LABEL`] with this node's name.
+    fn stores(&self, node: &str, volume: &str) -> bool;
     /// Whether a pod bound to `node` runs as this service account.
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool;
 }
@@ -19,6 +21,9 @@ const WRITE: &[&str] = &["update", "patch"];
 /// How the names of the leases in `kube-system` begin by which nodes agree who answers for an address of a load balancer; the
 /// address follows.
 pub const BALANCER_LEASES: &str = "load-balancer.";
+
+/// The label by which the built-in provisioner assigns a PersistentVolume to the node that stores it.
+pub const VOLUME_NODE_LABEL: &str = "skiff.dev/node";
 
 /// Decides for `system:node:<node>`.
 pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decision {
@@ -48,7 +53,13 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
             }
             read
         }
-        ("", "persistentvolumes", "") => verb == "get" && graph.refers(node, what.resource, "", what.name),
+        ("", "persistentvolumes", "") => match verb {
+            "get" => graph.stores(node, what.name) || graph.refers(node, what.resource, "", what.name),
+            "list" | "watch" => what.label_selector == format!("{VOLUME_NODE_LABEL}={node}"),
+            // NodeRestriction limits the fields.
+            "patch" => graph.stores(node, what.name),
+            _ => false,
+        },
         ("", "serviceaccounts", "token") => {
             verb == "create" && graph.runs_as(node, what.namespace, what.name)
         }
@@ -96,6 +107,9 @@ mod tests {
         fn pod_node(&self, _: &str, pod: &str) -> Option<String> {
             (pod == "web").then(|| "n1".into())
         }
+        fn stores(&self, node: &str, volume: &str) -> bool {
+            (node, volume) == ("n1", "v1")
+        }
         fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {
             (node, namespace, service_account) == ("n1", "default", "web")
         }
@@ -115,7 +129,7 @@ mod tests {
             subresource,
             namespace: ns,
             name,
-            path: "",
+            ..Attributes::default()
         };
         authorize(node, &what, &OnePod).is_allowed()
     }
@@ -130,6 +144,38 @@ mod tests {
         assert!(!allowed("n1", "list", secrets, "default", ""));
         assert!(!allowed("n1", "list", secrets, "", "tls"));
         assert!(!allowed("n1", "update", secrets, "default", "tls"));
+    }
+
+    #[test]
+    fn a_node_watches_and_patches_only_the_volumes_that_it_stores() {
+        let volumes = ("", "persistentvolumes", "");
+        for verb in ["get", "patch"] {
+            assert!(allowed("n1", verb, volumes, "", "v1"));
+            assert!(!allowed("n2", verb, volumes, "", "v1"));
+        }
+        for verb in ["create", "update", "delete", "list"] {
+            assert!(!allowed("n1", verb, volumes, "", "v1"), "{verb}");
+        }
+        assert!(!allowed(
+            "n1",
+            "patch",
+            ("", "persistentvolumes", "status"),
+            "",
+            "v1"
+        ));
+        let selecting = |verb, label_selector| {
+            let what = Attributes {
+                verb,
+                resource: "persistentvolumes",
+                label_selector,
+                ..Attributes::default()
+            };
+            authorize("n1", &what, &OnePod).is_allowed()
+        };
+        assert!(selecting("watch", "skiff.dev/node=n1"));
+        assert!(!selecting("watch", "skiff.dev/node=n2"));
+        assert!(!selecting("list", "skiff.dev/node"));
+        assert!(!selecting("deletecollection", "skiff.dev/node=n1"));
     }
 
     #[test]

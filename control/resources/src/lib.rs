@@ -10,6 +10,7 @@
 pub mod age;
 pub mod kinds;
 pub mod limits;
+pub mod local_volume;
 mod meta;
 pub mod names;
 mod print;

@@ -8,6 +8,7 @@ mod escalation;
 mod limits;
 pub(crate) mod namespace;
 mod node;
+mod node_volume;
 mod pod;
 mod security;
 mod service_account;

@@ -143,6 +143,9 @@ pub(super) fn check_update(
             return refuse(format!("node \"{node}\" is not allowed to modify {field}"));
         }
     }
+    if resource.is("", "persistentvolumes") {
+        return super::node_volume::check_update(node, new, old).or_else(refuse);
+    }
     if resource.is("", "pods") {
         let bound = meta::text(old, &["spec", "nodeName"]);
         if part != Part::Status {

@@ -43,7 +43,10 @@ async fn everything(registry: &Registry, advertise: SocketAddr) -> Result<(), St
     ensure_all(registry, namespaces.collect(), false).await?;
     let mut rest = skiff_auth::bootstrap::objects();
     rest.extend(priority_classes());
-    ensure_all(registry, rest, true).await?;
+    futures::try_join!(
+        ensure_all(registry, rest, true),
+        super::default_class::ensure(registry)
+    )?;
     ensure_service(registry, advertise).await
 }
 
@@ -66,7 +69,7 @@ async fn ensure_all(registry: &Registry, objects: Vec<Value>, update: bool) -> R
     futures::future::try_join_all(writes).await.map(|_| ())
 }
 
-async fn ensure(registry: &Registry, object: Value, update: bool) -> Result<(), Status> {
+pub(super) async fn ensure(registry: &Registry, object: Value, update: bool) -> Result<(), Status> {
     let kind = object["kind"].as_str().unwrap_or_default();
     let Some(resource) = registry.kind(object["apiVersion"].as_str().unwrap_or_default(), kind) else {
         // Not served: nothing to start with.

@@ -9,6 +9,7 @@ mod bootstrap;
 mod canonical;
 mod commit;
 mod create;
+mod default_class;
 mod delete;
 mod evict;
 mod identity;

@@ -37,6 +37,8 @@ pub struct RequestInfo {
     /// The name a list or watch is restricted to by `fieldSelector=metadata.name=…`, else empty: such a request
     /// is authorized like one for the object.
     pub selected_name: String,
+    /// The `labelSelector` of a list or watch, else empty.
+    pub label_selector: String,
     /// The path as sent.
     pub path: String,
 }
@@ -98,6 +100,7 @@ impl RequestInfo {
             let fields = query.get("fieldSelector").unwrap_or_default();
             let named = fields.split(',').find_map(|f| f.strip_prefix("metadata.name="));
             info.selected_name = named.unwrap_or_default().trim_start_matches('=').to_owned();
+            info.label_selector = query.get("labelSelector").unwrap_or_default().to_owned();
         }
         info
     }
@@ -116,6 +119,7 @@ impl RequestInfo {
                 } else {
                     &self.name
                 },
+                label_selector: &self.label_selector,
                 path: "",
             }
         } else {

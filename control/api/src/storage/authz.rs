@@ -5,7 +5,11 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use serde_json::Value;
-use skiff_auth::{Attributes, Decision, User, node::Graph, rbac::Policy};
+use skiff_auth::{
+    Attributes, Decision, User,
+    node::{Graph, VOLUME_NODE_LABEL},
+    rbac::Policy,
+};
 
 use crate::{
     request::RequestInfo,
@@ -143,6 +147,11 @@ impl Graph for Storage {
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String> {
         let pod = self.peek("", "pods", namespace, pod)?;
         Some(meta::text(&pod, &["spec", "nodeName"]).to_owned())
+    }
+
+    fn stores(&self, node: &str, volume: &str) -> bool {
+        let volume = self.peek("", "persistentvolumes", "", volume);
+        volume.is_some_and(|volume| volume["metadata"]["labels"][VOLUME_NODE_LABEL] == node)
     }
 
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {

@@ -34,6 +34,7 @@ pub use key::Target;
 pub(crate) use key::{api_version_of, key, prefix};
 pub(crate) use read::narrowed;
 pub use read::{List, Object};
+pub(crate) use seal::plain;
 
 use crate::{metrics::Metrics, status::Status};
 

@@ -150,7 +150,7 @@ fn key_of(number: u32) -> Bytes {
     format!("{KEYS}{number}").into()
 }
 
-fn plain(bytes: impl Into<Bytes>) -> skiff_store::Value {
+pub(crate) fn plain(bytes: impl Into<Bytes>) -> skiff_store::Value {
     skiff_store::Value {
         bytes: bytes.into(),
         revision_at: None,

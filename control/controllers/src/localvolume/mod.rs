@@ -1,17 +1,172 @@
-//! The provisioner of the default StorageClass.
+//! The provisioner `skiff.dev/local`, which acts as an external provisioner and resizer does. It writes only objects; the node's
+//! agent creates the directory on first use and deletes it.
+//!
+//! ```text
+//! claim with a selected node ──► volume, pinned to the node, with a finalizer ──► the binder binds them
+//! claim deleted ──► the binder releases the volume ──► policy Delete: deleted here ──► the agent deletes the data and the finalizer
+//! ```
 
-use crate::machinery::{self, Client, Worker};
+mod plan;
+#[cfg(test)]
+mod tests;
 
-/// The controller.
-pub struct Controller;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use skiff_resources::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
+
+use self::plan::{Reclaim, Refusal};
+use crate::{
+    DeleteOptions,
+    machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, runner::chain},
+    volume::matching::{self, SELECTED_NODE},
+};
+
+/// The controller. A key with a namespace is a claim's, one without is a volume's.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+}
 
 impl machinery::Controller for Controller {
-    async fn run(&self, _worker: &Worker) {}
+    async fn run(&self, worker: &Worker) {
+        let caches = &self.client.caches;
+        let all = || [caches.claims.keys(), caches.volumes.keys()].concat();
+        worker
+            .process(&self.queue, 16, all, |key| self.reconcile(key))
+            .await;
+    }
 }
 
 impl Controller {
     /// Registers its listeners.
-    pub fn new(_client: Client) -> Self {
-        Self
+    pub fn new(client: Client) -> Self {
+        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
+        let caches = &client.caches;
+        listen::own_keys::<PersistentVolumeClaim>(caches, &queue);
+        listen::own_keys::<PersistentVolume>(caches, &queue);
+        let q = queue.clone();
+        caches.volumes.listen(move |old, new| {
+            if let Some(claim) = new.or(old).and_then(|volume| matching::claim_ref(volume)) {
+                let (namespace, name) = (claim.namespace.clone(), claim.name.clone());
+                q.add(Key::new(namespace.unwrap_or_default(), name.unwrap_or_default()));
+            }
+        });
+        let (q, weak) = (queue.clone(), Arc::downgrade(caches));
+        let add_all = move || {
+            let Some(caches) = weak.upgrade() else { return };
+            let keys = [caches.claims.keys(), caches.volumes.keys()].concat();
+            keys.into_iter().for_each(|key| q.add(key));
+        };
+        let on_class = add_all.clone();
+        caches.storage_classes.listen(move |_, _| on_class());
+        caches.nodes.listen(move |old, new| {
+            let [before, after] = [old, new].map(|node| node.map(|node| node.annotations().get(VOLUME_DIR)));
+            if before != after {
+                add_all();
+            }
+        });
+        Self { client, queue }
+    }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let caches = &self.client.caches;
+        if key.namespace.is_empty() {
+            return match caches.volumes.get_key(&key) {
+                Some(volume) if plan::is_ours(&volume) => self.reclaim(&volume).await,
+                _ => Ok(None),
+            };
+        }
+        match caches.claims.get_key(&key) {
+            Some(claim) if matching::volume_name(&claim).is_empty() => self.provision(&claim).await,
+            Some(claim) => self.expand(&claim).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn provision(&self, claim: &PersistentVolumeClaim) -> Outcome {
+        let (client, caches) = (&self.client, &self.client.caches);
+        let Some(class) = caches.storage_classes.get("", matching::claim_class(claim)) else {
+            return Ok(None);
+        };
+        if !plan::is_requested(claim, &class) || caches.volumes.get("", &plan::volume_name(claim)).is_some() {
+            return Ok(None);
+        }
+        let selected = claim.annotations().get(SELECTED_NODE);
+        let node = selected.and_then(|name| caches.nodes.get("", name));
+        let failed = |why: String| {
+            let message = format!(
+                "failed to provision volume with StorageClass {:?}: {why}",
+                class.name()
+            );
+            client.event(claim, EventType::Warning, "ProvisioningFailed", message);
+        };
+        match plan::volume(claim, &class, node.as_deref()) {
+            Ok(volume) => match client.create(&volume).await {
+                Ok(_) => {
+                    let message = format!("Successfully provisioned volume {}", volume.name());
+                    client.event(claim, EventType::Normal, "ProvisioningSucceeded", message);
+                }
+                Err(error) if error.is_already_exists() => {}
+                Err(error) => {
+                    failed(chain(&error));
+                    return Err(error);
+                }
+            },
+            Err(Refusal::NoNodeYet) => {}
+            Err(refusal) => {
+                failed(refusal.to_string());
+                if matches!(refusal, Refusal::NodeGone(_)) {
+                    // Tells the scheduler to choose again.
+                    let mut new = claim.clone();
+                    new.metadata
+                        .annotations
+                        .get_or_insert_default()
+                        .remove(SELECTED_NODE);
+                    client.patch(claim, &new, "").await?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Raises the volume's capacity and then the claim's. A directory needs no resizing.
+    async fn expand(&self, claim: &PersistentVolumeClaim) -> Outcome {
+        let client = &self.client;
+        let Some(volume) = client.caches.volumes.get("", matching::volume_name(claim)) else {
+            return Ok(None);
+        };
+        let Some((new_volume, new_claim)) = plan::expand(&volume, claim) else {
+            return Ok(None);
+        };
+        client.patch(&*volume, &new_volume, "").await?;
+        client.patch(claim, &new_claim, "status").await?;
+        let message = format!("Resize volume {} succeeded", volume.name());
+        client.event(claim, EventType::Normal, "VolumeResizeSuccessful", message);
+        Ok(None)
+    }
+
+    async fn reclaim(&self, volume: &PersistentVolume) -> Outcome {
+        let client = &self.client;
+        let node = volume.labels().get(NODE_LABEL);
+        let has_node = node.is_some_and(|name| client.caches.nodes.get("", name).is_some());
+        match plan::reclaim(volume, has_node) {
+            Reclaim::Wait => {}
+            Reclaim::Delete => {
+                // Refused if the policy or the binding has changed since.
+                let options = DeleteOptions {
+                    resource_version: volume.metadata.resource_version.clone(),
+                    ..DeleteOptions::default()
+                };
+                client.delete(volume, options).await?;
+            }
+            Reclaim::KeepData => {
+                let mut new = volume.clone();
+                let finalizers = new.metadata.finalizers.get_or_insert_default();
+                finalizers.retain(|finalizer| finalizer != FINALIZER);
+                client.patch(volume, &new, "").await?;
+            }
+        }
+        Ok(None)
     }
 }

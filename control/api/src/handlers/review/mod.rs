@@ -122,6 +122,7 @@ fn access(app: &App, resource: &Resource, user: &User, spec: &Value) -> Result<V
             subresource: meta::text(a, &["subresource"]),
             namespace: meta::text(a, &["namespace"]),
             name: meta::text(a, &["name"]),
+            label_selector: meta::text(a, &["labelSelector", "rawSelector"]),
             path: "",
         },
         (None, Some(a)) => Attributes {

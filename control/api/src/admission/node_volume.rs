@@ -1,0 +1,80 @@
+//! NodeRestriction for PersistentVolumes: a node reports on the directories of its own volumes and changes nothing else.
+
+use serde_json::Value;
+use skiff_resources::local_volume::{CREATED, FINALIZER, NODE_LABEL};
+
+use crate::storage::meta;
+
+/// Allows two changes: adding [`CREATED`], and removing [`FINALIZER`] from a volume that is being deleted. Returns why any other is refused.
+pub(super) fn check_update(node: &str, new: &Value, old: &Value) -> Result<(), String> {
+    if old["metadata"]["labels"][NODE_LABEL] != node {
+        return Err(format!(
+            "node \"{node}\" can only update volumes with the label {NODE_LABEL}={node}"
+        ));
+    }
+    let is_created = |volume: &Value| !volume["metadata"]["annotations"][CREATED].is_null();
+    let mut finalizers = meta::finalizers(old);
+    if meta::deleting(old) && !meta::finalizers(new).contains(&FINALIZER) {
+        finalizers.retain(|finalizer| *finalizer != FINALIZER);
+    }
+    let is_allowed = (is_created(new) || !is_created(old))
+        && meta::finalizers(new) == finalizers
+        && protected(new) == protected(old);
+    if is_allowed {
+        return Ok(());
+    }
+    Err(format!(
+        "node \"{node}\" can only add the annotation {CREATED} and remove the finalizer {FINALIZER} of a deleted volume"
+    ))
+}
+
+/// The volume without the fields that a node or the server itself may change.
+fn protected(volume: &Value) -> Value {
+    let mut volume = volume.clone();
+    meta::child(&mut volume["metadata"], "annotations").remove(CREATED);
+    for field in ["finalizers", "managedFields", "resourceVersion"] {
+        meta::metadata(&mut volume).remove(field);
+    }
+    volume
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use skiff_resources::value::set;
+
+    use super::*;
+
+    #[test]
+    fn a_node_marks_and_releases_its_own_volumes_only() {
+        let live = json!({
+            "metadata": {"name": "v", "labels": {NODE_LABEL: "n1"}, "finalizers": ["other", FINALIZER]},
+            "spec": {"persistentVolumeReclaimPolicy": "Retain", "local": {"path": "/v"}}});
+        let with = |volume: &Value, path: &str, value: Value| {
+            let mut changed = volume.clone();
+            set(&mut changed, path, value);
+            changed
+        };
+        let marked = with(&live, "metadata.annotations", json!({CREATED: "true"}));
+        assert_eq!(check_update("n1", &marked, &live), Ok(()));
+        assert!(check_update("n2", &marked, &live).is_err());
+        assert!(check_update("n1", &live, &marked).is_err());
+
+        let deleted = with(&live, "metadata.deletionTimestamp", json!("2026-01-01T00:00:00Z"));
+        let release = |volume| with(volume, "metadata.finalizers", json!(["other"]));
+        assert_eq!(check_update("n1", &release(&deleted), &deleted), Ok(()));
+        assert!(check_update("n1", &release(&live), &live).is_err());
+
+        for (path, value) in [
+            ("metadata.finalizers", json!([])),
+            ("metadata.labels", json!({NODE_LABEL: "n2"})),
+            ("metadata.annotations", json!({"other": "x"})),
+            ("metadata.ownerReferences", json!([{"uid": "gone"}])),
+            ("spec.persistentVolumeReclaimPolicy", json!("Delete")),
+            ("spec.claimRef", json!({"name": "other"})),
+        ] {
+            let changed = with(&deleted, path, value);
+            assert!(check_update("n1", &changed, &deleted).is_err(), "{path}");
+        }
+    }
+}
