@@ -353,6 +353,10 @@ pub struct NodeArgs {
     /// one that is free, 6440 first]
     #[arg(long, value_name = "PORT")]
     pub forwarder_port: Option<u16>,
+    /// Directory for new persistent volumes, on another disk for example; remembered for later starts [default: agent/volumes in
+    /// the data directory]
+    #[arg(long, value_name = "DIR", value_parser = absolute)]
+    pub volume_dir: Option<PathBuf>,
     /// How pods reach the world
     #[arg(long, value_name = "WAY", default_value = "auto")]
     pub egress: Egress,
@@ -447,6 +451,11 @@ fn sysctls(pattern: &str) -> Result<String, String> {
     } else {
         Err("pods have no such sysctls of their own, only kernel.sem, kernel.shm*, kernel.msg*, fs.mqueue.* and net.*".to_owned())
     }
+}
+
+/// Resolves a relative path now: background processes run in another working directory.
+fn absolute(path: &str) -> std::io::Result<PathBuf> {
+    std::path::absolute(path)
 }
 
 fn key_value(text: &str) -> Result<(String, String), String> {

@@ -226,6 +226,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &Fixed) -> skiff_node
     skiff_node_agent::Config {
         data_dir: paths.data.join("agent"),
         run_dir: paths.run.join("agent"),
+        volume_dir: node.volume_dir.clone(),
         kubeconfig: paths.node_kubeconfig(),
         key: String::new(),
         node_name: String::new(),

@@ -426,6 +426,11 @@ fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
     out.push(format!("--max-pods={}", node.max_pods));
     out.push(format!("--egress={}", node.egress.name()));
     out.extend(node.node_name.iter().map(|n| format!("--node-name={n}")));
+    out.extend(
+        node.volume_dir
+            .iter()
+            .map(|dir| format!("--volume-dir={}", dir.display())),
+    );
     out.extend(node.node_ip.map(|a| format!("--node-ip={a}")));
     out.extend(node.forwarder_port.map(|port| format!("--forwarder-port={port}")));
     out.extend(

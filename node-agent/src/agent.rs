@@ -38,7 +38,7 @@ use crate::{
     servers::{Renewing, Servers, listen},
     services, stream,
     tls::ServersBy,
-    volume::etc,
+    volume::{etc, local},
 };
 
 /// How long the agent waits at its end for what it has to tell the API server.
@@ -68,6 +68,8 @@ pub(crate) struct Agent {
     pub node: watch::Sender<Option<Arc<Node>>>,
     /// What the machine has.
     pub capacity: node::Capacity,
+    /// The latest usage of provisioned volumes.
+    pub volume_stats: local::stats::Stats,
     /// Service-account tokens of pods with the time of their renewal.
     pub tokens: Mutex<HashMap<String, (String, Timestamp)>>,
     /// Changes whenever the kubeconfig has another certificate.
@@ -230,6 +232,7 @@ pub(crate) async fn run(
         promises: Promises::default(),
         services: services::Table::default(),
         policies,
+        volume_stats: local::stats::Stats::default(),
         tokens: Mutex::default(),
         probe_tls: Arc::new(trusting_tls()?),
         uplink: stream::config((forwarder, identity.tls()), config.node_name.clone()),
@@ -250,6 +253,7 @@ pub(crate) async fn run(
     let manager = Manager::start(Arc::clone(&agent), saved);
     policy::start(Arc::clone(&agent), manager.clone(), news_for_policies);
     images::start(Arc::clone(&agent), manager.clone(), stop.clone());
+    tokio::spawn(local::monitor::run(Arc::clone(&agent)));
     let (proxy, proxy_up) = watch::channel(None);
     let announcing = services::start(Arc::clone(&agent), proxy_up, stop.clone());
     let (state, node_state) = watch::channel(node::State::default());

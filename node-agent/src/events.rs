@@ -84,7 +84,8 @@ impl Recorder {
         self.happened(about, warning, reason, message);
     }
 
-    fn happened(&self, about: ObjectReference, warning: bool, reason: &str, message: String) {
+    /// Records an event about any object.
+    pub fn happened(&self, about: ObjectReference, warning: bool, reason: &str, message: String) {
         let event = Happened {
             about,
             warning,

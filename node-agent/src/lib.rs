@@ -37,6 +37,11 @@ mod stream;
 pub mod tls;
 mod volume;
 
+/// The volumes that a node stores for the built-in provisioner.
+pub mod volumes {
+    pub use crate::volume::local::{Info, Store, StoreError, Usage, Volume};
+}
+
 pub use enter::ids::login;
 pub use pod::admit::is_namespaced;
 pub use skiff_netns_proxy::Handover;
@@ -55,6 +60,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Run directory (sockets, state of running pods): `<run>/agent`.
     pub run_dir: PathBuf,
+    /// Directory for new persistent volumes; `None`: the one given last, or `volumes` in the data directory.
+    pub volume_dir: Option<PathBuf>,
     /// Kubeconfig with the node's client certificate.
     pub kubeconfig: PathBuf,
     /// What names the key of that certificate, for the server to know this node by.
@@ -128,6 +135,13 @@ fn start(
     }
     let lock = alone(&config.run_dir)?;
     reached(Stage::Alone)?;
+    let volumes = volumes::Store::new(&config);
+    if let Some(dir) = &config.volume_dir {
+        volumes.use_dir(dir)?;
+    }
+    for error in volumes.unavailable()? {
+        tracing::warn!(%error, "pods cannot use some volumes");
+    }
     let saved = pod::saved::load_all(&config.run_dir)?;
     // May move this process within its cgroup, so before it has children.
     let cgroups = cgroup::Support::find();

@@ -9,6 +9,7 @@ fn main() {
     let config = Config {
         data_dir: dir.path().join("data"),
         run_dir: dir.path().join("run"),
+        volume_dir: None,
         kubeconfig: dir.path().join("kubeconfig"),
         key: String::new(),
         node_name: "node".into(),

@@ -282,6 +282,7 @@ impl Node for Streams {
         text.push_str(&skiff_pod_network::metrics());
         text.push_str(&crate::relay::metrics());
         text.push_str(&descriptors::metrics());
+        text.push_str(&self.agent.volume_stats.metrics());
         text
     }
 

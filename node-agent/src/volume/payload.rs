@@ -11,10 +11,9 @@ use k8s_openapi::api::{
 };
 use kube::{Api, api::PostParams};
 
-use super::atomic::Files;
+use super::{Error, atomic::Files};
 use crate::{
     agent::Agent,
-    causes::chain,
     env::field,
     pod::model::{name, namespace, uid},
 };
@@ -33,7 +32,7 @@ pub(super) fn is_secret(volume: &Volume) -> bool {
 }
 
 /// The files of a volume as its objects are now.
-pub(super) async fn collect(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<Files, String> {
+pub(super) async fn collect(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<Files, Error> {
     if let Some(source) = &volume.config_map {
         let mode = mode(source.default_mode);
         return config_map(
@@ -82,7 +81,7 @@ pub(super) async fn collect(agent: &Agent, pod: &Pod, volume: &Volume) -> Result
             )]
             .into());
         }
-        Err("this kind of projected source is not supported".into())
+        Err(Error::UnsupportedProjection)
     });
     let parts: Vec<Files> = futures::future::try_join_all(parts).await?;
     Ok(parts.into_iter().flatten().collect())
@@ -109,10 +108,10 @@ async fn config_map(
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
     mode: u32,
-) -> Result<Files, String> {
+) -> Result<Files, Error> {
     let optional = optional == Some(true);
     let api: Api<ConfigMap> = Api::namespaced(agent.client.clone(), namespace(pod));
-    match api.get_opt(name).await.map_err(|error| chain(&error))? {
+    match api.get_opt(name).await? {
         Some(object) => {
             let text = object
                 .data
@@ -128,7 +127,10 @@ async fn config_map(
             select(text.chain(binary).collect(), items, optional, mode, &what)
         }
         None if optional => Ok(Files::new()),
-        None => Err(format!("configmap \"{name}\" not found")),
+        None => Err(Error::NotFound {
+            kind: "configmap",
+            name: name.into(),
+        }),
     }
 }
 
@@ -139,10 +141,10 @@ async fn secret(
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
     mode: u32,
-) -> Result<Files, String> {
+) -> Result<Files, Error> {
     let optional = optional == Some(true);
     let api: Api<Secret> = Api::namespaced(agent.client.clone(), namespace(pod));
-    match api.get_opt(name).await.map_err(|error| chain(&error))? {
+    match api.get_opt(name).await? {
         Some(object) => {
             let data = object
                 .data
@@ -159,7 +161,10 @@ async fn secret(
             )
         }
         None if optional => Ok(Files::new()),
-        None => Err(format!("secret \"{name}\" not found")),
+        None => Err(Error::NotFound {
+            kind: "secret",
+            name: name.into(),
+        }),
     }
 }
 
@@ -170,7 +175,7 @@ fn select(
     optional: bool,
     mode: u32,
     what: &str,
-) -> Result<Files, String> {
+) -> Result<Files, Error> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         return Ok(data
             .into_iter()
@@ -185,7 +190,12 @@ fn select(
                 files.insert(item.path.clone(), (value.clone(), mode));
             }
             None if optional => {}
-            None => return Err(format!("references non-existent {what} key: {}", item.key)),
+            None => {
+                return Err(Error::MissingKey {
+                    object: what.into(),
+                    key: item.key.clone(),
+                });
+            }
         }
     }
     Ok(files)
@@ -196,14 +206,14 @@ fn downward(
     pod: &Pod,
     items: Option<&[DownwardAPIVolumeFile]>,
     mode: u32,
-) -> Result<Files, String> {
+) -> Result<Files, Error> {
     let facts = agent.facts(Vec::new());
     let mut files = Files::new();
     for item in items.into_iter().flatten() {
         let text = if let Some(reference) = &item.field_ref {
-            field::pod(pod, &reference.field_path, &facts)?
+            field::pod(pod, &reference.field_path, &facts).map_err(Error::Field)?
         } else if let Some(reference) = &item.resource_field_ref {
-            field::resource(pod, &Container::default(), reference, &facts)?
+            field::resource(pod, &Container::default(), reference, &facts).map_err(Error::Field)?
         } else {
             String::new()
         };
@@ -214,7 +224,7 @@ fn downward(
 }
 
 /// A token for the pod's service account, bound to the pod; kept until four fifths of its life are over.
-async fn token(agent: &Agent, pod: &Pod, wanted: &ServiceAccountTokenProjection) -> Result<String, String> {
+async fn token(agent: &Agent, pod: &Pod, wanted: &ServiceAccountTokenProjection) -> Result<String, Error> {
     let account = pod
         .spec
         .as_ref()
@@ -251,11 +261,9 @@ async fn token(agent: &Agent, pod: &Pod, wanted: &ServiceAccountTokenProjection)
     let answer = api
         .create_token_request(&account, &PostParams::default(), &request)
         .await
-        .map_err(|error| format!("failed to fetch token: {}", chain(&error)))?;
+        .map_err(|error| Error::Token(Some(Box::new(error))))?;
     let status = answer.status.unwrap_or_default();
-    let token = status
-        .token
-        .ok_or("failed to fetch token: no token in the answer")?;
+    let token = status.token.ok_or(Error::Token(None))?;
     let life = status
         .expiration_timestamp
         .map_or(jiff::SignedDuration::ZERO, |at| at.0.duration_since(now));

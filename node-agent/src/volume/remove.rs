@@ -8,6 +8,7 @@ use nix::{
 };
 use skiff_sys::tree;
 
+use super::plugin::PLUGINS;
 use crate::{container::SHM, pod::cleanup::entries};
 
 /// Detaches everything mounted at `path`, stacked mounts included. A missing path or a plain file or directory is not an error.
@@ -25,11 +26,16 @@ pub(crate) fn unmount(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Unmounts what the agent mounts in a pod's data or run directory. Returns the first error after trying all.
+/// Tears down the volumes in a pod's data or run directory. Returns the first error after trying all.
 pub(crate) fn unmount_all(dir: &Path) -> io::Result<()> {
-    let volumes = ["subpaths", "volumes"].map(|name| entries(&dir.join(name)));
-    let mounts = volumes.into_iter().flatten().chain([dir.join(SHM)]);
-    let results: Vec<_> = mounts.map(|path| unmount(&path)).collect();
+    let mut results = vec![unmount_entries(&dir.join("subpaths")), unmount(&dir.join(SHM))];
+    results.extend(PLUGINS.map(|plugin| plugin.tear_down(dir)));
+    results.into_iter().collect()
+}
+
+/// Unmounts each entry of a directory. Returns the first error after trying all.
+pub(super) fn unmount_entries(dir: &Path) -> io::Result<()> {
+    let results: Vec<_> = entries(dir).iter().map(|path| unmount(path)).collect();
     results.into_iter().collect()
 }
 

@@ -17,7 +17,7 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, open, opena
 pub(super) fn bind(volume: &Path, sub: &str, at: &Path) -> io::Result<PathBuf> {
     if Path::new(sub)
         .components()
-        .any(|component| !matches!(component, Component::Normal(_)))
+        .any(|component| !matches!(component, Component::Normal(_) | Component::CurDir))
     {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,

@@ -1,0 +1,88 @@
+//! emptyDir volumes, on disk or in memory.
+
+use std::{
+    fs, io,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    path::Path,
+};
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
+use tracing::warn;
+
+use super::{
+    Error,
+    fsgroup::FsGroup,
+    plugin::{Plugin, Ready, Request, SCRATCH},
+    remove::unmount_entries,
+    tmpfs,
+};
+use crate::quantity;
+
+pub(super) struct EmptyDir;
+
+#[async_trait]
+impl Plugin for EmptyDir {
+    async fn set_up(&self, request: &Request<'_>) -> Result<Option<Ready>, Error> {
+        let Some(source) = &request.volume.empty_dir else {
+            return Ok(None);
+        };
+        let path = request.scratch_dir();
+        empty_dir(&path, source, FsGroup::of(request.pod).map(|group| group.gid))?;
+        let read_only = false;
+        Ok(Some(Ready { path, read_only }))
+    }
+
+    fn tear_down(&self, pod_dir: &Path) -> io::Result<()> {
+        unmount_entries(&pod_dir.join(SCRATCH))
+    }
+}
+
+/// Makes an emptyDir, for all users and the pod's group. A group that is not mapped here is left out: the files stay root's.
+///
+/// It has no mode until all else is done: so one that is only half made is known, and that of another is the pod's own to change.
+fn empty_dir(path: &Path, wanted: &EmptyDirVolumeSource, group: Option<u32>) -> Result<(), Error> {
+    let failed = |error| Error::io("create", path)(error);
+    fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
+    match fs::DirBuilder::new().mode(0o0).create(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(error)),
+        _ => {}
+    }
+    if wanted.medium.as_deref() == Some("Memory") {
+        tmpfs(path, wanted.size_limit.as_ref().and_then(quantity::value), 0)?;
+    }
+    if fs::metadata(path).map_err(failed)?.mode() & 0o777 != 0 {
+        return Ok(());
+    }
+    let mut mode = 0o777;
+    if let Some(group) = group {
+        match std::os::unix::fs::chown(path, None, Some(group)) {
+            Ok(()) => mode |= 0o2000,
+            Err(error) => warn!(?path, group, %error, "give a volume to fsGroup"),
+        }
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_dir_is_open_at_first_and_then_as_its_pod_leaves_it() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("volumes/v");
+        let make = || empty_dir(&path, &EmptyDirVolumeSource::default(), None).expect("made");
+        let mode = || fs::metadata(&path).expect("there").mode() & 0o7777;
+        let set = |mode| fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("its mode");
+        make();
+        assert_eq!(mode(), 0o777);
+        set(0o700);
+        make();
+        assert_eq!(mode(), 0o700);
+        // An agent ended before it was through.
+        set(0);
+        make();
+        assert_eq!(mode(), 0o777);
+    }
+}

@@ -1,0 +1,102 @@
+//! hostPath volumes.
+
+use std::{
+    fs, io,
+    os::unix::fs::{FileTypeExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::HostPathVolumeSource;
+
+use super::{
+    Error,
+    plugin::{Plugin, Ready, Request},
+};
+
+pub(super) struct HostPath;
+
+#[async_trait]
+impl Plugin for HostPath {
+    async fn set_up(&self, request: &Request<'_>) -> Result<Option<Ready>, Error> {
+        let path = request.volume.host_path.as_ref().map(prepare).transpose()?;
+        let read_only = false;
+        Ok(path.map(|path| Ready { path, read_only }))
+    }
+
+    /// Containers bind the host's path directly, so there is nothing to undo.
+    fn tear_down(&self, _pod_dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the path of a pod's or a PersistentVolume's source, after checking its type.
+pub(super) fn prepare(source: &HostPathVolumeSource) -> Result<PathBuf, Error> {
+    host_path(&source.path, source.type_.as_deref().unwrap_or_default())?;
+    Ok(PathBuf::from(&source.path))
+}
+
+/// Checks or makes what a hostPath volume points to. Source: Kubernetes, "Volumes", hostPath types.
+fn host_path(path: &str, kind: &str) -> Result<(), Error> {
+    let wrong = |expected| {
+        Err(Error::HostPathType {
+            path: path.to_owned(),
+            expected,
+        })
+    };
+    let meta = fs::metadata(path).ok();
+    match kind {
+        "" if meta.is_some() => Ok(()),
+        // Container engines make what is to be bound and is missing.
+        "" | "DirectoryOrCreate" if meta.is_none() => fs::create_dir_all(path)
+            .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
+            .map_err(Error::io("create", path)),
+        "FileOrCreate" if meta.is_none() => fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(path)
+            .map(|_| ())
+            .map_err(Error::io("create", path)),
+        "Directory" | "DirectoryOrCreate" if meta.as_ref().is_some_and(|meta| meta.is_dir()) => Ok(()),
+        "Directory" | "DirectoryOrCreate" => wrong("directory"),
+        "File" | "FileOrCreate" if meta.as_ref().is_some_and(|meta| meta.is_file()) => Ok(()),
+        "File" | "FileOrCreate" => wrong("file"),
+        "Socket" if meta.as_ref().is_some_and(|meta| meta.file_type().is_socket()) => Ok(()),
+        "Socket" => wrong("socket file"),
+        "CharDevice"
+            if meta
+                .as_ref()
+                .is_some_and(|meta| meta.file_type().is_char_device()) =>
+        {
+            Ok(())
+        }
+        "CharDevice" => wrong("character device"),
+        "BlockDevice"
+            if meta
+                .as_ref()
+                .is_some_and(|meta| meta.file_type().is_block_device()) =>
+        {
+            Ok(())
+        }
+        "BlockDevice" => wrong("block device"),
+        other => Err(Error::UnknownHostPathType(other.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_paths_are_what_their_type_says() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = |name: &str| dir.path().join(name).to_str().expect("utf-8").to_owned();
+        assert!(host_path(&path("a"), "Directory").is_err());
+        assert!(host_path(&path("a"), "DirectoryOrCreate").is_ok());
+        assert!(host_path(&path("a"), "Directory").is_ok());
+        assert!(host_path(&path("a"), "File").is_err());
+        assert!(host_path(&path("f"), "FileOrCreate").is_ok());
+        assert!(host_path(&path("f"), "File").is_ok());
+        assert!(host_path(&path("none"), "").is_ok());
+    }
+}

@@ -1,0 +1,109 @@
+//! Reads and writes the store's JSON files, and defines its errors.
+
+use std::{
+    fs::File,
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+};
+
+use serde::{Serialize, de::DeserializeOwned};
+use skiff_pod_network::versioned::{self, Unreadable};
+
+/// The format version of all these files, and of the layout that they describe.
+const VERSION: u64 = 1;
+
+/// Why the volume store refused or failed.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    /// A file operation failed.
+    #[error("{action} {path:?}")]
+    Io {
+        /// The operation.
+        action: &'static str,
+        /// Its object.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// Files could not be deleted.
+    #[error(transparent)]
+    Remove(io::Error),
+    /// One of the store's own files is corrupt or newer.
+    #[error("{0}; run the skiff version that wrote it, or restore it")]
+    Format(Unreadable),
+    /// A volume directory lacks its marker file.
+    #[error(
+        "the volume directory {dir:?} is not available; mount its disk, or remove it from {record:?} if it is gone for good"
+    )]
+    Unavailable {
+        /// The directory.
+        dir: PathBuf,
+        /// The file that lists it.
+        record: PathBuf,
+    },
+    /// `--volume-dir` is inside one of the agent's directories.
+    #[error("the volume directory {dir:?} must not be inside {parent:?}, where skiff deletes files")]
+    Nested {
+        /// The directory.
+        dir: PathBuf,
+        /// The agent's directory.
+        parent: PathBuf,
+    },
+    /// `--volume-dir` belongs to another node on this machine.
+    #[error("the volume directory {dir:?} is used by the node with the data directory {owner:?}")]
+    Shared {
+        /// The directory.
+        dir: PathBuf,
+        /// The other agent's data directory.
+        owner: PathBuf,
+    },
+    /// A volume that was created earlier is in none of the directories.
+    #[error(
+        "the data of volume {0} is missing on this node; restore it with `skiff volume import`, or delete the claim"
+    )]
+    Missing(String),
+    /// A pod on this node uses the volume.
+    #[error("volume {0} is in use by a pod; stop the pod or run `skiff down` first")]
+    InUse(String),
+    /// The name is not that of a PersistentVolume.
+    #[error("{0:?} is not a valid volume name")]
+    Name(String),
+}
+
+impl StoreError {
+    /// Returns a function that adds the action and the path to an I/O error.
+    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io {
+            action,
+            path: path.to_owned(),
+            source,
+        }
+    }
+}
+
+/// Reads a file. Returns `None` if it does not exist.
+pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StoreError> {
+    versioned::read(path, VERSION).map_err(StoreError::Format)
+}
+
+/// Replaces a file atomically and durably.
+pub(super) fn write(path: &Path, content: &impl Serialize) -> Result<(), StoreError> {
+    let dir = path.parent().unwrap_or(path);
+    let replace = || {
+        let mut json = serde_json::to_value(content)?;
+        json["version"] = VERSION.into();
+        let mut file = tempfile::NamedTempFile::new_in(dir)?;
+        file.write_all(format!("{json:#}\n").as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        Ok(())
+    };
+    replace().map_err(StoreError::io("write", path))?;
+    sync_dir(dir)
+}
+
+/// Makes the entries of a directory durable.
+pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
+    let synced = File::open(dir).and_then(|dir| dir.sync_all());
+    synced.map_err(StoreError::io("sync", dir))
+}

@@ -1,0 +1,268 @@
+//! The provisioned volumes of a node on disk, shared by the agent and the command line.
+//!
+//! ```text
+//! <volume directory>/<name>/             mode 0700, which keeps other users of the host out
+//!                           volume.json  the claim and the size
+//!                           data/        the files that pods see
+//! ```
+//!
+//! A volume is built as `.new-<name>` and renamed to `.deleted-<name>` before its files are removed, so it exists wholly or not at
+//! all. Paths are made from the name alone, never from a PersistentVolume's `spec`.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    fs::{self, File},
+    io,
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use skiff_sys::tree;
+
+use super::{
+    StoreError,
+    files::{read, sync_dir, write},
+};
+use crate::{
+    Config,
+    pod::cleanup::entries,
+    volume::{
+        holds::Hold,
+        walk::{Entry, walk},
+    },
+};
+
+const INFO: &str = "volume.json";
+pub(super) const DATA: &str = "data";
+const NEW: &str = ".new-";
+const DELETED: &str = ".deleted-";
+
+/// The volumes of a node. All methods block.
+#[derive(Clone, Debug)]
+pub struct Store {
+    pub(super) data_dir: PathBuf,
+    pub(super) run_dir: PathBuf,
+}
+
+/// A copy of a PersistentVolume's facts, for use without a control plane.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Info {
+    /// `namespace/name` of the latest claim; empty if unknown.
+    pub claim: String,
+    /// The capacity as a quantity; empty if unknown.
+    pub capacity: String,
+}
+
+/// A volume on disk.
+#[derive(Clone, Debug)]
+pub struct Volume {
+    /// The name of its PersistentVolume.
+    pub name: String,
+    pub(super) dir: PathBuf,
+}
+
+/// The disk usage of a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Allocated bytes.
+    pub bytes: u64,
+    /// Files and directories.
+    pub inodes: u64,
+}
+
+impl Volume {
+    /// Returns the directory that pods see.
+    pub fn path(&self) -> PathBuf {
+        self.dir.join(DATA)
+    }
+
+    /// Reads the volume's description.
+    ///
+    /// # Errors
+    /// If the file is corrupt or newer.
+    pub fn info(&self) -> Result<Info, StoreError> {
+        read(&self.dir.join(INFO))?.ok_or_else(|| StoreError::Missing(self.name.clone()))
+    }
+
+    /// Replaces the description if it differs.
+    pub(super) fn describe(&self, info: &Info) -> Result<(), StoreError> {
+        if self.info()? == *info {
+            return Ok(());
+        }
+        write(&self.dir.join(INFO), info)
+    }
+
+    /// Adds up the files, counting hard links once.
+    ///
+    /// # Errors
+    /// If the volume cannot be opened. Unreadable files inside it are left out.
+    pub fn usage(&self) -> Result<Usage, StoreError> {
+        let measure = || {
+            let root = Entry::root(&self.path())?;
+            let (mut usage, mut linked) = (Usage::default(), HashSet::new());
+            for Entry { stat, .. } in walk(&root)?.flatten() {
+                if stat.st_nlink == 1 || linked.insert(stat.st_ino) {
+                    usage.bytes += u64::try_from(stat.st_blocks).unwrap_or(0) * 512;
+                    usage.inodes += 1;
+                }
+            }
+            Ok(usage)
+        };
+        measure().map_err(StoreError::io("measure", &self.path()))
+    }
+}
+
+impl Store {
+    /// Names the store of a node, without touching it.
+    pub fn new(config: &Config) -> Self {
+        Self {
+            data_dir: config.data_dir.clone(),
+            run_dir: config.run_dir.clone(),
+        }
+    }
+
+    /// Excludes other threads and processes from creating, deleting, replacing and holding volumes, until the result is dropped.
+    pub(crate) fn lock(&self) -> Result<File, StoreError> {
+        let locked = File::open(&self.data_dir).and_then(|dir| dir.lock().map(|()| dir));
+        locked.map_err(StoreError::io("lock", &self.data_dir))
+    }
+
+    pub(in crate::volume) fn holds(&self, name: &str) -> Vec<Hold> {
+        Hold::all(&self.run_dir, name)
+    }
+
+    /// Whether a pod on this node uses the volume.
+    pub fn is_in_use(&self, name: &str) -> bool {
+        !self.holds(name).is_empty()
+    }
+
+    pub(super) fn check_unused(&self, name: &str) -> Result<(), StoreError> {
+        if self.is_in_use(name) {
+            return Err(StoreError::InUse(name.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Lists the volumes by name. See also [`Store::unavailable`].
+    ///
+    /// # Errors
+    /// If the list of directories cannot be read.
+    pub fn list(&self) -> Result<Vec<Volume>, StoreError> {
+        let mut volumes = BTreeMap::new();
+        for dir in self.dirs()?.iter().flat_map(|dir| entries(dir)) {
+            let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            if check_name(&name).is_ok() && !dir.is_symlink() && dir.join(INFO).exists() {
+                volumes.entry(name.clone()).or_insert(Volume { name, dir });
+            }
+        }
+        Ok(volumes.into_values().collect())
+    }
+
+    /// Finds a volume in any of the directories.
+    ///
+    /// # Errors
+    /// If the name is invalid or the volume is of a newer format.
+    pub fn find(&self, name: &str) -> Result<Option<Volume>, StoreError> {
+        check_name(name)?;
+        for dir in self.dirs()?.iter().map(|dir| dir.join(name)) {
+            if read::<Info>(&dir.join(INFO))?.is_some() {
+                let name = name.to_owned();
+                return Ok(Some(Volume { name, dir }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Fails if a volume that was not found may be on an unmounted disk. `home` is the directory that it was provisioned in.
+    pub(super) fn check_absent(&self, home: &Path) -> Result<(), StoreError> {
+        let dirs = self.dirs()?;
+        let mut candidates = dirs.iter().take(1).chain(dirs.iter().filter(|dir| *dir == home));
+        candidates.try_for_each(|dir| self.check_available(dir))
+    }
+
+    /// Returns a volume, which is created empty in the current directory if it does not exist.
+    pub(super) fn create(&self, name: &str, info: &Info) -> Result<Volume, StoreError> {
+        let _lock = self.lock()?;
+        self.create_locked(name, info, |data| {
+            fs::create_dir(data)?;
+            fs::set_permissions(data, fs::Permissions::from_mode(0o777))
+        })
+    }
+
+    /// Like [`Store::create`] for a caller that holds the lock. `make_data` creates the data directory at the given path.
+    pub(super) fn create_locked(
+        &self,
+        name: &str,
+        info: &Info,
+        make_data: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> Result<Volume, StoreError> {
+        if let Some(volume) = self.find(name)? {
+            return Ok(volume);
+        }
+        let parent = self.current_dir()?;
+        self.check_available(&parent)?;
+        let (new, dir) = (parent.join(format!("{NEW}{name}")), parent.join(name));
+        tree::remove(&new).map_err(StoreError::Remove)?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&new);
+        let created = created.and_then(|()| make_data(&new.join(DATA)));
+        created.map_err(StoreError::io("create", &new))?;
+        write(&new.join(INFO), info)?;
+        fs::rename(&new, &dir).map_err(StoreError::io("create", &dir))?;
+        sync_dir(&parent)?;
+        let name = name.to_owned();
+        Ok(Volume { name, dir })
+    }
+
+    /// Deletes a volume that no pod uses, or finishes an interrupted deletion. For `home` see [`Store::check_absent`].
+    pub(super) fn delete(&self, name: &str, home: &Path) -> Result<(), StoreError> {
+        let lock = self.lock()?;
+        self.check_unused(name)?;
+        match self.find(name)? {
+            Some(volume) => retire(&volume)?,
+            None => self.check_absent(home)?,
+        }
+        drop(lock);
+        for dir in self.dirs()? {
+            for prefix in [NEW, DELETED] {
+                tree::remove(dir.join(format!("{prefix}{name}"))).map_err(StoreError::Remove)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes all volumes, and nothing else in their directories. The process must be in the agent's user namespace, and all pods
+    /// must have stopped.
+    ///
+    /// # Errors
+    /// The first failure. Running it again continues.
+    pub fn purge(&self) -> Result<(), StoreError> {
+        self.list()?.iter().try_for_each(retire)?;
+        for dir in self.dirs()? {
+            for path in entries(&dir) {
+                let name = path.file_name().unwrap_or_default().to_string_lossy();
+                if [NEW, DELETED].iter().any(|prefix| name.starts_with(prefix)) {
+                    tree::remove(&path).map_err(StoreError::Remove)?;
+                }
+            }
+            Self::release_dir(&dir)?;
+        }
+        Ok(())
+    }
+}
+
+/// Renames a volume for deletion.
+fn retire(volume: &Volume) -> Result<(), StoreError> {
+    let deleted = volume.dir.with_file_name(format!("{DELETED}{}", volume.name));
+    tree::remove(&deleted).map_err(StoreError::Remove)?;
+    fs::rename(&volume.dir, &deleted).map_err(StoreError::io("delete", &volume.dir))
+}
+
+/// Accepts the names of provisioned volumes only, so that no other entry of a volume directory is ever touched.
+pub(super) fn check_name(name: &str) -> Result<(), StoreError> {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    match name.strip_prefix("pvc-") {
+        Some(uid) if (1..=64).contains(&uid.len()) && uid.chars().all(is_plain) => Ok(()),
+        _ => Err(StoreError::Name(name.to_owned())),
+    }
+}
