@@ -339,6 +339,7 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "R @ core : pods",
             "R @ policy : poddisruptionbudgets",
             "patch update @ policy : poddisruptionbudgets/status",
+            "patch update @ core : pods/status",
         ],
     ),
     (

@@ -65,6 +65,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("node", "node-controller", |client| node::Controller::new(client, node_settings));
     list.add("eviction", "node-controller", eviction::Controller::new);
     list.add("disruption", "disruption-controller", disruption::Controller::new);
+    list.add("stale-disruption", "disruption-controller", disruption::stale::Controller::new);
     list.add("loadbalancer", "service-controller", |client| loadbalancer::Controller::new(client, config.load_balancer_pool.clone()));
     list.add("podgc", "pod-garbage-collector", podgc::Controller::new);
     list.add("aggregation", "clusterrole-aggregation-controller", aggregation::Controller::new);

@@ -2,6 +2,7 @@
 //! from `status.disruptionsAllowed` and notes the pod in `status.disruptedPods`.
 
 mod plan;
+pub mod stale;
 #[cfg(test)]
 mod tests;
 
