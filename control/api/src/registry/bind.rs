@@ -163,6 +163,7 @@ fn bound(target: &Target<'_>, pod: &Value, binding: &Binding) -> Result<Value, S
         "lastTransitionTime": meta::rfc3339(meta::now()),
     });
     let status = meta::child(&mut pod, "status");
+    status.remove("nominatedNodeName");
     let conditions = status.entry("conditions").or_insert_with(|| json!([]));
     if !conditions.is_array() {
         *conditions = json!([]);
