@@ -31,6 +31,7 @@ mod policy;
 mod probe;
 mod quantity;
 mod relay;
+mod runtime_class;
 mod servers;
 mod services;
 mod stream;

@@ -238,13 +238,15 @@ pub(super) fn status(
         allocatable: Some(resources),
         conditions: Some(conditions),
         node_info: Some(system_info()),
-        runtime_handlers: Some(vec![NodeRuntimeHandler {
-            name: Some(String::new()),
-            features: Some(NodeRuntimeHandlerFeatures {
-                recursive_read_only_mounts: Some(true),
-                ..NodeRuntimeHandlerFeatures::default()
-            }),
-        }]),
+        runtime_handlers: Some(Vec::from(crate::runtime_class::HANDLERS.map(|name| {
+            NodeRuntimeHandler {
+                name: Some(name.to_owned()),
+                features: Some(NodeRuntimeHandlerFeatures {
+                    recursive_read_only_mounts: Some(true),
+                    ..NodeRuntimeHandlerFeatures::default()
+                }),
+            }
+        }))),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: 0 }),
         }),

@@ -22,7 +22,9 @@ use super::{
     users,
     worker::Msg,
 };
-use crate::{agent::Agent, causes::chain, cgroup, container::Places, policy, probe, stream, volume};
+use crate::{
+    agent::Agent, causes::chain, cgroup, container::Places, policy, probe, runtime_class, stream, volume,
+};
 
 /// Makes the sandbox and reports it. `leaving`: nobody wants it any more.
 pub(crate) fn sandbox(
@@ -86,6 +88,9 @@ async fn make(
     leaving: &CancellationToken,
     sender: &mpsc::UnboundedSender<Msg>,
 ) -> Result<(Arc<Handle>, Option<PodAddress>), String> {
+    runtime_class::check(&agent.client, pod)
+        .await
+        .map_err(|error| chain(&error))?;
     let places = Places::of(&agent.config, pod);
     let spec = pod.spec.clone().unwrap_or_default();
     let unenforced = cgroup::unenforced(pod, &agent.cgroups);

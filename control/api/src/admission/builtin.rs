@@ -6,7 +6,7 @@ use skiff_resources::Part;
 use super::{
     account_token,
     attributes::{Attributes, Operation, name_or_prefix},
-    escalation, limits, namespace, node, pod, security, service_account, volumes,
+    escalation, limits, namespace, node, pod, runtime_class, security, service_account, volumes,
 };
 use crate::{status::Status, storage::meta};
 
@@ -27,10 +27,12 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<
         limits::fill(storage, object)?;
         service_account::admit(storage, resource, object)?;
         pod::resolve_priority(storage, resource, object)?;
-        pod::check_runtime_class(resource, object)?;
     }
     if attributes.creates("pods") || attributes.updates("pods") {
         pod::add_default_tolerations(object);
+    }
+    if attributes.creates("pods") {
+        runtime_class::admit(storage, resource, object)?;
     }
     if attributes.creates("nodes") || attributes.updates("nodes") {
         node::fill_key(ctx, resource, object);

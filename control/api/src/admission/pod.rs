@@ -1,4 +1,4 @@
-//! Default tolerations, priority and runtime class (Kubernetes, `DefaultTolerationSeconds`, `Priority` and `RuntimeClass`).
+//! Default tolerations and priority (Kubernetes, `DefaultTolerationSeconds` and `Priority`).
 
 use serde_json::{Value, json};
 use skiff_resources::Resource;
@@ -89,6 +89,15 @@ pub(super) fn resolve_priority(
         );
         return Err(Status::forbidden(resource, name_or_prefix(pod), &why));
     }
+    if policy == "Never"
+        && spec
+            .get("preemptionPolicy")
+            .is_some_and(|given| given == "PreemptLowerPriority")
+    {
+        let why = "the string value of PreemptionPolicy (PreemptLowerPriority) must not be provided in pod spec; priority \
+                   admission controller computed Never from the given PriorityClass name";
+        return Err(Status::forbidden(resource, name_or_prefix(pod), why));
+    }
     spec.insert("priority".into(), json!(value));
     if spec.get("preemptionPolicy").is_none_or(Value::is_null) {
         let policy = if policy.is_null() {
@@ -99,17 +108,6 @@ pub(super) fn resolve_priority(
         spec.insert("preemptionPolicy".into(), policy);
     }
     Ok(())
-}
-
-/// A pod that asks for a sandbox of its own must not run without one. There are no RuntimeClasses, so none is the one it names.
-pub(super) fn check_runtime_class(resource: &Resource, pod: &Value) -> Result<(), Status> {
-    match meta::text(pod, &["spec", "runtimeClassName"]) {
-        "" => Ok(()),
-        class => {
-            let why = format!("pod rejected: RuntimeClass {class:?} not found");
-            Err(Status::forbidden(resource, name_or_prefix(pod), &why))
-        }
-    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod volumes;
 use serde_json::Value;
 
 pub(crate) use scheduling::node_selector;
+pub(crate) use scheduling::toleration;
 pub(crate) use spec::spec;
 pub(crate) use volumes::{host_path, nfs};
 

@@ -44,7 +44,8 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     }
 }
 
-fn toleration(errors: &mut Errors, path: &Path<'_>, toleration: &Value) {
+/// Checks one toleration.
+pub(crate) fn toleration(errors: &mut Errors, path: &Path<'_>, toleration: &Value) {
     let (key, operator) = (text(toleration, "key"), text(toleration, "operator"));
     let (value, effect) = (text(toleration, "value"), text(toleration, "effect"));
     if key.is_empty() {
