@@ -115,11 +115,14 @@ impl Controller {
     }
 
     async fn delete(&self, pod: &Arc<Pod>, reason: Reason) -> Result<(), Error> {
-        if reason == Reason::NodeGone && !pods::is_terminal(pod) {
+        // No node will report a terminal phase, and a Job keeps its finalizer on the pod until there is one.
+        if !pods::is_terminal(pod) {
             let mut new = (**pod).clone();
             new.status.get_or_insert_default().phase = Some("Failed".into());
-            let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
-            pods::set_disruption_target(&mut new, reason, message, self.client.time());
+            if reason == Reason::NodeGone {
+                let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
+                pods::set_disruption_target(&mut new, reason, message, self.client.time());
+            }
             match self.client.patch(&**pod, &new, "status").await {
                 Err(error) if !error.is_not_found() => return Err(error),
                 _ => {}
