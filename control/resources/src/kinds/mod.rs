@@ -2,13 +2,13 @@
 
 pub(crate) mod config_map;
 pub(crate) mod controller_revision;
-pub(crate) mod cron_job;
+pub mod cron_job;
 pub(crate) mod daemon_set;
 pub(crate) mod deployment;
 pub(crate) mod endpoint_slice;
 pub(crate) mod endpoints;
 pub mod event;
-pub(crate) mod job;
+pub mod job;
 pub(crate) mod lease;
 pub(crate) mod limit_range;
 pub(crate) mod namespace;

@@ -46,6 +46,11 @@ impl Errors {
         self.push("FieldValueInvalid", path, &title, detail);
     }
 
+    /// Like [`invalid`](Self::invalid), for a value that is too large to show.
+    pub fn invalid_without_value(&mut self, path: &Path<'_>, detail: &str) {
+        self.push("FieldValueInvalid", path, "Invalid value", detail);
+    }
+
     /// An [`invalid`](Self::invalid) for each message.
     pub fn invalid_each(&mut self, path: &Path<'_>, value: &str, messages: Vec<String>) {
         for message in messages {
