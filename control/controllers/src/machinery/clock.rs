@@ -1,5 +1,7 @@
 //! Wall-clock time that tests can steer.
 
+use std::time::Duration;
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use tokio::time::Instant;
@@ -38,4 +40,12 @@ impl Clock {
 /// `now` as Kubernetes writes times: whole seconds.
 pub fn seconds(now: Timestamp) -> Time {
     Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
+}
+
+/// The time left until `seconds` after `since`, or `None` once that is reached. At most a day, so that any value of a user's makes
+/// a valid timer.
+pub fn remaining(since: Timestamp, seconds: i64, now: Timestamp) -> Option<Duration> {
+    let left = SignedDuration::from_secs(seconds).saturating_sub(now.duration_since(since));
+    left.is_positive()
+        .then(|| left.min(SignedDuration::from_hours(24)).unsigned_abs())
 }

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 pub use caches::{Cached, Caches, NODE_LEASES};
 pub use client::{Client, Error};
-pub use clock::{Clock, seconds};
+pub use clock::{Clock, remaining, seconds};
 pub use controller::{Controller, supervise};
 pub use events::{EventType, Recorder};
 pub use meta::Meta;

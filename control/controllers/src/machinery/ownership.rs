@@ -16,6 +16,8 @@ pub struct Claims<T> {
     pub adopt: Vec<Arc<T>>,
     /// Owned, no longer matching.
     pub release: Vec<Arc<T>>,
+    /// A finalizer that objects get in the write that adopts them.
+    pub finalizer: Option<&'static str>,
 }
 
 /// Sorts `candidates` (owned objects and orphans of the namespace).
@@ -24,6 +26,7 @@ pub fn claims<O: Object, T: Object>(owner: &O, wanted: &LabelSelector, candidate
         keep: Vec::new(),
         adopt: Vec::new(),
         release: Vec::new(),
+        finalizer: None,
     };
     for object in candidates {
         let matching = selector::matches(wanted, object.labels());
@@ -72,6 +75,12 @@ impl Client {
                 .owner_references
                 .get_or_insert_default()
                 .push(owner.controller_reference());
+            if let Some(finalizer) = claims.finalizer {
+                let finalizers = new.metadata_mut().finalizers.get_or_insert_default();
+                if !finalizers.iter().any(|f| f == finalizer) {
+                    finalizers.push(finalizer.into());
+                }
+            }
             match self.patch(&*object, &new, "").await {
                 Ok(Some(adopted)) => owned.push(adopted),
                 Ok(None) => owned.push(object),

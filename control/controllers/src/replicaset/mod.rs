@@ -1,7 +1,7 @@
 //! ReplicaSet: as many pods as it wants, made from its template.
 
 mod plan;
-mod rank;
+pub mod rank;
 #[cfg(test)]
 mod tests;
 
