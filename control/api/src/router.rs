@@ -85,11 +85,15 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
                 headers,
             ))
         }
-        _ if path.starts_with("/openapi/") => app.openapi().answer(&path, headers, &call.query),
         _ if health::is_health(&path) => Ok(health::answer(app, &path, &call.query, headers)),
-        _ => match app.discovery().answer(&path, headers, &call.query)? {
-            Some(response) => Ok(response),
-            None => Err(Status::no_such_path()),
-        },
+        _ => {
+            app.registry.refresh_catalog().await;
+            if path.starts_with("/openapi/") {
+                return app.openapi().answer(&path, headers, &call.query);
+            }
+            app.discovery()
+                .answer(&path, headers, &call.query)?
+                .ok_or_else(Status::no_such_path)
+        }
     }
 }

@@ -121,8 +121,9 @@ impl Server {
                 if let Err(error) = background.rebuild_policy() {
                     tracing::error!(%error, "the policy can't be built");
                 }
+                background.load_definitions();
                 is_ready.send_replace(true);
-                background.follow_policy().await;
+                tokio::join!(background.follow_policy(), background.follow_definitions());
             };
             ending.run_until_cancelled(work).await;
         });

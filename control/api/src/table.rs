@@ -154,7 +154,7 @@ impl View {
             }
         }
         match self.shape {
-            Shape::Object => Ok(list.to_bytes(&api_version_of(resource), &resource.kind)),
+            Shape::Object => Ok(list.to_bytes(&api_version_of(resource), &resource.list_kind)),
             Shape::Metadata { beta } => {
                 let items: Vec<String> = list.items.iter().map(|i| partial(&i.bytes, beta)).collect();
                 Ok(Bytes::from(format!(

@@ -8,6 +8,7 @@
 //! [`Strategy::validate_update`] → store. An answer goes through [`Strategy::from_storage`].
 
 pub mod age;
+pub mod custom;
 pub mod kinds;
 pub mod limits;
 pub mod local_volume;
@@ -154,18 +155,18 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// What `/scale` reads and writes: JSON pointers of replicas in spec and status and of the selector.
-    fn scale(&self) -> Option<ScalePaths> {
+    fn scale(&self) -> Option<ScalePaths<'_>> {
         None
     }
 }
 
 /// Where a scalable kind keeps its numbers, as JSON pointers.
 #[derive(Clone, Copy, Debug)]
-pub struct ScalePaths {
+pub struct ScalePaths<'a> {
     /// Desired replicas.
-    pub spec_replicas: &'static str,
+    pub spec_replicas: &'a str,
     /// Observed replicas.
-    pub status_replicas: &'static str,
+    pub status_replicas: &'a str,
     /// Label selector (a LabelSelector object, printed as a string in Scale.status.selector).
-    pub selector: &'static str,
+    pub selector: &'a str,
 }

@@ -4,7 +4,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use skiff_schema::Schema;
 
-use crate::Strategy;
+use crate::{Strategy, custom::Custom};
 
 /// One served kind in one version. It owns everything that it describes, so that kinds can come and go at run time.
 #[derive(Clone)]
@@ -13,8 +13,10 @@ pub struct Resource {
     pub group: Cow<'static, str>,
     /// Version, e.g. `v1`.
     pub version: Cow<'static, str>,
-    /// Kind, e.g. `Deployment`; the list kind is this with `List`.
+    /// Kind, e.g. `Deployment`.
     pub kind: Cow<'static, str>,
+    /// Kind of a list of them.
+    pub list_kind: Cow<'static, str>,
     /// Plural name in paths.
     pub plural: Cow<'static, str>,
     /// Singular name.
@@ -37,6 +39,8 @@ pub struct Resource {
     pub schema: Schema,
     /// Behaviour.
     pub strategy: Arc<dyn Strategy>,
+    /// `None` for a built-in resource.
+    pub custom: Option<Custom>,
 }
 
 impl Resource {

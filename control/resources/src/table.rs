@@ -9,7 +9,7 @@ use skiff_schema::Schema;
 
 use crate::{Resource, Rules, Strategy, Subresource, kinds};
 
-const ALL: &[&str] = &[
+pub(crate) const ALL: &[&str] = &[
     "create",
     "delete",
     "deletecollection",
@@ -34,8 +34,8 @@ const RBAC: (&str, &str) = ("rbac.authorization.k8s.io", "v1");
 const AUTHENTICATION: (&str, &str) = ("authentication.k8s.io", "v1");
 const AUTHORIZATION: (&str, &str) = ("authorization.k8s.io", "v1");
 
-const STATUS: Subresource = own("status", CHANGE);
-const SCALE: Subresource = sub("scale", ("autoscaling", "v1", "Scale"), CHANGE);
+pub(crate) const STATUS: Subresource = own("status", CHANGE);
+pub(crate) const SCALE: Subresource = sub("scale", ("autoscaling", "v1", "Scale"), CHANGE);
 
 const fn sub(
     name: &'static str,
@@ -80,6 +80,7 @@ fn row(
         group: Cow::Borrowed(group),
         version: Cow::Borrowed(version),
         kind: Cow::Borrowed(kind),
+        list_kind: format!("{kind}List").into(),
         plural: Cow::Borrowed(plural),
         singular: kind.to_lowercase().into(),
         short_names: Vec::new(),
@@ -91,6 +92,7 @@ fn row(
         rules: Rules::default(),
         schema: Schema::built_in(format!("{group}/{version}").trim_start_matches('/'), kind),
         strategy: Arc::new(strategy),
+        custom: None,
     }
 }
 
@@ -105,8 +107,12 @@ impl Resource {
         self
     }
 
-    fn all(mut self) -> Self {
-        self.categories.push("all".to_owned());
+    fn all(self) -> Self {
+        self.category("all")
+    }
+
+    fn category(mut self, name: &str) -> Self {
+        self.categories.push(name.to_owned());
         self
     }
 
@@ -254,14 +260,17 @@ fn rows() -> Vec<Resource> {
             .short(&["svc"])
             .all()
             .subs(const { &[core("proxy", "ServiceProxyOptions", PROXY), STATUS] }),
-        // kubectl asks for them when it meets a kind that it does not know, to say so.
-        unmanaged(
+        row(
             ("apiextensions.k8s.io", "v1"),
             "CustomResourceDefinition",
             "customresourcedefinitions",
+            kinds::custom_resource_definition::CustomResourceDefinition,
         )
+        .update_needs_version()
         .cluster()
-        .short(&["crd", "crds"]),
+        .short(&["crd", "crds"])
+        .category("api-extensions")
+        .subs(&[STATUS]),
         row(
             APPS,
             "ControllerRevision",

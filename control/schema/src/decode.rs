@@ -12,7 +12,7 @@ use crate::literal::{Literal, check_key};
 use crate::{PatchError, StrictError, Type};
 
 /// Kubernetes stops collecting here.
-const MAX_STRICT_ERRORS: usize = 100;
+pub(crate) const MAX_STRICT_ERRORS: usize = 100;
 
 /// Parses JSON into a value, reporting duplicate keys, and drops and reports fields the type does not know
 /// (`fieldValidation`: Strict refuses on any, Warn turns them into `Warning` headers, Ignore forgets them).

@@ -20,6 +20,7 @@ pub(super) fn check(
     old: Option<&Value>,
 ) -> Result<(), Status> {
     if resource.group != GROUP
+        || resource.custom.is_some()
         || ctx.user.is_in("system:masters")
         || old.is_some_and(|old| only_ends(new, old))
     {

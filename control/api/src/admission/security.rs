@@ -15,6 +15,9 @@ pub(super) fn check(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Status> {
+    if resource.custom.is_some() {
+        return Ok(Vec::new());
+    }
     if resource.is("", "namespaces") {
         return check_namespace(storage, resource, new, old);
     }

@@ -120,7 +120,7 @@ pub struct Written {
 
 impl Written {
     /// The result of a write that has stored `object`.
-    pub(super) fn stored(
+    pub(super) async fn stored(
         storage: &Storage,
         resource: &Resource,
         entry: Option<Entry>,
@@ -133,6 +133,16 @@ impl Written {
         // The entry of a removal may hold the bytes that were stored before.
         if !is_to_be_removed(resource, &object) {
             codec.trust(&entry);
+        }
+        if resource.custom.is_some() {
+            let entry = storage.presented(resource, entry).await?;
+            let value = storage.parse(&entry)?;
+            return Ok(Self {
+                bytes: entry.value,
+                value,
+                created,
+                warnings,
+            });
         }
         let bytes = codec.bytes(resource, &entry, entry.mod_revision)?;
         // Somebody will fill in its status soon, and what has been changed once is often changed again.

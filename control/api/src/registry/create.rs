@@ -1,5 +1,7 @@
 //! Create: from a client's object to a transaction.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Resource, names};
@@ -88,9 +90,15 @@ impl Registry {
     ) -> Result<Option<Written>, Status> {
         let resource = attributes.resource;
         let object_key = key(resource, meta::namespace(object), meta::name(object));
+        let converted = match self.in_storage_version(resource, object).await? {
+            Cow::Owned(converted) => Some(converted),
+            Cow::Borrowed(_) => None,
+        };
         let mut retries = RETRIES;
         loop {
-            let planned = self.retry_if_stale(|| self.plan_create(attributes, &object_key, object));
+            let planned = self.retry_if_stale(|| {
+                self.plan_create(attributes, &object_key, converted.as_ref().unwrap_or(object))
+            });
             let (txn, allocated) = planned.await?;
             if attributes.ctx.dry_run {
                 return Ok(Some(Written::dry(
@@ -104,7 +112,9 @@ impl Registry {
                 Ok(committed) => {
                     let entry = committed.entries.into_iter().next().flatten();
                     let stored = allocated.unwrap_or_else(|| object.take());
-                    return Written::stored(self, resource, entry, stored, true, warnings).map(Some);
+                    return Written::stored(self, resource, entry, stored, true, warnings)
+                        .await
+                        .map(Some);
                 }
                 Err(skiff_store::Error::Conflict { key, .. }) if key == object_key => return Ok(None),
                 // The namespace changed, or an address was taken in between.
@@ -139,6 +149,7 @@ impl Registry {
             ops: vec![Op::Put(object_key.clone(), value)],
         };
         txn.compare.extend(guard);
+        txn.compare.extend(self.definition_guard(resource)?);
         allocation.into_txn(&mut txn);
         Ok((txn, allocated))
     }

@@ -143,7 +143,12 @@ impl Registry {
             }
         };
         let bytes = match committed.entries.into_iter().next().flatten() {
-            Some(entry) => self.codec().bytes(resource, &entry, committed.revision).ok(),
+            Some(entry) => {
+                let entry = self.presented(resource, entry).await;
+                entry
+                    .and_then(|entry| self.codec().bytes(resource, &entry, committed.revision))
+                    .ok()
+            }
             None => None,
         };
         let bytes = bytes.unwrap_or_else(|| wire(resource, change.new));
@@ -170,7 +175,14 @@ impl Registry {
             return Ok(Plan::Write(txn, Change { old, new, gone }));
         };
         options.preconditions.check(target, &old, entry.mod_revision)?;
-        admission::validate(&Attributes::delete(self, ctx, resource, &old), &old).await?;
+        // A custom object is marked in the version in which it is stored, and shown in that of the request.
+        let entry = self.presented(resource, entry).await?;
+        let shown = if resource.custom.is_some() {
+            self.parse(&entry)?
+        } else {
+            old.clone()
+        };
+        admission::validate(&Attributes::delete(self, ctx, resource, &shown), &shown).await?;
         let mut new = (*old).clone();
         mark(resource, &mut new, options);
         let gone = is_to_be_removed(resource, &new);
@@ -180,7 +192,7 @@ impl Registry {
             return Ok(Plan::Nothing(Deleted { bytes, gone }));
         }
         if ctx.dry_run {
-            let bytes = wire(resource, (*old).clone());
+            let bytes = wire(resource, (*shown).clone());
             return Ok(Plan::Nothing(answer(resource, &old, bytes, gone)));
         }
         let mut txn = Txn {
@@ -230,7 +242,7 @@ impl Registry {
             futures::future::try_join_all(deletes).await?;
         }
         Ok((
-            page.to_bytes(&super::api_version_of(resource), &resource.kind),
+            page.to_bytes(&super::api_version_of(resource), &resource.list_kind),
             warning,
         ))
     }

@@ -26,7 +26,7 @@ pub(super) fn track(
     new: &mut Value,
 ) -> Result<(), Status> {
     let api_version = meta::text(new, &["apiVersion"]).to_owned();
-    let Some(ty) = resource.schema.ty() else {
+    let Some(ty) = resource.schema.layout() else {
         return Ok(());
     };
     let time = match old {

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Part};
-use skiff_schema::{Type, Writer};
+use skiff_schema::{Layout, Writer};
 
 use super::{
     Preconditions, Registry, RequestContext, Target, Written, api_version_of, identity::to_storage,
@@ -29,6 +29,10 @@ pub enum PatchFormat {
 /// The media types of patches, as a 415 lists them.
 const ACCEPTED: &str = "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml, \
                         application/strategic-merge-patch+json";
+
+/// The same for a custom resource, which has no patch strategies.
+const ACCEPTED_BY_CUSTOM: &str =
+    "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
 
 impl PatchFormat {
     /// From the media type of the body.
@@ -74,7 +78,7 @@ fn from_storage<'a>(target: &Target<'_>, object: &'a Value) -> Cow<'a, Value> {
 /// 422 for a value of the wrong type.
 pub(super) fn check_fields(
     ctx: &RequestContext,
-    ty: Option<Type>,
+    ty: Option<Layout<'_>>,
     object: &mut Value,
 ) -> Result<Vec<String>, Status> {
     let Some(ty) = ty else {
@@ -89,7 +93,7 @@ pub(super) fn check_fields(
         };
         Status::invalid_kind("", "", "", &[error])
     };
-    let problems = skiff_schema::prune(object, ty).map_err(|error| invalid(&error.to_string()))?;
+    let problems = ty.prune(object).map_err(|error| invalid(&error.to_string()))?;
     let problems: Vec<String> = problems.into_iter().map(|p| p.0).collect();
     body::strict(problems, ctx.field_validation, &invalid)
 }
@@ -158,13 +162,13 @@ impl Registry {
                             skiff_schema::strategic_merge_patch(&old, &parsed, ty).map_err(failed)?
                         }
                         (PatchFormat::Strategic, None) => {
-                            return Err(Status::unsupported_media_type(ACCEPTED));
+                            return Err(Status::unsupported_media_type(ACCEPTED_BY_CUSTOM));
                         }
                         (PatchFormat::Merge | PatchFormat::Apply, _) => {
                             skiff_schema::merge_patch(&old, &parsed)
                         }
                     };
-                    let check = |new: &mut Value| check_fields(ctx, ty, new);
+                    let check = |new: &mut Value| check_fields(ctx, resource.schema.layout(), new);
                     warnings = without_unchanged(&old, &mut new, check)?;
                     to_storage(resource, &mut new)?;
                     Ok(new)
@@ -228,10 +232,10 @@ impl Registry {
     fn declared(&self, target: &Target<'_>, applied: &mut Value) -> Result<(), Status> {
         let resource = target.resource;
         let api_version = api_version_of(resource);
-        let Some(ty) = resource.schema.ty() else {
+        let Some(ty) = resource.schema.layout() else {
             return Ok(());
         };
-        let problems = skiff_schema::prune(applied, ty).map_err(Status::patch)?;
+        let problems = ty.prune(applied).map_err(Status::patch)?;
         let unknown: Vec<String> = problems
             .iter()
             .filter_map(|problem| problem.0.strip_prefix("unknown field \"")?.strip_suffix('"'))
@@ -273,7 +277,7 @@ impl Registry {
             return Err(Status::invalid_kind("meta.k8s.io", "PatchOptions", "", &[error]));
         }
         let api_version = api_version_of(resource);
-        let Some(ty) = resource.schema.ty() else {
+        let Some(ty) = resource.schema.layout() else {
             return Err(Status::unsupported_media_type(ACCEPTED));
         };
         let metadata = &applied["metadata"];

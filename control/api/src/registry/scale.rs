@@ -38,11 +38,18 @@ pub(crate) fn of(object: &Value, paths: &ScalePaths) -> Value {
     {
         scale["status"]["selector"] = json!(selector.to_string());
     }
+    // A custom resource keeps its selector as a string, and may have neither a selector nor a namespace.
+    match object.pointer(paths.selector) {
+        _ if paths.selector.is_empty() => drop(meta::child(&mut scale, "status").remove("selector")),
+        Some(Value::String(selector)) => scale["status"]["selector"] = json!(selector),
+        _ => {}
+    }
+    meta::omit_empty(meta::metadata(&mut scale));
     scale
 }
 
 impl Registry {
-    fn scale_paths(target: &Target<'_>) -> Result<ScalePaths, Status> {
+    fn scale_paths<'a>(target: &Target<'a>) -> Result<ScalePaths<'a>, Status> {
         target.resource.strategy.scale().ok_or_else(Status::no_such_path)
     }
 
@@ -88,7 +95,11 @@ impl Registry {
                 // Scale has no lists: the strategic patch means the same as the merge patch.
                 _ => skiff_schema::merge_patch(scale, &parsed),
             };
-            check_fields(ctx, skiff_schema::lookup("autoscaling/v1", "Scale"), &mut new)?;
+            check_fields(
+                ctx,
+                skiff_schema::lookup("autoscaling/v1", "Scale").map(Into::into),
+                &mut new,
+            )?;
             Ok(new)
         })
         .await

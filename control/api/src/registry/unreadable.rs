@@ -17,7 +17,8 @@ impl Registry {
         entry: &Entry,
     ) -> Result<(Txn, Value), Status> {
         let resource = target.resource;
-        let mut object = placeholder(entry).ok_or_else(|| Status::not_found(resource, target.name))?;
+        let mut object =
+            placeholder(resource, entry).ok_or_else(|| Status::not_found(resource, target.name))?;
         options.preconditions.check(target, &object, entry.mod_revision)?;
         admission::check_unreadable_delete(ctx, resource, &object)?;
         if options.propagation == Some(Propagation::Orphan) {

@@ -119,7 +119,7 @@ impl Registry {
                 Some(Outcome::Nothing(written)) => return Ok(written),
                 Some(Outcome::Written(committed, (new, warnings))) => {
                     let entry = committed.entries.into_iter().next().flatten();
-                    return Written::stored(self, target.resource, entry, new, false, warnings);
+                    return Written::stored(self, target.resource, entry, new, false, warnings).await;
                 }
             }
         }
@@ -134,7 +134,12 @@ impl Registry {
     ) -> Result<Plan<Written, (Value, Vec<String>)>, Status> {
         let (entry, resource) = (entry?, update.target.resource);
         let stored = self.parse(&entry)?;
-        let old = canonical::of(&stored);
+        let entry = self.presented(resource, entry).await?;
+        let old = if resource.custom.is_some() {
+            self.parse(&entry)?
+        } else {
+            canonical::of(&stored)
+        };
         update
             .preconditions
             .check(update.target, &old, entry.mod_revision)?;
@@ -147,7 +152,14 @@ impl Registry {
             Ok(allocation)
         };
         let mut allocation = self.retry_if_stale(allocate).await?;
-        if is_same(&old, &new) {
+        let is_custom = resource.custom.is_some();
+        let is_unchanged = !is_custom && is_same(&old, &new);
+        if !is_custom {
+            canonical::keep_stored_template(&stored, &old, &mut new);
+        }
+        // Compared as stored: writing a custom object back unchanged moves it to the storage version and saves its defaults.
+        let to_store = self.in_storage_version(resource, &new).await?;
+        if is_unchanged || (is_custom && is_same(&stored, &to_store)) {
             return Ok(Plan::Nothing(Written {
                 bytes: self.codec().bytes(resource, &entry, entry.mod_revision)?,
                 value: old,
@@ -155,8 +167,7 @@ impl Registry {
                 warnings,
             }));
         }
-        canonical::keep_stored_template(&stored, &old, &mut new);
-        let value = self.codec().encode(resource, &entry.key, &new)?;
+        let value = self.codec().encode(resource, &entry.key, &to_store)?;
         if update.ctx.dry_run {
             return Ok(Plan::Nothing(Written::dry(resource, &new, false, warnings)));
         }

@@ -7,7 +7,7 @@ use http::{HeaderMap, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde_json::Value;
-use skiff_schema::{Literal, PatchError, Type};
+use skiff_schema::{Layout, Literal, PatchError};
 
 use super::{protobuf, query::FieldValidation};
 use crate::status::Status;
@@ -120,7 +120,7 @@ impl Syntax {
 pub fn parse(
     bytes: &[u8],
     syntax: Syntax,
-    ty: Option<Type>,
+    layout: Option<Layout<'_>>,
     api_version: &str,
     kind: &str,
     validation: FieldValidation,
@@ -133,7 +133,12 @@ pub fn parse(
     };
     let text = |error: PatchError| cannot(&error.to_string());
     let (value, problems) = match syntax {
-        Syntax::Json => skiff_schema::decode(bytes, ty).map_err(text)?,
+        Syntax::Json => layout
+            .map_or_else(
+                || skiff_schema::decode(bytes, None),
+                |layout| layout.decode(bytes),
+            )
+            .map_err(text)?,
         Syntax::Yaml | Syntax::Protobuf => {
             let mut value = match syntax {
                 Syntax::Protobuf => {
@@ -141,8 +146,8 @@ pub fn parse(
                 }
                 _ => yaml(bytes)?,
             };
-            let problems = match ty {
-                Some(ty) => skiff_schema::prune(&mut value, ty).map_err(text)?,
+            let problems = match layout {
+                Some(layout) => layout.prune(&mut value).map_err(text)?,
                 None => Vec::new(),
             };
             (value, problems)

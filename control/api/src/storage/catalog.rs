@@ -10,13 +10,17 @@ use tokio::sync::watch;
 pub struct Catalog {
     generation: u64,
     resources: Vec<Arc<Resource>>,
+    /// With the storage versions that are not served.
+    custom: Vec<Arc<Resource>>,
     by_plural: HashMap<String, Vec<Arc<Resource>>>,
 }
 
 impl Catalog {
     fn new(generation: u64, custom: Vec<Arc<Resource>>) -> Self {
         let mut resources = skiff_resources::table().to_vec();
-        resources.extend(custom);
+        let is_served =
+            |resource: &&Arc<Resource>| resource.custom.as_ref().is_none_or(|custom| custom.served);
+        resources.extend(custom.iter().filter(is_served).cloned());
         let mut by_plural: HashMap<String, Vec<_>> = HashMap::new();
         for resource in &resources {
             by_plural
@@ -27,6 +31,7 @@ impl Catalog {
         Self {
             generation,
             resources,
+            custom,
             by_plural,
         }
     }
@@ -39,6 +44,19 @@ impl Catalog {
     /// Every resource, in discovery order.
     pub fn resources(&self) -> &[Arc<Resource>] {
         &self.resources
+    }
+
+    /// One resource for each stored kind, in its storage version, which may not be served.
+    pub fn stored(&self) -> impl Iterator<Item = &Arc<Resource>> {
+        let built_in = skiff_resources::table().iter();
+        let built_in = built_in.filter(|row| {
+            row.verbs.contains(&"delete") && row.storage_group == row.group && row.strategy.is_storage_form()
+        });
+        built_in.chain(
+            self.custom
+                .iter()
+                .filter(|row| row.custom.as_ref().is_some_and(|custom| custom.storage)),
+        )
     }
 
     /// The resource with this group, version and plural. A built-in one hides a custom one.
@@ -74,9 +92,18 @@ impl Published {
     }
 
     pub(super) fn replace_custom(&self, custom: Vec<Arc<Resource>>) {
-        self.changes.send_modify(|catalog| {
+        self.changes.send_if_modified(|catalog| {
+            if catalog
+                .custom
+                .iter()
+                .map(Arc::as_ptr)
+                .eq(custom.iter().map(Arc::as_ptr))
+            {
+                return false;
+            }
             *catalog = Arc::new(Catalog::new(catalog.generation + 1, custom));
             self.current.store(catalog.clone());
+            true
         });
     }
 }

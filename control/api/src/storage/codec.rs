@@ -146,7 +146,10 @@ impl Codec {
         }
         let plain = self.plain(entry, revision)?;
         let value = Arc::new(parse_stored(&plain)?);
-        self.parsed.put(entry.key.clone(), revision, &value, plain.len());
+        // The entry of a custom object differs with the version in which it is read.
+        if Location::of(&entry.key).is_some_and(|at| at.built_in().is_some()) {
+            self.parsed.put(entry.key.clone(), revision, &value, plain.len());
+        }
         Ok(value)
     }
 
@@ -179,7 +182,10 @@ fn splice(json: &[u8], at: usize, revision: Revision) -> Option<Bytes> {
 
 /// Checks that JSON is an object of the kind that is stored under `key`, and that every client can read it. Returns why not.
 fn verify(key: &[u8], json: &[u8]) -> Result<(), String> {
-    let resource = Location::of(key).ok_or("its key names no resource")?.resource;
+    let at = Location::of(key).ok_or("its key names no resource")?;
+    let Some(resource) = at.built_in() else {
+        return verify_custom(at.group, json);
+    };
     let (api_version, kind) = (api_version_of(resource), &resource.kind);
     let head = [
         "{\"apiVersion\":\"",
@@ -198,6 +204,30 @@ fn verify(key: &[u8], json: &[u8]) -> Result<(), String> {
         ));
     }
     skiff_schema::verify(json, resource.schema.ty()).map_err(|error| error.to_string())
+}
+
+/// A custom object may be in any version of its group, and only its metadata has fixed types.
+fn verify_custom(group: &str, json: &[u8]) -> Result<(), String> {
+    let rest = json
+        .strip_prefix(b"{\"apiVersion\":\"")
+        .and_then(|rest| rest.strip_prefix(group.as_bytes()));
+    if !rest.is_some_and(|rest| rest.starts_with(b"/")) {
+        return Err(format!("it is not an object of the group {group}"));
+    }
+    skiff_schema::verify(json, Some(skiff_schema::Type::metadata_only())).map_err(|error| error.to_string())
+}
+
+/// The JSON of an object in the layout of the store, with its resourceVersion.
+pub(super) fn serialize(object: &Value) -> Bytes {
+    let (bytes, at) = layout(object);
+    let (before, after) = bytes.split_at(at as usize);
+    [
+        before,
+        meta::text(object, &["metadata", "resourceVersion"]).as_bytes(),
+        after,
+    ]
+    .concat()
+    .into()
 }
 
 fn parse_stored(bytes: &[u8]) -> Result<Value, Status> {

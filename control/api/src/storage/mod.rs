@@ -6,6 +6,7 @@
 pub(crate) mod authz;
 mod catalog;
 mod codec;
+mod custom;
 mod file_key;
 mod follow;
 mod key;
@@ -16,7 +17,7 @@ mod seal;
 pub(crate) mod unreadable;
 mod verified;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
 use skiff_auth::token::{TokenError, Tokens};
@@ -28,6 +29,8 @@ use authz::Authorizer;
 pub use catalog::Catalog;
 use catalog::Published;
 pub(crate) use codec::{Codec, is_secret, wire};
+pub(crate) use custom::Converter;
+use custom::Definitions;
 pub use file_key::{FORMER_SECRETS_KEYS, KeyError};
 pub use follow::{Change, Follower};
 pub use key::Target;
@@ -50,6 +53,8 @@ struct Inner {
     tokens: Tokens,
     metrics: Metrics,
     catalog: Published,
+    definitions: Definitions,
+    converter: OnceLock<Arc<dyn Converter>>,
     authorizer: Authorizer,
 }
 
@@ -61,6 +66,8 @@ impl Storage {
             tokens,
             metrics: Metrics::default(),
             catalog: Published::default(),
+            definitions: Definitions::default(),
+            converter: OnceLock::new(),
             authorizer: Authorizer::default(),
         };
         Self {
@@ -78,9 +85,17 @@ impl Storage {
         self.inner.catalog.subscribe()
     }
 
-    /// Serves these resources beside the built-in ones, in place of those of the previous call.
-    pub fn set_custom_resources(&self, resources: Vec<Arc<Resource>>) {
-        self.inner.catalog.replace_custom(resources);
+    /// Resolves when `resource` has left the catalog, or been replaced by another version of its definition.
+    pub(crate) fn retired(&self, resource: Arc<Resource>) -> impl Future<Output = ()> + use<> {
+        let mut catalog = self.watch_catalog();
+        async move {
+            let is_retired = |catalog: &Arc<Catalog>| {
+                let current = catalog.find(&resource.group, &resource.version, &resource.plural);
+                current.is_none_or(|current| !Arc::ptr_eq(current, &resource))
+            };
+            // An error means that the server is gone.
+            let _ = catalog.wait_for(is_retired).await;
+        }
     }
 
     /// A built-in resource. The [`catalog`](Self::catalog) has the custom ones too.

@@ -80,6 +80,7 @@ impl Storage {
             .store()
             .get(&target.key())
             .ok_or_else(|| Status::not_found(target.resource, target.name))?;
+        let entry = self.presented(target.resource, entry).await?;
         let bytes = match self.codec().bytes(target.resource, &entry, entry.mod_revision) {
             Err(_) if unreadable::is_readable_alone(target.resource, &entry) => entry.value.clone(),
             read => read?,
@@ -97,13 +98,13 @@ impl Storage {
             .store()
             .get(&target.key())
             .ok_or_else(|| Status::not_found(target.resource, target.name))?;
-        self.parse(&entry)
+        self.parse(&self.presented(target.resource, entry).await?)
     }
 
     /// Every object of a resource in a namespace (empty: everywhere), parsed. The read is linearizable.
     ///
     /// An unreadable object is represented by a placeholder with its type and name, so that callers do not take it for absent
-    /// and can delete it.
+    /// and can delete it. Custom objects come as they are stored, so that a broken conversion webhook cannot stall the caller.
     ///
     /// # Errors
     /// 503 without a quorum.
@@ -116,7 +117,7 @@ impl Storage {
         let read = |entry| {
             self.parse(entry)
                 .ok()
-                .or_else(|| unreadable::placeholder(entry).map(Arc::new))
+                .or_else(|| unreadable::placeholder(resource, entry).map(Arc::new))
         };
         Ok(page.entries.iter().filter_map(read).collect())
     }
@@ -182,10 +183,13 @@ impl Storage {
                 (limit, true) => limit,
                 (limit, false) => (limit - items.len()).max(500),
             };
-            let page = self
+            let mut page = self
                 .store()
                 .range(&range)
                 .map_err(|error| expired_page(error, &range, &prefix, options))?;
+            if resource.custom.is_some() {
+                self.present(resource, page.entries.iter_mut().collect()).await?;
+            }
             let revision = page.revision;
             let more = page.remaining;
             let total = page.entries.len();
@@ -350,7 +354,7 @@ impl List {
 
     fn head(&self, api_version: &str, kind: &str) -> String {
         format!(
-            "{{\"kind\":\"{kind}List\",\"apiVersion\":\"{api_version}\",\"metadata\":{},\"items\":[",
+            "{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"metadata\":{},\"items\":[",
             self.metadata()
         )
     }

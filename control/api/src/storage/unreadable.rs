@@ -11,10 +11,7 @@ use skiff_resources::Resource;
 use skiff_store::Entry;
 
 use super::{Target, api_version_of, meta};
-use crate::{
-    NODE_KEY,
-    status::{Status, qualified},
-};
+use crate::{NODE_KEY, status::Status};
 
 /// `Status.reason` of an unreadable object, as in Kubernetes.
 const REASON: &str = "StorageReadError";
@@ -23,8 +20,8 @@ const NAMED: usize = 10;
 
 /// The parts of an object's key.
 pub(crate) struct Location<'a> {
-    /// The row in whose shape it is stored.
-    pub(crate) resource: &'static Resource,
+    pub(crate) group: &'a str,
+    plural: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
 }
@@ -37,12 +34,18 @@ impl<'a> Location<'a> {
             .splitn(4, '/');
         let (group, plural) = (parts.next()?, parts.next()?);
         let group = if group == "core" { "" } else { group };
-        let mut rows = skiff_resources::table().iter();
         Some(Self {
-            resource: rows.find(|row| row.is(group, plural))?,
+            group,
+            plural,
             namespace: parts.next()?,
             name: parts.next()?,
         })
+    }
+
+    /// The built-in resource in whose shape it is stored; `None` for a custom one.
+    pub(crate) fn built_in(&self) -> Option<&'static Resource> {
+        let mut rows = skiff_resources::table().iter().map(|row| &**row);
+        rows.find(|row| row.is(self.group, self.plural) && row.strategy.is_storage_form())
     }
 
     pub(crate) fn target(&self, resource: &'a Resource) -> Target<'a> {
@@ -65,7 +68,8 @@ impl<'a> Location<'a> {
 pub(crate) fn error(key: &[u8], why: &str) -> Status {
     let message = match Location::of(key) {
         Some(at) => {
-            let resource = qualified(at.resource);
+            let resource = format!("{}.{}", at.plural, at.group);
+            let resource = resource.trim_end_matches('.');
             let flag = if at.namespace.is_empty() { "" } else { " -n " };
             format!(
                 "{resource} \"{}\" is stored but cannot be read: {why}. To remove it: kubectl delete {resource} {}{flag}{}",
@@ -131,11 +135,12 @@ fn uid_in(json: &[u8]) -> Option<Cow<'_, str>> {
 }
 
 /// Stands for an unreadable object where it must not be taken for absent: its type, name, revision and, if legible, uid.
-pub(crate) fn placeholder(entry: &Entry) -> Option<Value> {
+pub(crate) fn placeholder(resource: &Resource, entry: &Entry) -> Option<Value> {
     let at = Location::of(&entry.key)?;
+    let resource = at.built_in().unwrap_or(resource);
     let mut object = json!({
-        "apiVersion": api_version_of(at.resource),
-        "kind": at.resource.kind,
+        "apiVersion": api_version_of(resource),
+        "kind": resource.kind,
         "metadata": {
             "name": at.name,
             "namespace": at.namespace,
@@ -144,7 +149,7 @@ pub(crate) fn placeholder(entry: &Entry) -> Option<Value> {
         },
     });
     meta::omit_empty(meta::metadata(&mut object));
-    if at.resource.is("", "nodes") {
+    if resource.is("", "nodes") {
         // No key matches this one, so no other machine can join under the name.
         object["metadata"]["annotations"] = json!({NODE_KEY: "unreadable"});
     }

@@ -51,13 +51,27 @@ impl Form {
 
     /// The feed of everybody who sees the same, if others can: tables have ages in them.
     pub(super) fn feed(&self, prefix: &Bytes, options: &ListOptions) -> Option<FeedKey> {
-        self.view.is_plain().then(|| FeedKey {
+        (self.view.is_plain() && !self.is_custom()).then(|| FeedKey {
             resource: self.row(),
             protobuf: self.protobuf,
             prefix: prefix.clone(),
             labels: options.label_selector.clone(),
             fields: options.field_selector.clone(),
         })
+    }
+
+    pub(super) fn is_custom(&self) -> bool {
+        self.resource.custom.is_some()
+    }
+
+    /// Converts changes of custom objects to the watched version. Only a selector looks into the previous state.
+    pub(super) async fn present(&self, events: &mut [Event]) -> Result<(), Status> {
+        let mut entries = Vec::new();
+        for event in events {
+            entries.push(&mut event.entry);
+            entries.extend(event.previous.as_mut().filter(|_| !self.selector.is_empty()));
+        }
+        self.storage.present(&self.resource, entries).await
     }
 
     fn row(&self) -> usize {

@@ -10,14 +10,14 @@ mod shared;
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use futures::Stream;
+use futures::{Stream, future::BoxFuture};
 use skiff_resources::Resource;
 use skiff_store::{Entry, Range, Revision};
 use tokio::{
     task::{coop::consume_budget, yield_now},
     time::{Instant, Sleep, sleep_until},
 };
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::CancellationToken;
 
 use form::Form;
 use packed::Part;
@@ -43,6 +43,9 @@ const PIECE: usize = 32 << 10;
 const PACKED_PIECE: usize = 256 << 10;
 /// Objects that are looked at before other connections of the thread have their turn: a selector may pass over nearly all there are.
 const LOOKED_AT: usize = 256;
+
+/// How long a watch outlives its resource, so that it still delivers the deletions that preceded that of the definition.
+const RETIRED_GRACE: Duration = Duration::from_secs(1);
 
 /// What to watch.
 pub(crate) struct Request {
@@ -81,7 +84,7 @@ struct Running {
     next_bookmark: Instant,
     /// Until the next of both.
     alarm: Pin<Box<Sleep>>,
-    stopped: Pin<Box<WaitForCancellationFutureOwned>>,
+    stopped: BoxFuture<'static, ()>,
     ended: bool,
     _count: crate::metrics::Running,
 }
@@ -120,6 +123,9 @@ pub(crate) async fn start(
             ..Range::default()
         })?;
         initial = page.entries;
+        if resource.custom.is_some() {
+            storage.present(resource, initial.iter_mut().collect()).await?;
+        }
         page.revision
     } else {
         match options.resource_version {
@@ -159,7 +165,7 @@ pub(crate) async fn start(
         deadline: now + timeout,
         next_bookmark: now + BOOKMARK_EVERY.mul_f64(0.9 + 0.2 * rand::random::<f64>()),
         alarm: Box::pin(sleep_until(now)),
-        stopped: Box::pin(stop.cancelled_owned()),
+        stopped: stopped(storage, resource, stop),
         ended: false,
         _count: storage.metrics().watch_started(resource),
     };
@@ -172,6 +178,21 @@ pub(crate) async fn start(
         Some((piece, running))
     });
     Ok(Started { pieces, gzip })
+}
+
+/// Resolves when the server stops, or the definition of a custom resource has changed or gone.
+fn stopped(storage: &Storage, resource: &Arc<Resource>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    if resource.custom.is_none() {
+        return Box::pin(stop.cancelled_owned());
+    }
+    let retired = storage.retired(resource.clone());
+    Box::pin(async move {
+        let drained = async {
+            retired.await;
+            tokio::time::sleep(RETIRED_GRACE).await;
+        };
+        stop.run_until_cancelled(drained).await;
+    })
 }
 
 impl Running {
@@ -213,6 +234,14 @@ impl Running {
                 }
                 changed = watch.changed() => changed,
             };
+            if changed.is_ok() && self.form.is_custom() {
+                match Box::pin(self.custom_piece()).await {
+                    Ok(piece) if piece.is_empty() => consume_budget().await,
+                    Ok(piece) => return Some(piece),
+                    Err(status) => self.watch = Err(status),
+                }
+                continue;
+            }
             match changed.and_then(|()| self.piece()) {
                 Ok(piece) if piece.is_empty() => consume_budget().await,
                 Ok(piece) => return Some(piece),
@@ -304,6 +333,21 @@ impl Running {
             Some(stream) => stream.add(&span.frames),
             None => span.frames.bytes,
         })
+    }
+
+    /// The next frames of a custom resource, whose conversion may wait for a webhook.
+    async fn custom_piece(&mut self) -> Result<Bytes, Status> {
+        let mut events = self
+            .watch
+            .as_mut()
+            .map_err(|status| status.clone())?
+            .read(PIECE)?;
+        self.form.present(&mut events).await?;
+        let mut out = BytesMut::new();
+        for event in &events {
+            self.form.change(&mut out, event);
+        }
+        Ok(out.freeze())
     }
 
     /// The deadline has come, or it is time for a bookmark.

@@ -132,7 +132,7 @@ impl Strategy for Deployment {
         ]
     }
 
-    fn scale(&self) -> Option<ScalePaths> {
+    fn scale(&self) -> Option<ScalePaths<'_>> {
         Some(SCALE)
     }
 }

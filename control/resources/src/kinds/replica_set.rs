@@ -102,7 +102,7 @@ impl Strategy for ReplicaSet {
         ]
     }
 
-    fn scale(&self) -> Option<ScalePaths> {
+    fn scale(&self) -> Option<ScalePaths<'_>> {
         Some(SCALE)
     }
 }

@@ -8,14 +8,15 @@
 
 mod managers;
 mod set;
+mod topology;
 mod walk;
 
 use serde_json::Value;
 
-use crate::facts::Shape;
-use crate::{FieldConflict, PatchError, Type, Writer};
+use crate::{FieldConflict, Layout, PatchError, Type, Writer};
 use managers::{Entry, Operation};
 use set::FieldSet;
+use topology::Shape;
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The manager whose annotation of client-side apply is honoured and kept up to date.
@@ -49,14 +50,16 @@ const UNOWNED_METADATA: &[&str] = &[
 /// # Errors
 /// `Conflicts` when another manager owns a field that would change and `force` is false; `BadRequest` for lists
 /// with duplicate keys, fields the schema does not have, or a configuration that carries managedFields.
-pub fn apply(
+pub fn apply<'a>(
     live: Option<&Value>,
     applied: &Value,
-    ty: Type,
+    layout: impl Into<Layout<'a>>,
     writer: &Writer<'_>,
     force: bool,
 ) -> Result<Value, PatchError> {
-    let shape = Shape::Object(ty.0);
+    let layout = layout.into();
+    let scope = Scope::new(layout, writer);
+    let shape = scope.shape;
     check(applied, shape)?;
     let (live, managed) = match live {
         Some(live) => {
@@ -69,7 +72,7 @@ pub fn apply(
     let live = live.as_ref();
     let mut entries = managers::parse(managed.as_ref()).unwrap_or_default();
     if entries.is_empty() && live.is_some() {
-        let owned = owned_by(writer, walk::compare(None, live, shape).changed);
+        let owned = scope.owned(walk::compare(None, live, shape).changed);
         if !owned.is_empty() {
             let before = Writer {
                 manager: BEFORE_FIRST_APPLY,
@@ -80,8 +83,8 @@ pub fn apply(
         }
     }
 
-    let named = written_by(writer, walk::field_set(applied, shape));
-    let set = owned_by(writer, named.clone());
+    let named = scope.written(walk::field_set(applied, shape));
+    let set = scope.owned(named.clone());
     let mut mine = Entry::new(writer, Operation::Apply, set);
     let last = entries
         .iter()
@@ -96,10 +99,11 @@ pub fn apply(
     }
 
     let delta = walk::compare(live, Some(&merged), shape);
-    let (mut changed, removed) = (owned_by(writer, delta.changed), owned_by(writer, delta.removed));
-    if entries
-        .iter()
-        .any(|entry| !entry.set.intersection(&changed).is_empty())
+    let (mut changed, removed) = (scope.owned(delta.changed), scope.owned(delta.removed));
+    if let Layout::BuiltIn(ty) = layout
+        && entries
+            .iter()
+            .any(|entry| !entry.set.intersection(&changed).is_empty())
     {
         changed = changed.intersection(&canonical_changes(live, &merged, ty));
     }
@@ -133,7 +137,13 @@ pub fn apply(
 ///
 /// # Errors
 /// None today.
-pub fn track(old: Option<&Value>, new: &mut Value, ty: Type, writer: &Writer<'_>) -> Result<(), PatchError> {
+pub fn track<'a>(
+    old: Option<&Value>,
+    new: &mut Value,
+    layout: impl Into<Layout<'a>>,
+    writer: &Writer<'_>,
+) -> Result<(), PatchError> {
+    let scope = Scope::new(layout.into(), writer);
     let sent = take_managed(new);
     let stored = old
         .and_then(|old| old.get("metadata"))
@@ -142,13 +152,13 @@ pub fn track(old: Option<&Value>, new: &mut Value, ty: Type, writer: &Writer<'_>
         return Ok(());
     }
     if old.is_none() && sent.is_none() && writer.subresource.is_empty() {
-        let managed = made_by(writer, new, Shape::Object(ty.0));
+        let managed = made_by(writer, new, scope);
         put_managed(new, managed);
         return Ok(());
     }
     let sent = sent.filter(|sent| writer.subresource.is_empty() && Some(sent) != stored);
-    let delta = walk::compare(old, Some(new), Shape::Object(ty.0));
-    let (changed, removed) = (owned_by(writer, delta.changed), owned_by(writer, delta.removed));
+    let delta = walk::compare(old, Some(new), scope.shape);
+    let (changed, removed) = (scope.owned(delta.changed), scope.owned(delta.removed));
     if sent.is_none() && changed.is_empty() && removed.is_empty() && old.is_some() {
         put_managed(new, stored.cloned());
         return Ok(());
@@ -188,11 +198,14 @@ pub fn track(old: Option<&Value>, new: &mut Value, ty: Type, writer: &Writer<'_>
 
 /// `managedFields` of a new object: its writer owns all that can be owned. The same could be had by comparing it with nothing, at several
 /// times the cost.
-fn made_by(writer: &Writer<'_>, object: &Value, shape: Shape) -> Option<Value> {
-    let is_left_out = |name: &str| ["apiVersion", "kind", "metadata", "status"].contains(&name);
+fn made_by(writer: &Writer<'_>, object: &Value, scope: Scope<'_>) -> Option<Value> {
+    let shape = scope.shape;
+    let is_left_out =
+        |name: &str| ["apiVersion", "kind", "metadata"].contains(&name) || scope.foreign == Some(name);
     let members = object.as_object()?.iter();
     let mut fields = walk::made(members.filter(|(name, _)| !is_left_out(name)), shape);
-    if let (Some(Value::Object(metadata)), Some(shape)) = (object.get("metadata"), shape.member("metadata")) {
+    if let Some(Value::Object(metadata)) = object.get("metadata") {
+        let (shape, _) = shape.member("metadata");
         let is_unowned = |name: &str| UNOWNED_METADATA.iter().any(|edge| edge[2..] == *name);
         let owned = walk::made(metadata.iter().filter(|(name, _)| !is_unowned(name)), shape);
         if !owned.is_empty() {
@@ -204,7 +217,7 @@ fn made_by(writer: &Writer<'_>, object: &Value, shape: Shape) -> Option<Value> {
 }
 
 /// Refuses a configuration that can't be merged.
-fn check(applied: &Value, shape: Shape) -> Result<(), PatchError> {
+fn check(applied: &Value, shape: Shape<'_>) -> Result<(), PatchError> {
     let metadata = applied.get("metadata");
     let managed = metadata.and_then(|metadata| metadata.get("managedFields"));
     if managed
@@ -231,35 +244,55 @@ fn check(applied: &Value, shape: Shape) -> Result<(), PatchError> {
     )))
 }
 
-/// `set` without the fields that `writer`'s sub-resource does not write.
-fn written_by(writer: &Writer<'_>, mut set: FieldSet) -> FieldSet {
-    match writer.subresource {
-        "status" => set.cut("f:spec"),
-        "approval" => {}
-        _ => set.cut("f:status"),
-    }
-    set
+/// The schema of an object, and the part of it that a write leaves to another subresource.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    shape: Shape<'a>,
+    foreign: Option<&'static str>,
 }
 
-/// The same without the fields that have no owner.
-fn owned_by(writer: &Writer<'_>, set: FieldSet) -> FieldSet {
-    let mut set = written_by(writer, set);
-    set.member = false;
-    set.cut("f:apiVersion");
-    set.cut("f:kind");
-    if let Some(metadata) = set.children.get_mut("f:metadata") {
-        metadata.member = false;
-        UNOWNED_METADATA.iter().for_each(|edge| metadata.cut(edge));
-        if metadata.is_empty() {
-            set.cut("f:metadata");
+impl<'a> Scope<'a> {
+    fn new(layout: Layout<'a>, writer: &Writer<'_>) -> Self {
+        let foreign = match (writer.subresource, layout) {
+            ("status", _) => Some("spec"),
+            ("approval", _) => None,
+            (_, Layout::Custom(schema)) if !schema.has_status => None,
+            _ => Some("status"),
+        };
+        Self {
+            shape: layout.into(),
+            foreign,
         }
     }
-    set
+
+    /// `set` without the fields that this write does not reach.
+    fn written(self, mut set: FieldSet) -> FieldSet {
+        if let Some(name) = self.foreign {
+            set.cut(&set::field_edge(name));
+        }
+        set
+    }
+
+    /// The same without the fields that have no owner.
+    fn owned(self, set: FieldSet) -> FieldSet {
+        let mut set = self.written(set);
+        set.member = false;
+        set.cut("f:apiVersion");
+        set.cut("f:kind");
+        if let Some(metadata) = set.children.get_mut("f:metadata") {
+            metadata.member = false;
+            UNOWNED_METADATA.iter().for_each(|edge| metadata.cut(edge));
+            if metadata.is_empty() {
+                set.cut("f:metadata");
+            }
+        }
+        set
+    }
 }
 
 /// Takes out of `merged` what is in `last` and in `held` no more: the fields this manager applied before, but not
 /// now, and nobody else owns.
-fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape) -> Value {
+fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<'_>) -> Value {
     let all = |value: &Value| walk::with_named_fields(&walk::field_set(value, shape), shape);
     let left = |value: Option<Value>| value.unwrap_or_else(|| Value::Object(serde_json::Map::new()));
     let (last, held) = (
@@ -283,7 +316,7 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape)
 fn canonical_changes(live: Option<&Value>, merged: &Value, ty: Type) -> FieldSet {
     let mut canonical = merged.clone();
     crate::canonicalize(&mut canonical, ty);
-    let mut delta = walk::compare(live, Some(&canonical), Shape::Object(ty.0));
+    let mut delta = walk::compare(live, Some(&canonical), Layout::from(ty).into());
     delta.changed.union(&delta.removed);
     delta.changed
 }
@@ -292,7 +325,7 @@ fn refuse_conflicts(
     entries: &[Entry],
     changed: &FieldSet,
     live: Option<&Value>,
-    shape: Shape,
+    shape: Shape<'_>,
     writer: &Writer<'_>,
 ) -> Result<(), PatchError> {
     let mut conflicts = Vec::new();
@@ -325,7 +358,7 @@ fn refuse_conflicts(
 }
 
 /// The fields that client-side apply set last and that still have the value it gave them.
-fn applied_by_client(live: Option<&Value>, shape: Shape, writer: &Writer<'_>) -> Option<FieldSet> {
+fn applied_by_client(live: Option<&Value>, shape: Shape<'_>, writer: &Writer<'_>) -> Option<FieldSet> {
     let annotation = live?
         .get("metadata")?
         .get("annotations")?

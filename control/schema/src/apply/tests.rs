@@ -642,7 +642,7 @@ proptest! {
         let object = apply_as(Some(&live), &second, "one", "t2").unwrap();
         let mut bare = object.clone();
         take_managed(&mut bare);
-        let shape = Shape::Object(ty().0);
+        let shape = Shape::from(Layout::from(ty()));
         let delta = walk::compare(Some(&second), Some(&bare), shape);
         // A sole owner's object is what it applied last, but for empty containers.
         let leaves = |set: &FieldSet| set.paths(usize::MAX).into_iter().filter(|path| !empty_at(path)).collect::<Vec<_>>();
@@ -659,7 +659,7 @@ proptest! {
         let live = apply_as(None, &first, "one", "t1").unwrap();
         let live = track_as(Some(&live), second, "two", "t2");
         let live = apply(Some(&live), &third, ty(), &writer("one", "t3"), true).unwrap();
-        let shape = Shape::Object(ty().0);
+        let shape = Shape::from(Layout::from(ty()));
         let mut held = FieldSet::default();
         let managed = managers::parse(live["metadata"].get("managedFields")).unwrap();
         managed.iter().for_each(|entry| held.union(&entry.set));

@@ -9,64 +9,21 @@ use std::collections::HashMap;
 use serde_json::{Map, Value};
 
 use super::set::{FieldSet, extend_path, field_edge, key_edge, print_edge, push_json};
-use crate::facts::{Field, List, ListKind, REQUIRED, Shape};
+use super::topology::{ANY, Field, List, Node, Shape};
 
 /// The most faults that are reported of one configuration.
 const MAX_FAULTS: usize = 100;
 
-/// How a value takes part.
-#[derive(Clone, Copy)]
-enum Node {
-    /// Owned and replaced as a whole.
-    Leaf,
-    /// Members one by one.
-    Object,
-    /// Items one by one.
-    Items(&'static List),
-}
-
-fn node(shape: Shape, value: &Value) -> Node {
-    match shape {
-        Shape::Object(of) if !of.atomic => Node::Object,
-        Shape::Granular(_) => Node::Object,
-        Shape::Map(map) if !map.atomic => Node::Object,
-        Shape::List(list) if !matches!(list.kind, ListKind::Atomic) => Node::Items(list),
-        Shape::Any(_) if value.is_object() => Node::Object,
-        _ => Node::Leaf,
-    }
-}
-
-/// The shape of a member, and its field when the object is a struct.
-fn member(shape: Shape, name: &str) -> (Shape, Option<&'static Field>) {
-    match shape {
-        Shape::Object(of) | Shape::Granular(of) => {
-            let field = of.field(name);
-            (field.map_or(Shape::Any(""), |field| field.shape), field)
-        }
-        Shape::Map(map) => (map.values, None),
-        _ => (Shape::Any(""), None),
-    }
-}
-
 /// The edge of a list item.
-fn item_edge(list: &List, item: &Value) -> Result<String, String> {
-    match list.kind {
-        ListKind::Keyed(keys) => {
+fn item_edge(list: List<'_>, item: &Value) -> Result<String, String> {
+    match list.keys() {
+        Some(keys) => {
             let Some(object) = item.as_object() else {
                 return Err("associative list with keys may not have non-map elements".into());
             };
-            let defaults: Vec<Value> = keys
-                .iter()
-                .map(|key| key.1.map_or(Value::Null, Value::from))
-                .collect();
             let present = keys
                 .iter()
-                .zip(&defaults)
-                .filter_map(|(key, default)| match object.get(key.0) {
-                    Some(value) => Some((key.0, value)),
-                    None if key.1.is_some() => Some((key.0, default)),
-                    None => None,
-                });
+                .filter_map(|(name, default)| Some((*name, object.get(*name).or(default.as_ref())?)));
             let edge = key_edge(present);
             if edge == "k:{}" {
                 let names: Vec<_> = keys.iter().map(|key| format!("{:?}", key.0)).collect();
@@ -78,7 +35,7 @@ fn item_edge(list: &List, item: &Value) -> Result<String, String> {
             }
             Ok(edge)
         }
-        _ => match item {
+        None => match item {
             Value::Object(_) => Err("associative list without keys has an element that's a map type".into()),
             Value::Array(_) => Err("not supported: associative list with lists as elements".into()),
             Value::Null => Err("associative list without keys has an element that's an explicit null".into()),
@@ -92,7 +49,7 @@ fn item_edge(list: &List, item: &Value) -> Result<String, String> {
 }
 
 /// The edges of all items; `None`: some item has none, so the list is taken as a whole.
-fn item_edges(list: &List, items: &[Value]) -> Option<Vec<String>> {
+fn item_edges(list: List<'_>, items: &[Value]) -> Option<Vec<String>> {
     items.iter().map(|item| item_edge(list, item).ok()).collect()
 }
 
@@ -103,12 +60,12 @@ fn positions(edges: &[String]) -> HashMap<&str, usize> {
 }
 
 /// Every field and item mentioned in `value`.
-pub(super) fn field_set(value: &Value, shape: Shape) -> FieldSet {
+pub(super) fn field_set(value: &Value, shape: Shape<'_>) -> FieldSet {
     let mut set = FieldSet::default();
-    match (node(shape, value), value) {
+    match (shape.node(value), value) {
         (Node::Object, Value::Object(object)) => {
             for (name, value) in object {
-                let (shape, field) = member(shape, name);
+                let (shape, field) = shape.member(name);
                 let mut child = field_set(value, shape);
                 let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
                 child.member |= empty || field.is_none();
@@ -138,32 +95,14 @@ pub(super) struct Delta {
     pub(super) removed: FieldSet,
 }
 
-/// Structs that Go keeps by value: they are there even in an empty object, so that nobody adds or removes them.
-const ALWAYS_THERE: &[&str] = &[
-    "daemonEndpoints",
-    "jobTemplate",
-    "loadBalancer",
-    "metadata",
-    "nodeInfo",
-    "spec",
-    "status",
-    "strategy",
-    "template",
-    "updateStrategy",
-];
-
-fn is_always_there(field: Option<&Field>) -> bool {
-    field.is_some_and(|field| field.flags & REQUIRED != 0 || ALWAYS_THERE.contains(&field.name))
-}
-
 /// `fieldsV1` of whoever made these members of an object: what [`compare`] with nothing finds, without sets in between.
 pub(super) fn made<'a>(
     members: impl Iterator<Item = (&'a String, &'a Value)>,
-    shape: Shape,
+    shape: Shape<'_>,
 ) -> Map<String, Value> {
     let mut made = Map::new();
     for (name, value) in members {
-        let (shape, field) = member(shape, name);
+        let (shape, field) = shape.member(name);
         if let Some(below) = made_value(value, shape, field) {
             made.insert(field_edge(name), below);
         }
@@ -171,14 +110,14 @@ pub(super) fn made<'a>(
     made
 }
 
-fn made_value(value: &Value, shape: Shape, field: Option<&'static Field>) -> Option<Value> {
-    let below = match (node(shape, value), value) {
+fn made_value(value: &Value, shape: Shape<'_>, field: Option<Field>) -> Option<Value> {
+    let below = match (shape.node(value), value) {
         (_, Value::Null) => return None,
         (Node::Object, Value::Object(object)) if !object.is_empty() => Some(made(object.iter(), shape)),
         (Node::Items(list), Value::Array(items)) if !items.is_empty() => made_items(items, list),
         _ => None,
     };
-    let is_owned = below.is_none() || !is_always_there(field);
+    let is_owned = below.is_none() || !field.is_some_and(|field| field.is_always_there);
     let mut below = below.unwrap_or_default();
     if is_owned && !below.is_empty() {
         below.insert(".".into(), Value::Object(Map::new()));
@@ -187,7 +126,7 @@ fn made_value(value: &Value, shape: Shape, field: Option<&'static Field>) -> Opt
 }
 
 /// `None`: the list is owned as a whole.
-fn made_items(items: &[Value], list: &List) -> Option<Map<String, Value>> {
+fn made_items(items: &[Value], list: List<'_>) -> Option<Map<String, Value>> {
     let mut made = Map::new();
     for (edge, item) in item_edges(list, items)?.into_iter().zip(items) {
         // Of those with the same key the first one counts.
@@ -201,19 +140,14 @@ fn made_items(items: &[Value], list: &List) -> Option<Map<String, Value>> {
 }
 
 /// Compares `old` with `new`.
-pub(super) fn compare(old: Option<&Value>, new: Option<&Value>, shape: Shape) -> Delta {
+pub(super) fn compare(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>) -> Delta {
     let mut delta = compare_node(old, new, shape, None);
     delta.changed.member = false;
     delta.removed.member = false;
     delta
 }
 
-fn compare_node(
-    old: Option<&Value>,
-    new: Option<&Value>,
-    shape: Shape,
-    field: Option<&'static Field>,
-) -> Delta {
+fn compare_node(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>, field: Option<Field>) -> Delta {
     let (old, new) = (
         old.filter(|value| !value.is_null()),
         new.filter(|value| !value.is_null()),
@@ -223,12 +157,12 @@ fn compare_node(
     let Some(some) = new.or(old).filter(|_| old != new) else {
         return delta;
     };
-    let descended = match node(shape, some) {
+    let descended = match shape.node(some) {
         Node::Leaf => false,
         Node::Object => compare_objects(old, new, shape, &mut delta),
         Node::Items(list) => compare_items(old, new, list, &mut delta),
     };
-    let kept = descended && is_always_there(field);
+    let kept = descended && field.is_some_and(|field| field.is_always_there);
     match (old, new) {
         (None, _) => delta.changed.member = !kept,
         (_, None) => delta.removed.member = !kept,
@@ -238,7 +172,7 @@ fn compare_node(
 }
 
 /// `false`: nothing to descend into; the value counts as a leaf (that keeps "empty" apart from "not there").
-fn compare_objects(old: Option<&Value>, new: Option<&Value>, shape: Shape, delta: &mut Delta) -> bool {
+fn compare_objects(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>, delta: &mut Delta) -> bool {
     let nothing = Map::new();
     let (Some(old), Some(new)) = (as_map(old, &nothing), as_map(new, &nothing)) else {
         return false;
@@ -247,7 +181,7 @@ fn compare_objects(old: Option<&Value>, new: Option<&Value>, shape: Shape, delta
         return false;
     }
     let mut visit = |name: &String, old: Option<&Value>, new: Option<&Value>| {
-        let (shape, field) = member(shape, name);
+        let (shape, field) = shape.member(name);
         let below = compare_node(old, new, shape, field);
         if !below.changed.is_empty() {
             delta.changed.push(field_edge(name), below.changed);
@@ -273,7 +207,7 @@ fn as_list(value: Option<&Value>) -> Option<&[Value]> {
     value.map_or(Some(&[]), |value| value.as_array().map(Vec::as_slice))
 }
 
-fn compare_items(old: Option<&Value>, new: Option<&Value>, list: &List, delta: &mut Delta) -> bool {
+fn compare_items(old: Option<&Value>, new: Option<&Value>, list: List<'_>, delta: &mut Delta) -> bool {
     let (Some(old), Some(new)) = (as_list(old), as_list(new)) else {
         return false;
     };
@@ -303,20 +237,20 @@ fn compare_items(old: Option<&Value>, new: Option<&Value>, list: &List, delta: &
 }
 
 /// Merges the configuration `new` into `old`. Nothing is removed but what `new` sets to null.
-pub(super) fn merge(old: Option<&Value>, new: Option<&Value>, shape: Shape) -> Option<Value> {
+pub(super) fn merge(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>) -> Option<Value> {
     let Some(new) = new else { return old.cloned() };
-    match (node(shape, new), old, new) {
-        (_, _, Value::Null) => None,
+    match (shape.node(new), old, new) {
+        (_, _, Value::Null) => shape.is_nullable().then_some(Value::Null),
         (Node::Object, Some(Value::Object(old)), Value::Object(new)) => {
             let mut merged = Map::new();
             for (name, value) in old {
-                let (shape, _) = member(shape, name);
+                let (shape, _) = shape.member(name);
                 if let Some(value) = merge(Some(value), new.get(name), shape) {
                     merged.insert(name.clone(), value);
                 }
             }
             for (name, value) in new.iter().filter(|(name, _)| !old.contains_key(*name)) {
-                if let Some(value) = merge(None, Some(value), member(shape, name).0) {
+                if let Some(value) = merge(None, Some(value), shape.member(name).0) {
                     merged.insert(name.clone(), value);
                 }
             }
@@ -324,7 +258,7 @@ pub(super) fn merge(old: Option<&Value>, new: Option<&Value>, shape: Shape) -> O
         }
         (Node::Object, None, Value::Object(new)) => {
             let members = new.iter().filter_map(|(name, value)| {
-                merge(None, Some(value), member(shape, name).0).map(|value| (name.clone(), value))
+                merge(None, Some(value), shape.member(name).0).map(|value| (name.clone(), value))
             });
             Some(Value::Object(members.collect()))
         }
@@ -339,7 +273,7 @@ pub(super) fn merge(old: Option<&Value>, new: Option<&Value>, shape: Shape) -> O
 }
 
 /// The order is that of `new` for what it names; other items of `old` stay where they are among them.
-fn merge_items(old: &[Value], new: &[Value], list: &List) -> Value {
+fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
     let (Some(old_edges), Some(new_edges)) = (item_edges(list, old), item_edges(list, new)) else {
         return Value::Array(new.to_vec());
     };
@@ -389,15 +323,15 @@ fn merge_items(old: &[Value], new: &[Value], list: &List) -> Value {
 }
 
 /// `value` without the members and items in `doomed`; `None`: nothing is left.
-pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape) -> Option<Value> {
-    match (node(shape, value), value) {
+pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape<'_>) -> Option<Value> {
+    match (shape.node(value), value) {
         (Node::Object, Value::Object(object)) => {
             let mut left = Map::new();
             for (name, value) in object {
                 let kept = match doomed.children.get(&field_edge(name)) {
                     None => Some(value.clone()),
                     Some(below) if below.member => None,
-                    Some(below) => remove(value, below, member(shape, name).0),
+                    Some(below) => remove(value, below, shape.member(name).0),
                 };
                 if let Some(kept) = kept {
                     left.insert(name.clone(), kept);
@@ -424,19 +358,19 @@ pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape) -> Option<V
 }
 
 /// The set with every named field on its paths as a member: whoever owns `.spec.a.b` also holds `.spec.a`.
-pub(super) fn with_named_fields(set: &FieldSet, shape: Shape) -> FieldSet {
+pub(super) fn with_named_fields(set: &FieldSet, shape: Shape<'_>) -> FieldSet {
     let mut result = FieldSet {
         member: set.member,
         ..FieldSet::default()
     };
     for (edge, child) in &set.children {
-        let (below, named) = match (shape, edge.strip_prefix("f:")) {
-            (Shape::List(list), _) => (list.items, false),
-            (shape, Some(name)) => {
-                let (below, field) = member(shape, name);
+        let (below, named) = match (shape.items(), edge.strip_prefix("f:")) {
+            (Some(items), _) => (items, false),
+            (None, Some(name)) => {
+                let (below, field) = shape.member(name);
                 (below, field.is_some())
             }
-            _ => (Shape::Any(""), false),
+            _ => (ANY, false),
         };
         let mut child = with_named_fields(child, below);
         child.member |= named;
@@ -446,17 +380,17 @@ pub(super) fn with_named_fields(set: &FieldSet, shape: Shape) -> FieldSet {
 }
 
 /// What is wrong with an applied configuration: fields that don't exist, list items given twice or without a key.
-pub(super) fn faults(value: &Value, shape: Shape) -> Vec<String> {
-    fn walk(value: &Value, shape: Shape, at: &str, faults: &mut Vec<String>) {
-        match (node(shape, value), value) {
+pub(super) fn faults(value: &Value, shape: Shape<'_>) -> Vec<String> {
+    fn walk(value: &Value, shape: Shape<'_>, at: &str, faults: &mut Vec<String>) {
+        match (shape.node(value), value) {
             (_, Value::Null) => {}
             (Node::Object, Value::Object(object)) => {
                 for (name, value) in object {
                     if faults.len() >= MAX_FAULTS {
                         return;
                     }
-                    let (below, field) = member(shape, name);
-                    if matches!(shape, Shape::Object(_) | Shape::Granular(_)) && field.is_none() {
+                    let (below, field) = shape.member(name);
+                    if shape.is_closed() && field.is_none() {
                         faults.push(format!("{at}.{name}: field not declared in schema"));
                         continue;
                     }

@@ -155,7 +155,7 @@ pub(super) fn parse(
     body::parse(
         bytes,
         syntax,
-        resource.schema.ty(),
+        resource.schema.layout(),
         &api_version_of(resource),
         &resource.kind,
         ctx.field_validation,
@@ -176,7 +176,7 @@ pub(super) fn parse_as(
     Ok(body::parse(
         bytes,
         syntax,
-        skiff_schema::lookup(api_version, kind),
+        skiff_schema::lookup(api_version, kind).map(Into::into),
         api_version,
         kind,
         FieldValidation::Ignore,

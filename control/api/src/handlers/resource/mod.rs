@@ -8,18 +8,42 @@ mod write;
 use std::sync::Arc;
 
 use http::Response;
-use skiff_resources::Part;
+use skiff_resources::{Part, Resource};
 
 use read::{get, list, watch};
 use subresource::{bind, subresource};
 use write::{create, delete, delete_collection, patch, review_answer, update};
 
 use super::review;
-use crate::{app::App, request::Call, response::Body, status::Status};
+use crate::{
+    app::App,
+    request::Call,
+    response::{self, Body},
+    status::Status,
+};
 
 pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     let info = &call.info;
-    let resource = &call.row.clone().ok_or_else(Status::no_such_path)?;
+    let resource = match call.row.clone().filter(|row| row.custom.is_none()) {
+        Some(built_in) => Some(built_in),
+        None => Box::pin(app.registry.find(&info.group, &info.version, &info.resource)).await?,
+    };
+    let resource = resource.ok_or_else(Status::no_such_path)?;
+    let response = dispatch(app, call, &resource).await?;
+    Ok(
+        match resource
+            .custom
+            .as_ref()
+            .and_then(|custom| custom.deprecation.clone())
+        {
+            Some(warning) => response::warned(response, &[warning]),
+            None => response,
+        },
+    )
+}
+
+async fn dispatch(app: &Arc<App>, call: Call, resource: &Arc<Resource>) -> Result<Response<Body>, Status> {
+    let info = &call.info;
     if resource.namespaced && info.namespace.is_empty() && !matches!(info.verb, "list" | "watch") {
         let review = resource.is("authorization.k8s.io", "localsubjectaccessreviews");
         if !review {

@@ -61,7 +61,7 @@ pub(super) async fn list(app: &App, call: Call, resource: &Resource) -> Result<R
         && view.is_plain()
         && response::is_sent_as_it_is(headers, &call.query)
     {
-        let (size, pieces) = list.into_pieces(&api_version_of(resource), &resource.kind);
+        let (size, pieces) = list.into_pieces(&api_version_of(resource), &resource.list_kind);
         return Ok(response::warned(response::pieces(size, pieces), &warnings));
     }
     let bytes = view.list(&app.registry, resource, list)?;

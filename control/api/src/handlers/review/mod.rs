@@ -15,7 +15,7 @@ use crate::{
 
 /// Whether a kind is answered here.
 pub(crate) fn is_review(resource: &Resource) -> bool {
-    matches!(&*resource.group, "authentication.k8s.io" | "authorization.k8s.io")
+    resource.custom.is_none() && matches!(&*resource.group, "authentication.k8s.io" | "authorization.k8s.io")
 }
 
 /// Answers a review: the object with its status.

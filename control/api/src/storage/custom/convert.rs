@@ -1,0 +1,125 @@
+//! Conversion and defaulting of custom objects on their way from and to the store.
+//!
+//! Readers pass the entries of a custom resource through [`Storage::present`] first. Everything after that sees entries in the version
+//! of the request, and treats them like those of a built-in kind.
+
+use std::{borrow::Cow, sync::Arc};
+
+use async_trait::async_trait;
+use serde_json::Value;
+use skiff_resources::{Resource, custom::Definition};
+use skiff_store::Entry;
+
+use crate::{
+    status::Status,
+    storage::{Storage, api_version_of, codec::serialize, meta},
+};
+
+/// Calls conversion webhooks.
+#[async_trait]
+pub(crate) trait Converter: Send + Sync + 'static {
+    /// Converts objects to `api_version` with the webhook of their definition. Returns as many, in the same order.
+    async fn convert(
+        &self,
+        definition: &Definition,
+        objects: Vec<Value>,
+        api_version: &str,
+    ) -> Result<Vec<Value>, Status>;
+}
+
+impl Storage {
+    /// Sets the caller of conversion webhooks, once.
+    pub(crate) fn set_converter(&self, converter: Arc<dyn Converter>) {
+        self.inner.converter.get_or_init(|| converter);
+    }
+
+    /// Rewrites stored entries of a custom resource in its version, pruned and defaulted by the current schemas. Leaves those of a
+    /// built-in resource, and unreadable ones, as they are.
+    pub(crate) async fn present(&self, resource: &Resource, entries: Vec<&mut Entry>) -> Result<(), Status> {
+        let Some(custom) = &resource.custom else {
+            return Ok(());
+        };
+        let api_version = api_version_of(resource);
+        let (mut foreign, mut objects) = (Vec::new(), Vec::new());
+        for entry in entries {
+            let Ok(mut object) = self.parse(entry).map(Arc::unwrap_or_clone) else {
+                continue;
+            };
+            coerce(&custom.definition, &mut object)?;
+            if object["apiVersion"] == *api_version {
+                entry.value = serialize(&object);
+            } else {
+                foreign.push(entry);
+                objects.push(object);
+            }
+        }
+        if !objects.is_empty() {
+            let converted = self.convert(&custom.definition, objects, &api_version).await?;
+            for (entry, object) in foreign.into_iter().zip(converted) {
+                entry.value = serialize(&object);
+            }
+        }
+        Ok(())
+    }
+
+    /// [`present`](Self::present) for one entry.
+    pub(crate) async fn presented(&self, resource: &Resource, mut entry: Entry) -> Result<Entry, Status> {
+        if resource.custom.is_some() {
+            Box::pin(self.present(resource, vec![&mut entry])).await?;
+        }
+        Ok(entry)
+    }
+
+    /// An object in the version in which it is to be stored.
+    pub(crate) async fn in_storage_version<'a>(
+        &self,
+        resource: &Resource,
+        object: &'a Value,
+    ) -> Result<Cow<'a, Value>, Status> {
+        let Some(definition) = resource
+            .custom
+            .as_ref()
+            .filter(|custom| !custom.storage)
+            .map(|custom| &custom.definition)
+        else {
+            return Ok(Cow::Borrowed(object));
+        };
+        let converted = self.convert(definition, vec![object.clone()], &definition.storage_api_version);
+        let object = Box::pin(converted).await?.pop();
+        object
+            .map(Cow::Owned)
+            .ok_or_else(|| Status::internal("the conversion returned no object"))
+    }
+
+    async fn convert(
+        &self,
+        definition: &Definition,
+        mut objects: Vec<Value>,
+        api_version: &str,
+    ) -> Result<Vec<Value>, Status> {
+        if definition.webhook.is_some() {
+            let converter = self
+                .inner
+                .converter
+                .get()
+                .ok_or_else(|| Status::unavailable("the server is starting"))?;
+            objects = converter.convert(definition, objects, api_version).await?;
+        }
+        for object in &mut objects {
+            object["apiVersion"] = api_version.into();
+            if let Some(schema) = definition.schemas.get(api_version) {
+                schema.prune(object).map_err(Status::internal)?;
+            }
+        }
+        Ok(objects)
+    }
+}
+
+/// Prunes and defaults a stored object by the schema of its own version, which may have changed since it was written.
+fn coerce(definition: &Definition, object: &mut Value) -> Result<(), Status> {
+    if let Some(schema) = definition.schemas.get(meta::text(object, &["apiVersion"])) {
+        schema.prune(object).map_err(Status::internal)?;
+        schema.root.apply_defaults(object);
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! CustomResourceDefinition. [`crate::custom`] makes resources of it.
+
+mod validate;
+
+use serde_json::{Value, json};
+
+use crate::{
+    Column, FieldError, Part, Strategy, meta,
+    print::{self, PLAIN},
+    validate::Errors,
+    value::{flag, get_mut, list, make_object, set, set_default, set_default_text, text},
+};
+
+/// Keeps a deleted definition until its objects are gone.
+pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+
+pub(crate) struct CustomResourceDefinition;
+
+impl Strategy for CustomResourceDefinition {
+    fn default(&self, object: &mut Value) {
+        if let Some(names) = get_mut(object, "spec.names") {
+            let kind = text(names, "kind").to_owned();
+            if !kind.is_empty() {
+                set_default_text(names, "singular", &kind.to_lowercase());
+                set_default_text(names, "listKind", &format!("{kind}List"));
+            }
+        }
+        make_object(object, "spec");
+        set_default(&mut object["spec"], "conversion", json!({"strategy": "None"}));
+        if let Some(service) = get_mut(object, "spec.conversion.webhook.clientConfig.service") {
+            set_default(service, "port", 443);
+        }
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        set(
+            object,
+            "status",
+            json!({"acceptedNames": {"kind": "", "plural": ""}}),
+        );
+        note_storage_version(object);
+        meta::first_generation(object);
+    }
+
+    fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
+        meta::separate_status(part, new, old);
+        meta::count_changes(new, old, &[]);
+        // Exactly: in a schema, `default: false` differs from no default.
+        if new["spec"] != old["spec"] {
+            set(
+                new,
+                "metadata.generation",
+                old["metadata"]["generation"].as_i64().unwrap_or_default() + 1,
+            );
+        }
+        if part == Part::Main {
+            note_storage_version(new);
+        }
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        validate::definition(&mut errors, object);
+        errors.into_vec()
+    }
+
+    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        validate::update(&mut errors, part, new, old);
+        errors.into_vec()
+    }
+
+    fn begin_deletion(&self, object: &mut Value) {
+        let mut finalizers = list(object, "metadata.finalizers").to_vec();
+        if !finalizers.iter().any(|finalizer| finalizer == CLEANUP_FINALIZER) {
+            finalizers.push(CLEANUP_FINALIZER.into());
+            set(object, "metadata.finalizers", finalizers);
+        }
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        PLAIN
+    }
+
+    fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
+        print::plain(object)
+    }
+}
+
+/// Adds the storage version to `status.storedVersions`.
+fn note_storage_version(object: &mut Value) {
+    let storage = list(object, "spec.versions")
+        .iter()
+        .find(|version| flag(version, "storage"));
+    let mut stored = list(object, "status.storedVersions").to_vec();
+    if let Some(name) = storage
+        .map(|version| &version["name"])
+        .filter(|name| !stored.contains(name))
+    {
+        stored.push(name.clone());
+        set(object, "status.storedVersions", stored);
+    }
+}

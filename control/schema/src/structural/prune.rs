@@ -1,0 +1,121 @@
+//! Pruning: drops the fields that the schema does not declare, and decodes the metadata of the object and of embedded ones.
+
+use std::fmt::Write as _;
+
+use serde_json::{Map, Value, json};
+
+use super::{Node, Structural};
+use crate::{PatchError, StrictError, Type, decode::MAX_STRICT_ERRORS};
+
+impl Structural {
+    /// Drops unknown fields, and nulls that are neither nullable nor defaulted. Returns the unknown fields.
+    ///
+    /// # Errors
+    /// `BadRequest` for metadata of the wrong type.
+    pub fn prune(&self, object: &mut Value) -> Result<Vec<StrictError>, PatchError> {
+        self.root.prune(object)
+    }
+}
+
+impl Node {
+    /// As [`Structural::prune`], for a value of this schema.
+    ///
+    /// # Errors
+    /// `BadRequest` for metadata of the wrong type.
+    pub fn prune(&self, value: &mut Value) -> Result<Vec<StrictError>, PatchError> {
+        let mut pruner = Pruner::default();
+        pruner.visit(value, Some(self), false)?;
+        Ok(pruner.unknown)
+    }
+}
+
+#[derive(Default)]
+struct Pruner {
+    path: String,
+    unknown: Vec<StrictError>,
+}
+
+impl Pruner {
+    /// `preserve`: the enclosing list preserves unknown fields, which extends to its items.
+    fn visit(&mut self, value: &mut Value, schema: Option<&Node>, preserve: bool) -> Result<(), PatchError> {
+        let preserve = preserve || schema.is_some_and(|schema| schema.preserve_unknown);
+        match value {
+            Value::Object(members) => self.visit_object(members, schema, preserve)?,
+            Value::Array(items) => {
+                let (schema, parent) = (schema.and_then(|schema| schema.items.as_deref()), self.path.len());
+                for (index, item) in items.iter_mut().enumerate() {
+                    // Writing into a string does not fail.
+                    let _ = write!(self.path, "[{index}]");
+                    self.visit(item, schema, preserve)?;
+                    self.path.truncate(parent);
+                }
+            }
+            // Go writes 2.0 as 2, so that it is an integer once stored.
+            Value::Number(number) => {
+                if let Some(float) = number
+                    .as_f64()
+                    .filter(|f| number.is_f64() && f.fract() == 0.0 && f.abs() < 2f64.powi(53))
+                {
+                    *value = json!(float as i64);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn visit_object(
+        &mut self,
+        members: &mut Map<String, Value>,
+        schema: Option<&Node>,
+        preserve: bool,
+    ) -> Result<(), PatchError> {
+        let embedded = schema.is_some_and(|schema| schema.embedded);
+        let (parent, mut dropped) = (self.path.len(), Vec::new());
+        for (name, member) in members.iter_mut() {
+            if parent > 0 {
+                self.path.push('.');
+            }
+            self.path.push_str(name);
+            match schema.and_then(|schema| schema.member(name)) {
+                _ if embedded && name == "metadata" => self.decode_metadata(member)?,
+                _ if embedded && (name == "apiVersion" || name == "kind") => {}
+                Some(schema) if member.is_null() && !schema.nullable && schema.default.is_none() => {
+                    dropped.push(name.clone())
+                }
+                None if !preserve => {
+                    self.report(self.path.clone());
+                    dropped.push(name.clone());
+                }
+                schema => self.visit(member, schema, schema.is_none())?,
+            }
+            self.path.truncate(parent);
+        }
+        for name in dropped {
+            members.remove(&name);
+        }
+        Ok(())
+    }
+
+    fn decode_metadata(&mut self, metadata: &mut Value) -> Result<(), PatchError> {
+        if metadata.is_null() {
+            *metadata = json!({});
+        }
+        for StrictError(text) in crate::prune(metadata, Type::object_meta())? {
+            if let Some(field) = text
+                .strip_prefix("unknown field \"")
+                .and_then(|rest| rest.strip_suffix('"'))
+            {
+                self.report(format!("{}.{field}", self.path));
+            }
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, path: String) {
+        if self.unknown.len() < MAX_STRICT_ERRORS {
+            self.unknown
+                .push(StrictError(format!("unknown field \"{path}\"")));
+        }
+    }
+}
