@@ -44,13 +44,20 @@ impl ControllerApi {
         }
     }
 
-    fn row(&self, r: ResourceName) -> Result<Arc<Resource>, ApiError> {
-        let row = self
-            .registry
-            .catalog()
+    /// Controllers use a custom resource in its storage version, whether that is served or not.
+    fn row(&self, r: ResourceName<'_>) -> Result<Arc<Resource>, ApiError> {
+        let catalog = self.registry.catalog();
+        let built_in = catalog
             .find(r.group, r.version, r.plural)
-            .cloned();
-        row.ok_or_else(|| error(Status::no_such_path()))
+            .filter(|row| row.custom.is_none());
+        let row = built_in.or_else(|| catalog.stored().find(|row| row.is(r.group, r.plural)));
+        // Not a 404, which would say that an object is gone.
+        row.cloned().ok_or_else(|| {
+            error(Status::unavailable(format!(
+                "{}.{} is not served",
+                r.plural, r.group
+            )))
+        })
     }
 }
 
@@ -64,21 +71,41 @@ fn target<'a>(resource: &'a Resource, namespace: &'a str, name: &'a str) -> Targ
 
 #[async_trait]
 impl Api for ControllerApi {
-    async fn get(&self, r: ResourceName, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
+    fn kinds(&self) -> Vec<Arc<ResourceKind>> {
+        self.registry.load_definitions();
+        let kind = |row: &Arc<Resource>| ResourceKind {
+            group: row.group.to_string(),
+            version: row.version.to_string(),
+            plural: row.plural.to_string(),
+            kind: row.kind.to_string(),
+            namespaced: row.namespaced,
+            is_custom: row.custom.is_some(),
+        };
+        self.registry.catalog().stored().map(kind).map(Arc::new).collect()
+    }
+
+    fn kind_changes(&self) -> BoxStream<'static, ()> {
+        let changes = stream::unfold(self.registry.watch_catalog(), |mut catalog| async {
+            catalog.changed().await.ok().map(|()| ((), catalog))
+        });
+        changes.boxed()
+    }
+
+    async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
         self.registry
             .get_value(&target(&*self.row(r)?, namespace, name))
             .await
             .map_err(error)
     }
 
-    async fn list(&self, r: ResourceName, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
+    async fn list(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
         self.registry
             .list_values(&*self.row(r)?, namespace)
             .await
             .map_err(error)
     }
 
-    fn watch(&self, r: ResourceName, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>> {
+    fn watch(&self, r: ResourceName<'_>, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>> {
         // A resource that is not served has no objects: the watch ends at once.
         let Ok(row) = self.row(r) else {
             return stream::empty().boxed();
@@ -90,7 +117,7 @@ impl Api for ControllerApi {
         changes.boxed()
     }
 
-    async fn create(&self, r: ResourceName, object: &Value) -> Result<Arc<Value>, ApiError> {
+    async fn create(&self, r: ResourceName<'_>, object: &Value) -> Result<Arc<Value>, ApiError> {
         let namespace = object
             .pointer("/metadata/namespace")
             .and_then(Value::as_str)
@@ -105,7 +132,7 @@ impl Api for ControllerApi {
 
     async fn update(
         &self,
-        r: ResourceName,
+        r: ResourceName<'_>,
         subresource: &str,
         object: &Value,
     ) -> Result<Arc<Value>, ApiError> {
@@ -126,7 +153,7 @@ impl Api for ControllerApi {
 
     async fn patch(
         &self,
-        r: ResourceName,
+        r: ResourceName<'_>,
         namespace: &str,
         name: &str,
         subresource: &str,
@@ -154,7 +181,7 @@ impl Api for ControllerApi {
 
     async fn delete(
         &self,
-        r: ResourceName,
+        r: ResourceName<'_>,
         namespace: &str,
         name: &str,
         options: &skiff_controllers::DeleteOptions,
@@ -221,32 +248,4 @@ fn error(status: Status) -> ApiError {
         reason: status.reason.to_owned(),
         message: status.message,
     }
-}
-
-/// Every stored kind, for the controllers that look at all of them (garbage collection, namespaces).
-pub fn stored_kinds() -> Vec<ResourceKind> {
-    let is_static = |text: &std::borrow::Cow<'static, str>| match text {
-        std::borrow::Cow::Borrowed(text) => Some(*text),
-        std::borrow::Cow::Owned(_) => None,
-    };
-    let mut seen = std::collections::BTreeSet::new();
-    skiff_resources::table()
-        .iter()
-        // Events of both groups are one: looked at once. What can't be deleted is not stored.
-        .filter(|row| {
-            row.verbs.contains(&"delete") && row.verbs.contains(&"list") && seen.insert(row.storage())
-        })
-        .filter_map(|row| {
-            let name = ResourceName {
-                group: is_static(&row.group)?,
-                version: is_static(&row.version)?,
-                plural: is_static(&row.plural)?,
-            };
-            Some(ResourceKind {
-                name,
-                kind: is_static(&row.kind)?,
-                namespaced: row.namespaced,
-            })
-        })
-        .collect()
 }

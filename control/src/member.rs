@@ -15,7 +15,7 @@ use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    controllers::{ControllerApi, stored_kinds},
+    controllers::ControllerApi,
     join::Signer,
     members::{Membership, identity::Identity, record, version::Version},
     peers::Peers,
@@ -176,7 +176,6 @@ pub async fn start(config: Config) -> Result<Member> {
         node_grace_seconds: 40,
         load_balancer_pool,
         metrics: skiff_controllers::Metrics::default(),
-        resources: stored_kinds(),
     };
     tasks.spawn(lead(store.clone(), server.registry(), controllers, stop.clone()));
     let member = Member {

@@ -321,6 +321,13 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         "service-account-controller",
         &["create @ core : serviceaccounts", "R patch @ core : secrets"],
     ),
+    (
+        "crd-controller",
+        &[
+            "R patch @ apiextensions.k8s.io : customresourcedefinitions customresourcedefinitions/status",
+            "delete list @ * : *",
+        ],
+    ),
     ("root-ca-cert-publisher", &["create update @ core : configmaps"]),
     ("generic-garbage-collector", &["delete R patch update @ * : *"]),
     (

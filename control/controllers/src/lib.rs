@@ -4,6 +4,7 @@
 
 mod accounttoken;
 mod aggregation;
+mod crd;
 mod cronjob;
 mod daemonset;
 mod deployment;
@@ -47,13 +48,13 @@ use machinery::{Caches, Client, Clock, Recorder};
 
 /// Names a resource: group (empty for core), version, plural.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct ResourceName {
+pub struct ResourceName<'a> {
     /// API group, empty for core.
-    pub group: &'static str,
+    pub group: &'a str,
     /// Version.
-    pub version: &'static str,
+    pub version: &'a str,
     /// Plural.
-    pub plural: &'static str,
+    pub plural: &'a str,
 }
 
 /// An API error as controllers need to tell them apart.
@@ -109,27 +110,31 @@ pub struct DeleteOptions {
 /// own service-account identity (`system:serviceaccount:kube-system:<controller>` or `system:kube-scheduler`).
 #[async_trait]
 pub trait Api: Send + Sync + 'static {
+    /// Every kind that is stored now, once per kind and not per version.
+    fn kinds(&self) -> Vec<Arc<ResourceKind>>;
+    /// Yields whenever [`kinds`](Self::kinds) may have changed.
+    fn kind_changes(&self) -> BoxStream<'static, ()>;
     /// Reads one object.
-    async fn get(&self, r: ResourceName, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError>;
+    async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError>;
     /// Lists objects, in one namespace or (empty) everywhere.
-    async fn list(&self, r: ResourceName, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError>;
+    async fn list(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError>;
     /// Follows the objects of a resource whose JSON, without spaces between its parts, is `wanted`: first a listing, then changes, as many
     /// at once as there are, or none if there were only others. An object that is wanted no more is told once again, deletions always are,
     /// and so is what is stored encrypted. Ends by itself only when the server stops; after being left behind it lists again.
-    fn watch(&self, r: ResourceName, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>>;
+    fn watch(&self, r: ResourceName<'_>, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>>;
     /// Creates; `metadata.namespace` in the object says where.
-    async fn create(&self, r: ResourceName, object: &Value) -> Result<Arc<Value>, ApiError>;
+    async fn create(&self, r: ResourceName<'_>, object: &Value) -> Result<Arc<Value>, ApiError>;
     /// Replaces; the object's resourceVersion is the precondition. `subresource` is empty, `status`, `finalize`, …
     async fn update(
         &self,
-        r: ResourceName,
+        r: ResourceName<'_>,
         subresource: &str,
         object: &Value,
     ) -> Result<Arc<Value>, ApiError>;
     /// Patches.
     async fn patch(
         &self,
-        r: ResourceName,
+        r: ResourceName<'_>,
         namespace: &str,
         name: &str,
         subresource: &str,
@@ -139,7 +144,7 @@ pub trait Api: Send + Sync + 'static {
     /// Deletes.
     async fn delete(
         &self,
-        r: ResourceName,
+        r: ResourceName<'_>,
         namespace: &str,
         name: &str,
         options: &DeleteOptions,
@@ -162,15 +167,32 @@ pub struct Binding {
     pub node: String,
 }
 
-/// One served kind, as the garbage collector and the namespace controller need to know it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// One stored kind, for the controllers that look at all of them.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ResourceKind {
-    /// The resource, in the version it is to be read in.
-    pub name: ResourceName,
+    /// API group, empty for core.
+    pub group: String,
+    /// The version to read it in.
+    pub version: String,
+    /// Plural.
+    pub plural: String,
     /// Kind, e.g. `Deployment`: owner references name kinds, not resources.
-    pub kind: &'static str,
+    pub kind: String,
     /// Lives in a namespace.
     pub namespaced: bool,
+    /// Comes from a CustomResourceDefinition.
+    pub is_custom: bool,
+}
+
+impl ResourceKind {
+    /// Its resource.
+    pub fn name(&self) -> ResourceName<'_> {
+        ResourceName {
+            group: &self.group,
+            version: &self.version,
+            plural: &self.plural,
+        }
+    }
 }
 
 /// Settings of the controllers.
@@ -185,9 +207,6 @@ pub struct Config {
     pub node_grace_seconds: u64,
     /// Addresses for services of type LoadBalancer; without, they have those of the nodes.
     pub load_balancer_pool: Option<Pool>,
-    /// Every kind that can be listed, watched and deleted, once per stored kind (not once per version): the content
-    /// of a namespace, and the graph of owners.
-    pub resources: Vec<ResourceKind>,
     /// Where the controllers count their work.
     pub metrics: Metrics,
 }
@@ -224,13 +243,17 @@ pub(crate) fn run_with(
     let recorder = Recorder::new(clock.clone());
     let client =
         |name: &'static str| Client::new(name, api(name), caches.clone(), recorder.clone(), clock.clone());
-    let graph = Arc::new(garbage::Graph::new(config.resources.clone()));
+    let graph = Arc::new(garbage::Graph::default());
     let watcher = api("generic-garbage-collector");
     let mut tasks = JoinSet::new();
 
     let controllers = registration::register(&client, &config, &graph).controllers;
     caches.feed(&watcher, &mut tasks, &stop);
-    graph.feed(&watcher, &mut tasks, &stop);
+    tasks.spawn(
+        stop.clone()
+            .run_until_cancelled_owned(graph.feed(watcher))
+            .map(drop),
+    );
     let drain = {
         let stop = stop.clone();
         let recorder = recorder.clone();

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures::{FutureExt as _, future::BoxFuture};
 
 use crate::{
-    Config, accounttoken, aggregation, cronjob, daemonset, deployment, disruption, endpointslice, eviction,
-    expiry, garbage, job, jobttl, loadbalancer, localvolume,
+    Config, accounttoken, aggregation, crd, cronjob, daemonset, deployment, disruption, endpointslice,
+    eviction, expiry, garbage, job, jobttl, loadbalancer, localvolume,
     machinery::{Client, Controller, Metrics, Worker, supervise},
     namespace, node, podgc, replicaset, replicationcontroller, resourcequota, rootca, scheduler,
     serviceaccount, statefulset, volume,
@@ -46,7 +46,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("job", "job-controller", job::Controller::new);
     list.add("ttl-after-finished", "ttl-after-finished-controller", jobttl::Controller::new);
     list.add("local-volume", "local-volume-provisioner", localvolume::Controller::new);
-    list.add("resourcequota", "resourcequota-controller", |client| resourcequota::Controller::new(client, &config.resources, graph));
+    list.add("resourcequota", "resourcequota-controller", |client| resourcequota::Controller::new(client, graph));
     list.add("statefulset", "statefulset-controller", statefulset::Controller::new);
     list.add("replicationcontroller", "replication-controller", replicationcontroller::Controller::new);
     list.add("persistentvolume-binder", "persistent-volume-binder", volume::binder::Controller::new);
@@ -56,7 +56,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("endpointslice", "endpointslice-controller", endpointslice::Controller::new);
     list.add("endpoints", "endpoint-controller", endpointslice::mirror::Controller::new);
     list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::Controller::new);
-    list.add("namespace", "namespace-controller", |client| namespace::Controller::new(client, config.resources.clone(), graph));
+    list.add("namespace", "namespace-controller", |client| namespace::Controller::new(client, graph));
     list.add("serviceaccount", "service-account-controller", serviceaccount::Controller::new);
     list.add("accounttoken", "service-account-controller", |client| accounttoken::Controller::new(client, config.root_ca.clone()));
     list.add("rootca", "root-ca-cert-publisher", |client| rootca::Controller::new(client, config.root_ca.clone()));
@@ -69,6 +69,8 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("loadbalancer", "service-controller", |client| loadbalancer::Controller::new(client, config.load_balancer_pool.clone()));
     list.add("podgc", "pod-garbage-collector", podgc::Controller::new);
     list.add("aggregation", "clusterrole-aggregation-controller", aggregation::Controller::new);
+    list.add("crd-naming", "crd-controller", crd::naming::Controller::new);
+    list.add("crd-cleanup", "crd-controller", crd::cleanup::Controller::new);
     list.add("scheduler", "kube-scheduler", scheduler::Scheduler::new);
     list
 }

@@ -8,7 +8,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     DEFAULT, cluster,
-    controller_api::{ControllerApi, stored_kinds},
+    controller_api::ControllerApi,
     create, named,
     support::{Client, Cluster, eventually},
     unreadable::{Damage, damage},
@@ -22,7 +22,6 @@ fn start_controllers(cluster: &Cluster) -> DropGuard {
         pod_cidr: "10.244.0.0/16".into(),
         node_grace_seconds: 40,
         load_balancer_pool: None,
-        resources: stored_kinds(),
     };
     let (registry, stop) = (cluster.server.registry(), CancellationToken::new());
     let guard = stop.clone().drop_guard();

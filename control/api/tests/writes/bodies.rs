@@ -273,16 +273,10 @@ async fn metadata_that_a_patch_empties_is_gone() -> anyhow::Result<()> {
 async fn kinds_without_a_controller_can_be_looked_for_and_not_made() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let client = cluster.admin()?;
-    for (path, kind) in [
-        (
-            "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-            "CustomResourceDefinition",
-        ),
-        (
-            "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
-            "Ingress",
-        ),
-    ] {
+    for (path, kind) in [(
+        "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
+        "Ingress",
+    )] {
         assert_eq!(client.get(path).await?.json()["items"], json!([]));
         let made = client.post(path, &json!({"metadata": {"name": "a"}})).await?;
         let why = format!("skiff has no controller for kind \"{kind}\" yet: none can be created");

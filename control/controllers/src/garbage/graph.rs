@@ -9,15 +9,18 @@ use std::{
     time::Duration,
 };
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::{Mutex, RwLock};
-use tokio::{sync::watch, task::JoinSet};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     Api, ResourceKind, WatchEvent,
     machinery::{Meta, Queue, ROUND},
 };
+
+/// How long a kind is followed after its definition has gone, for the deletions that preceded that.
+const RETIRED_GRACE: Duration = Duration::from_secs(2);
 
 /// uid of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -94,12 +97,14 @@ pub struct Seen {
 type OnRemoved = Box<dyn Fn(&str) + Send + Sync>;
 
 /// The graph.
+#[derive(Default)]
 pub struct Graph {
-    kinds: Vec<Arc<ResourceKind>>,
+    /// The kinds that are stored now.
+    kinds: RwLock<Vec<Arc<ResourceKind>>>,
     state: Mutex<State>,
     queue: Arc<Queue<Uid>>,
-    /// Kinds not listed yet.
-    missing: watch::Sender<usize>,
+    /// The kinds of the start that are not listed yet; `None` before the start.
+    missing: watch::Sender<Option<HashSet<Arc<ResourceKind>>>>,
     on_removed: RwLock<Vec<OnRemoved>>,
 }
 
@@ -107,22 +112,11 @@ pub struct Graph {
 struct State {
     entries: HashMap<Uid, Arc<Entry>>,
     dependents: HashMap<Uid, HashSet<Uid>>,
+    /// Owners whose deletion was seen. The API cannot be asked about one whose definition has gone too.
+    deleted: HashSet<Uid>,
 }
 
 impl Graph {
-    /// Of these kinds. Events own nothing and nobody owns them, so they are left out.
-    pub fn new(kinds: Vec<ResourceKind>) -> Self {
-        let kinds = kinds.into_iter().filter(|k| k.kind != "Event");
-        let kinds: Vec<_> = kinds.map(Arc::new).collect();
-        Self {
-            state: Mutex::default(),
-            queue: Arc::default(),
-            missing: watch::Sender::new(kinds.len()),
-            on_removed: RwLock::default(),
-            kinds,
-        }
-    }
-
     /// The queue of objects to decide about.
     pub fn queue(&self) -> Arc<Queue<Uid>> {
         self.queue.clone()
@@ -137,15 +131,23 @@ impl Graph {
     pub async fn synced(&self) {
         let mut missing = self.missing.subscribe();
         // An error means that the sender is gone, which `self` holds.
-        let _ = missing.wait_for(|m| *m == 0).await;
+        let _ = missing
+            .wait_for(|missing| missing.as_ref().is_some_and(HashSet::is_empty))
+            .await;
     }
 
     /// The kind of an owner reference, in whichever version it is served.
-    pub fn kind(&self, group: &str, kind: &str) -> Option<ResourceKind> {
-        let mut kinds = self.kinds.iter();
+    pub fn kind(&self, group: &str, kind: &str) -> Option<Arc<ResourceKind>> {
+        let kinds = self.kinds.read();
         kinds
-            .find(|k| k.name.group == group && k.kind == kind)
-            .map(|kind| **kind)
+            .iter()
+            .find(|known| known.group == group && known.kind == kind)
+            .cloned()
+    }
+
+    /// Whether the deletion of this owner was seen.
+    pub fn was_deleted(&self, owner: &Uid) -> bool {
+        self.state.lock().deleted.contains(owner)
     }
 
     /// An object and its dependents.
@@ -170,23 +172,76 @@ impl Graph {
         self.state.lock().entries.keys().cloned().collect()
     }
 
-    /// Starts to follow all kinds, until `stop`.
-    pub fn feed(self: &Arc<Self>, api: &Arc<dyn Api>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
-        for kind in &self.kinds {
-            let (graph, api, stop, kind) = (self.clone(), api.clone(), stop.clone(), kind.clone());
-            tasks.spawn(async move {
-                tokio::select! {
-                    () = graph.follow(&*api, &kind) => {}
-                    () = stop.cancelled() => {}
-                }
+    /// Follows every kind, as kinds come and go, until the future is dropped.
+    pub async fn feed(self: Arc<Self>, api: Arc<dyn Api>) {
+        let mut changes = api.kind_changes();
+        let mut followed: HashMap<Arc<ResourceKind>, DropGuard> = HashMap::new();
+        let mut followers = FuturesUnordered::new();
+        loop {
+            let mut kinds = api.kinds();
+            // Events own nothing and nobody owns them.
+            kinds.retain(|kind| kind.is_custom || kind.kind != "Event");
+            followed.retain(|kind, _| kinds.contains(kind));
+            self.missing.send_modify(|missing| {
+                missing.get_or_insert_with(|| kinds.iter().cloned().collect());
             });
+            for kind in &kinds {
+                followed.entry(kind.clone()).or_insert_with(|| {
+                    let retired = CancellationToken::new();
+                    followers.push(self.follow_until(&*api, kind.clone(), retired.clone()));
+                    retired.drop_guard()
+                });
+            }
+            *self.kinds.write() = kinds;
+            loop {
+                tokio::select! {
+                    Some(()) = changes.next() => break,
+                    Some(()) = followers.next() => {}
+                    else => return,
+                }
+            }
         }
+    }
+
+    /// Follows a kind until shortly after it is retired, and then forgets its objects.
+    async fn follow_until(&self, api: &dyn Api, kind: Arc<ResourceKind>, retired: CancellationToken) {
+        let drained = async {
+            retired.cancelled().await;
+            tokio::time::sleep(RETIRED_GRACE).await;
+        };
+        tokio::select! {
+            () = self.follow(api, &kind) => {}
+            () = drained => {}
+        }
+        self.listed(&kind);
+        self.drop_absent(&kind, u32::MAX);
+    }
+
+    fn listed(&self, kind: &Arc<ResourceKind>) {
+        self.missing
+            .send_if_modified(|missing| missing.as_mut().is_some_and(|missing| missing.remove(kind)));
+    }
+
+    /// Queues the objects with an owner of a kind that has just appeared: nothing could be decided about them so far.
+    fn queue_dependents_of(&self, kind: &ResourceKind) {
+        let state = self.state.lock();
+        let is_owned = |entry: &&Arc<Entry>| {
+            entry
+                .owners
+                .iter()
+                .any(|owner| owner.kind == kind.kind && owner.group == kind.group)
+        };
+        state
+            .entries
+            .values()
+            .filter(is_owned)
+            .for_each(|entry| self.queue.add(entry.uid.clone()));
     }
 
     async fn follow(&self, api: &dyn Api, kind: &Arc<ResourceKind>) {
         let mut listing = 0;
         loop {
-            let mut events = api.watch(kind.name, may_matter);
+            let mut events = api.watch(kind.name(), may_matter);
             while let Some(batch) = events.next().await {
                 for event in batch {
                     match event {
@@ -197,12 +252,16 @@ impl Graph {
                         },
                         WatchEvent::Deleted(json) => {
                             if let Ok(meta) = Meta::of(&json) {
+                                self.note_deleted(kind, &meta.uid);
                                 self.remove(&meta.uid, &meta.namespace);
                             }
                         }
                         WatchEvent::Synced => {
                             if listing == 1 {
-                                self.missing.send_modify(|m| *m -= 1);
+                                self.listed(kind);
+                                if kind.is_custom {
+                                    self.queue_dependents_of(kind);
+                                }
                             } else {
                                 self.drop_absent(kind, listing);
                             }
@@ -268,6 +327,13 @@ impl Graph {
         concerned.into_iter().for_each(|uid| self.queue.add(uid));
     }
 
+    fn note_deleted(&self, kind: &ResourceKind, uid: &str) {
+        let mut state = self.state.lock();
+        if kind.is_custom && state.dependents.contains_key(uid) {
+            state.deleted.insert(Uid::new(uid));
+        }
+    }
+
     fn remove(&self, uid: &str, namespace: &str) {
         let mut state = self.state.lock();
         let mut concerned: Vec<Uid> = state.dependents.get(uid).into_iter().flatten().cloned().collect();
@@ -288,11 +354,11 @@ impl Graph {
 
     /// After being left behind: what was not listed is gone, or has no owners any more. Owners that nothing is kept of may
     /// be too, so everything is looked at.
-    fn drop_absent(&self, kind: &ResourceKind, listing: u32) {
+    fn drop_absent(&self, kind: &Arc<ResourceKind>, listing: u32) {
         let absent: Vec<Arc<Entry>> = {
             let state = self.state.lock();
             let entries = state.entries.values();
-            let absent = entries.filter(|entry| *entry.kind == *kind && entry.listing != listing);
+            let absent = entries.filter(|entry| Arc::ptr_eq(&entry.kind, kind) && entry.listing != listing);
             absent.cloned().collect()
         };
         absent
@@ -313,6 +379,7 @@ impl State {
             dependents.remove(dependent);
             if dependents.is_empty() {
                 self.dependents.remove(owner);
+                self.deleted.remove(owner);
             }
         }
     }

@@ -90,6 +90,9 @@ impl Controller {
                 OwnerState::There
             });
         }
+        if self.graph.was_deleted(&owner.uid) {
+            return Ok(OwnerState::Gone);
+        }
         let Some(kind) = self.graph.kind(&owner.group, &owner.kind) else {
             return Ok(OwnerState::Unknown);
         };
@@ -101,12 +104,12 @@ impl Controller {
         } else {
             ""
         };
-        match self.client.api.get(kind.name, namespace, &owner.name).await {
+        match self.client.api.get(kind.name(), namespace, &owner.name).await {
             Ok(found) if found["metadata"]["uid"] == owner.uid.as_str() => Ok(OwnerState::There),
             Ok(_) => Ok(OwnerState::Gone),
             Err(error) if error.code == 404 => Ok(OwnerState::Gone),
             // An unreadable owner too: the dependent stays, and is looked at again with backoff.
-            Err(error) => Err(api_error("get", kind.name, namespace, &owner.name)(error)),
+            Err(error) => Err(api_error("get", kind.name(), namespace, &owner.name)(error)),
         }
     }
 
@@ -118,7 +121,7 @@ impl Controller {
             propagation: Some(propagation),
             grace_seconds: None,
         };
-        let r = entry.kind.name;
+        let r = entry.kind.name();
         match self
             .client
             .api
@@ -152,7 +155,7 @@ impl Controller {
 
     /// Changes metadata, on the live object.
     async fn edit(&self, entry: &Entry, change: impl FnOnce(&Value) -> Value) -> Outcome {
-        let r = entry.kind.name;
+        let r = entry.kind.name();
         let (namespace, name) = (entry.namespace.as_str(), entry.name.as_str());
         let live = match self.client.api.get(r, namespace, name).await {
             Ok(live) if live["metadata"]["uid"] == entry.uid.as_str() => live,

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{Object, cache::Cache};
-use crate::Api;
+use crate::{Api, crd::Definition};
 
 /// The namespace of node heartbeats.
 pub const NODE_LEASES: &str = "kube-node-lease";
@@ -83,6 +83,7 @@ caches! {
     controller_revisions: ControllerRevision = Cache::default();
     cron_jobs: CronJob = Cache::default();
     daemon_sets: DaemonSet = Cache::default();
+    definitions: Definition = Cache::default();
     deployments: Deployment = Cache::default();
     disruption_budgets: PodDisruptionBudget = Cache::default();
     endpoints: Endpoints = Cache::default();

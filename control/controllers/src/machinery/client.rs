@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt as _, stream};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Map, Value, json};
 
 use super::{Cached, Caches, Clock, EventType, Object, Recorder, resource_of, seconds};
-use crate::{Api, ApiError, DeleteOptions, PatchKind, ResourceName};
+use crate::{Api, ApiError, DeleteOptions, PatchKind, ResourceKind, ResourceName};
 
 /// A write or live read that failed, or an object that can't be read.
 #[derive(Debug, thiserror::Error)]
@@ -18,7 +19,7 @@ pub enum Error {
         /// `get`, `create`, `patch`, `update`, `delete`, `list`.
         verb: &'static str,
         /// Plural.
-        resource: &'static str,
+        resource: String,
         /// Namespace and name.
         object: String,
         /// What it said.
@@ -186,6 +187,29 @@ impl Client {
         }
     }
 
+    /// Deletes objects of any kind from [`Api::list`]. Tries all of them, and returns the first error.
+    pub async fn delete_listed(&self, objects: Vec<(Arc<ResourceKind>, Arc<Value>)>) -> Result<(), Error> {
+        const PARALLEL: usize = 32;
+        let delete = |(kind, object): (Arc<ResourceKind>, Arc<Value>)| async move {
+            let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+            let options = DeleteOptions {
+                uid: Some(text("uid").to_owned()),
+                ..DeleteOptions::default()
+            };
+            let (namespace, name) = (text("namespace"), text("name"));
+            match self.api.delete(kind.name(), namespace, name, &options).await {
+                // A conflict means another object of that name, which the next list will have.
+                Err(error) if !matches!(error.code, 404 | 409) => {
+                    Err(api_error("delete", kind.name(), namespace, name)(error))
+                }
+                _ => Ok(()),
+            }
+        };
+        let deletions: Vec<_> = objects.into_iter().map(delete).collect();
+        let results: Vec<_> = stream::iter(deletions).buffer_unordered(PARALLEL).collect().await;
+        results.into_iter().collect()
+    }
+
     /// Reads an object from the API, not from the cache. `None`: it does not exist.
     pub async fn live<T: Cached>(&self, namespace: &str, name: &str) -> Result<Option<Arc<T>>, Error> {
         let resource = resource_of::<T>();
@@ -215,20 +239,21 @@ impl Client {
 /// Wraps an API error with what was tried.
 pub fn api_error(
     verb: &'static str,
-    resource: ResourceName,
+    resource: ResourceName<'_>,
     namespace: &str,
     name: &str,
-) -> impl FnOnce(ApiError) -> Error {
+) -> impl FnOnce(ApiError) -> Error + use<> {
+    let resource = resource.plural.to_owned();
     let object = super::Key::new(namespace, name).to_string();
     move |source| Error::Api {
         verb,
-        resource: resource.plural,
+        resource,
         object,
         source,
     }
 }
 
-fn encode<T: Object>(resource: ResourceName, object: &T) -> Result<Value, Error> {
+fn encode<T: Object>(resource: ResourceName<'static>, object: &T) -> Result<Value, Error> {
     serde_json::to_value(object).map_err(|source| Error::Form {
         resource: resource.plural,
         source,

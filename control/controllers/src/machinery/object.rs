@@ -108,7 +108,7 @@ impl<T> Object for T where
 }
 
 /// The resource of a typed object.
-pub fn resource_of<T: Object>() -> ResourceName {
+pub fn resource_of<T: Object>() -> ResourceName<'static> {
     ResourceName {
         group: T::GROUP,
         version: T::VERSION,

@@ -4,12 +4,10 @@ mod plan;
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Namespace;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
-    DeleteOptions, ResourceKind,
     garbage::Graph,
     machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker, client::api_error, resource_of},
 };
@@ -17,8 +15,6 @@ use plan::{Content, Plan, plan};
 
 /// The finalizer in `spec.finalizers` that is ours.
 const FINALIZER: &str = "kubernetes";
-/// Deletes at the same time.
-const PARALLEL: usize = 32;
 /// While content is left, and nothing says that it has gone.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
@@ -26,7 +22,6 @@ const LOOK_AGAIN: Duration = Duration::from_secs(5);
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
-    kinds: Vec<ResourceKind>,
 }
 
 impl machinery::Controller for Controller {
@@ -39,8 +34,8 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Registers its listeners. `kinds`: everything a namespace can contain, among others.
-    pub fn new(client: Client, kinds: Vec<ResourceKind>, graph: &Graph) -> Self {
+    /// Registers its listeners.
+    pub fn new(client: Client, graph: &Graph) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();
         client.caches.namespaces.listen(move |_, new| {
@@ -56,11 +51,7 @@ impl Controller {
                 .into_iter()
                 .for_each(|n| q.add(n.key()));
         });
-        Self {
-            client,
-            queue,
-            kinds: kinds.into_iter().filter(|k| k.namespaced).collect(),
-        }
+        Self { client, queue }
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {
@@ -78,9 +69,7 @@ impl Controller {
         let mut new = (*namespace).clone();
         new.status = Some(status);
         self.client.patch(&*namespace, &new, "status").await?;
-        let deleted = stream::iter(delete).map(|(kind, object)| self.delete(kind, object));
-        let results: Vec<_> = deleted.buffer_unordered(PARALLEL).collect().await;
-        results.into_iter().collect::<Result<Vec<()>, Error>>()?;
+        self.client.delete_listed(delete).await?;
         if done {
             self.finalize(&key.name, namespace.uid()).await?;
             return Ok(None);
@@ -89,28 +78,13 @@ impl Controller {
     }
 
     async fn content(&self, namespace: &str) -> Result<Vec<Content>, Error> {
-        let lists = self.kinds.iter().map(|kind| async move {
-            let objects = self.client.api.list(kind.name, namespace).await;
-            let objects = objects.map_err(api_error("list", kind.name, namespace, ""))?;
-            Ok(Content { kind: *kind, objects })
+        let kinds = self.client.api.kinds().into_iter();
+        let lists = kinds.filter(|kind| kind.namespaced).map(|kind| async move {
+            let objects = self.client.api.list(kind.name(), namespace).await;
+            let objects = objects.map_err(api_error("list", kind.name(), namespace, ""))?;
+            Ok(Content { kind, objects })
         });
         futures::future::try_join_all(lists).await
-    }
-
-    async fn delete(&self, kind: ResourceKind, object: Arc<Value>) -> Result<(), Error> {
-        let text = |f: &str| object["metadata"][f].as_str().unwrap_or_default();
-        let options = DeleteOptions {
-            uid: Some(text("uid").to_owned()),
-            ..DeleteOptions::default()
-        };
-        let (namespace, name) = (text("namespace"), text("name"));
-        match self.client.api.delete(kind.name, namespace, name, &options).await {
-            // Another object of the name: it will be seen in the next round.
-            Err(error) if !matches!(error.code, 404 | 409) => {
-                Err(api_error("delete", kind.name, namespace, name)(error))
-            }
-            _ => Ok(()),
-        }
     }
 
     async fn finalize(&self, name: &str, uid: &str) -> Result<(), Error> {

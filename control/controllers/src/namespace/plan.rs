@@ -10,13 +10,13 @@ use crate::{ResourceKind, machinery::seconds};
 
 /// The objects of one kind.
 pub struct Content {
-    pub kind: ResourceKind,
+    pub kind: Arc<ResourceKind>,
     pub objects: Vec<Arc<Value>>,
 }
 
 /// What to do.
 pub struct Plan {
-    pub delete: Vec<(ResourceKind, Arc<Value>)>,
+    pub delete: Vec<(Arc<ResourceKind>, Arc<Value>)>,
     pub status: NamespaceStatus,
     /// Nothing is left.
     pub done: bool,
@@ -25,22 +25,27 @@ pub struct Plan {
 /// Plans: while there are pods, only pods are deleted, so that they can end in order with what they need around
 /// them. What is being deleted already is waited for.
 pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan {
-    let is_pods = |c: &&Content| c.kind.name.plural == "pods" && c.kind.name.group.is_empty();
+    let is_pods = |c: &&Content| c.kind.plural == "pods" && c.kind.group.is_empty();
     let pods_left = content.iter().any(|c| is_pods(&c) && !c.objects.is_empty());
     let turn = content.iter().filter(|c| !pods_left || is_pods(c));
     let fresh = |o: &&Arc<Value>| o["metadata"]["deletionTimestamp"].is_null();
-    let delete = turn.flat_map(|c| c.objects.iter().filter(fresh).map(|o| (c.kind, o.clone())));
+    let delete = turn.flat_map(|c| {
+        c.objects
+            .iter()
+            .filter(fresh)
+            .map(|o| (c.kind.clone(), o.clone()))
+    });
     let delete = delete.collect();
 
     let mut remaining = Vec::new();
     let mut finalizers: BTreeMap<String, usize> = BTreeMap::new();
     for kind in content.iter().filter(|c| !c.objects.is_empty()) {
-        let group = kind.kind.name.group;
+        let group = &kind.kind.group;
         let dot = if group.is_empty() { "" } else { "." };
         let count = kind.objects.len();
         remaining.push(format!(
             "{}{dot}{group} has {count} resource instances",
-            kind.kind.name.plural
+            kind.kind.plural
         ));
         for object in &kind.objects {
             let of_object = object["metadata"]["finalizers"].as_array().into_iter().flatten();
@@ -134,7 +139,7 @@ mod tests {
 
     #[test]
     fn pods_go_first_and_the_conditions_count_what_is_left() {
-        let kind = |plural| *kinds().iter().find(|k| k.name.plural == plural).unwrap();
+        let kind = |plural| kinds().into_iter().find(|k| k.plural == plural).unwrap();
         let object = |name: &str| Arc::new(json!({"metadata": {"name": name, "finalizers": ["x/y"]}}));
         let maps = Content {
             kind: kind("configmaps"),

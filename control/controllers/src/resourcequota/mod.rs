@@ -11,11 +11,7 @@ impl machinery::Controller for Controller {
 
 impl Controller {
     /// Registers its listeners.
-    pub fn new(
-        _client: Client,
-        _kinds: &[crate::ResourceKind],
-        _graph: &std::sync::Arc<crate::garbage::Graph>,
-    ) -> Self {
+    pub fn new(_client: Client, _graph: &std::sync::Arc<crate::garbage::Graph>) -> Self {
         Self
     }
 }

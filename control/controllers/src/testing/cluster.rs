@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::{task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::{MemoryApi, kinds};
+use super::MemoryApi;
 use crate::{
     Api, Config, DeleteOptions,
     machinery::{Clock, Object, pods},
@@ -53,7 +53,6 @@ impl Cluster {
             pod_cidr: "10.42.0.0/16".into(),
             node_grace_seconds: 40,
             load_balancer_pool: self.pool.clone(),
-            resources: kinds(),
             metrics: crate::Metrics::default(),
         };
         let stop = CancellationToken::new();

@@ -29,8 +29,18 @@ use crate::{
 
 pub use cluster::Cluster;
 
-type Id = (ResourceName, String, String);
+type Id = (ResourceName<'static>, String, String);
 type Wanted = fn(&str) -> bool;
+
+/// A name that the server can keep.
+fn leak(r: ResourceName<'_>) -> ResourceName<'static> {
+    let [group, version, plural] = [r.group, r.version, r.plural].map(|text| &*text.to_owned().leak());
+    ResourceName {
+        group,
+        version,
+        plural,
+    }
+}
 
 fn json_of(object: &Value) -> Bytes {
     object.to_string().into()
@@ -45,8 +55,8 @@ pub struct MemoryApi {
 
 struct State {
     clock: Clock,
-    objects: BTreeMap<(String, String, String), (ResourceName, Arc<Value>)>,
-    watchers: HashMap<ResourceName, Vec<(Wanted, mpsc::Sender<WatchEvent>)>>,
+    objects: BTreeMap<(String, String, String), (ResourceName<'static>, Arc<Value>)>,
+    watchers: HashMap<ResourceName<'static>, Vec<(Wanted, mpsc::Sender<WatchEvent>)>>,
     revision: u64,
     writes: u64,
     binds: u64,
@@ -60,7 +70,7 @@ fn error(code: u16, reason: &str, message: impl Into<String>) -> ApiError {
     }
 }
 
-fn path(r: ResourceName, namespace: &str, name: &str) -> (String, String, String) {
+fn path(r: ResourceName<'static>, namespace: &str, name: &str) -> (String, String, String) {
     (
         format!("{}/{}", r.group, r.plural),
         namespace.to_owned(),
@@ -68,7 +78,7 @@ fn path(r: ResourceName, namespace: &str, name: &str) -> (String, String, String
     )
 }
 
-fn id_of(r: ResourceName, object: &Value) -> Id {
+fn id_of(r: ResourceName<'static>, object: &Value) -> Id {
     let text = |f: &str| object["metadata"][f].as_str().unwrap_or_default().to_owned();
     (r, text("namespace"), text("name"))
 }
@@ -164,7 +174,7 @@ impl MemoryApi {
             .map_err(|_| error(503, "ServiceUnavailable", "dead"))
     }
 
-    fn insert(&self, r: ResourceName, mut object: Value) -> Result<Arc<Value>, ApiError> {
+    fn insert(&self, r: ResourceName<'static>, mut object: Value) -> Result<Arc<Value>, ApiError> {
         let mut state = self.state.lock();
         let metadata = object["metadata"].as_object_mut().expect("metadata");
         if metadata.get("name").is_none_or(Value::is_null) {
@@ -222,7 +232,7 @@ impl State {
         json!(self.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string())
     }
 
-    fn send(&mut self, r: ResourceName, old: &Value, event: WatchEvent) {
+    fn send(&mut self, r: ResourceName<'static>, old: &Value, event: WatchEvent) {
         let old = old.to_string();
         let is_told = |wanted: Wanted| match &event {
             WatchEvent::Applied(json) => wanted(std::str::from_utf8(json).unwrap()) || wanted(&old),
@@ -235,7 +245,7 @@ impl State {
         }
     }
 
-    fn store(&mut self, r: ResourceName, old: &Value, mut new: Value) -> Arc<Value> {
+    fn store(&mut self, r: ResourceName<'static>, old: &Value, mut new: Value) -> Arc<Value> {
         let mut comparable = new.clone();
         for field in ["resourceVersion", "managedFields"] {
             comparable["metadata"][field] = old["metadata"][field].clone();
@@ -274,7 +284,7 @@ impl State {
 
     fn delete(
         &mut self,
-        r: ResourceName,
+        r: ResourceName<'static>,
         namespace: &str,
         name: &str,
         options: &DeleteOptions,
@@ -331,7 +341,16 @@ impl State {
 
 #[async_trait]
 impl Api for MemoryApi {
-    async fn get(&self, r: ResourceName, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
+    fn kinds(&self) -> Vec<Arc<ResourceKind>> {
+        kinds()
+    }
+
+    fn kind_changes(&self) -> BoxStream<'static, ()> {
+        stream::pending().boxed()
+    }
+
+    async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
+        let r = leak(r);
         let state = self.state.lock();
         let found = state
             .objects
@@ -340,7 +359,8 @@ impl Api for MemoryApi {
         found.ok_or_else(|| error(404, "NotFound", format!("{} \"{name}\" not found", r.plural)))
     }
 
-    async fn list(&self, r: ResourceName, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
+    async fn list(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
+        let r = leak(r);
         let prefix = path(r, "", "").0;
         let state = self.state.lock();
         let found = state
@@ -350,7 +370,8 @@ impl Api for MemoryApi {
         Ok(found.map(|(_, (_, v))| v.clone()).collect())
     }
 
-    fn watch(&self, r: ResourceName, wanted: Wanted) -> BoxStream<'static, Vec<WatchEvent>> {
+    fn watch(&self, r: ResourceName<'_>, wanted: Wanted) -> BoxStream<'static, Vec<WatchEvent>> {
+        let r = leak(r);
         let (send, mut receive) = mpsc::channel(100_000);
         send.try_send(WatchEvent::Listing).unwrap();
         let mut state = self.state.lock();
@@ -370,12 +391,14 @@ impl Api for MemoryApi {
         batches.boxed()
     }
 
-    async fn create(&self, r: ResourceName, object: &Value) -> Result<Arc<Value>, ApiError> {
+    async fn create(&self, r: ResourceName<'_>, object: &Value) -> Result<Arc<Value>, ApiError> {
+        let r = leak(r);
         self.spend()?;
         self.insert(r, object.clone())
     }
 
-    async fn update(&self, r: ResourceName, _: &str, object: &Value) -> Result<Arc<Value>, ApiError> {
+    async fn update(&self, r: ResourceName<'_>, _: &str, object: &Value) -> Result<Arc<Value>, ApiError> {
+        let r = leak(r);
         self.spend()?;
         let (_, namespace, name) = id_of(r, object);
         let mut state = self.state.lock();
@@ -390,13 +413,14 @@ impl Api for MemoryApi {
 
     async fn patch(
         &self,
-        r: ResourceName,
+        r: ResourceName<'_>,
         namespace: &str,
         name: &str,
         subresource: &str,
         kind: PatchKind,
         patch: &Value,
     ) -> Result<Arc<Value>, ApiError> {
+        let r = leak(r);
         self.spend()?;
         assert_eq!(kind, PatchKind::Merge);
         let mut state = self.state.lock();
@@ -436,11 +460,12 @@ impl Api for MemoryApi {
 
     async fn delete(
         &self,
-        r: ResourceName,
+        r: ResourceName<'_>,
         namespace: &str,
         name: &str,
         options: &DeleteOptions,
     ) -> Result<(), ApiError> {
+        let r = leak(r);
         self.spend()?;
         self.state.lock().delete(r, namespace, name, options)
     }
@@ -492,15 +517,16 @@ fn merge(target: &mut Value, patch: &Value) {
 }
 
 /// The kinds of the tests.
-pub fn kinds() -> Vec<ResourceKind> {
-    let kind = |group, plural, kind, namespaced| ResourceKind {
-        name: ResourceName {
-            group,
-            version: "v1",
-            plural,
-        },
-        kind,
-        namespaced,
+pub fn kinds() -> Vec<Arc<ResourceKind>> {
+    let kind = |group: &str, plural: &str, kind: &str, namespaced| {
+        Arc::new(ResourceKind {
+            group: group.into(),
+            version: "v1".into(),
+            plural: plural.into(),
+            kind: kind.into(),
+            namespaced,
+            is_custom: false,
+        })
     };
     vec![
         kind("", "pods", "Pod", true),

@@ -110,7 +110,7 @@ impl Storage {
     }
 
     /// Brings the catalog up to date with this member's store.
-    pub(crate) fn load_definitions(&self) {
+    pub fn load_definitions(&self) {
         let definitions = &self.inner.definitions;
         let _loading = definitions.loading.lock();
         let range = Range {
