@@ -1,44 +1,14 @@
 //! The real controllers over a store with unreadable objects.
 
-use std::sync::Arc;
-
 use serde_json::{Value, json};
-use skiff_controllers::{Api, Config};
-use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    DEFAULT, cluster,
-    controller_api::ControllerApi,
-    create, named,
+    DEFAULT, cluster, create,
+    in_process::{answers, start_controllers},
+    named,
     support::{Client, Cluster, eventually},
     unreadable::{Damage, damage},
 };
-
-fn start_controllers(cluster: &Cluster) -> DropGuard {
-    let (ca, root_ca) = tokio::sync::watch::channel("CA".to_owned());
-    let config = Config {
-        metrics: Default::default(),
-        root_ca,
-        pod_cidr: "10.244.0.0/16".into(),
-        node_grace_seconds: 40,
-        load_balancer_pool: None,
-    };
-    let (registry, stop) = (cluster.server.registry(), CancellationToken::new());
-    let guard = stop.clone().drop_guard();
-    tokio::spawn(async move {
-        let _ca = ca;
-        let api = move |name| -> Arc<dyn Api> { Arc::new(ControllerApi::new(registry.clone(), name)) };
-        skiff_controllers::run(api, config, stop).await;
-    });
-    guard
-}
-
-async fn answers(client: &Client, path: &str, code: u16) -> anyhow::Result<()> {
-    eventually(&format!("{path} answers {code}"), async || {
-        Ok(client.get(path).await?.code == code)
-    })
-    .await
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_is_emptied_even_if_it_or_its_content_is_unreadable() -> anyhow::Result<()> {

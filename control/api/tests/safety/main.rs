@@ -1,11 +1,10 @@
 //! Guards against harmful requests, and the formats of release 0.1.0.
 
 mod bounds;
-/// The adapter by which a member's controllers use the registry.
-#[path = "../../../src/controllers.rs"]
-mod controller_api;
 mod controllers;
 mod golden;
+#[path = "../support/in_process.rs"]
+mod in_process;
 mod nodes;
 mod pod_security;
 mod readable;

@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-const SECRETS: ResourceName = ResourceName {
+const SECRETS: ResourceName<'static> = ResourceName {
     group: "",
     version: "v1",
     plural: "secrets",

@@ -1,0 +1,39 @@
+//! The real controllers, beside a server of `support`.
+
+/// The adapter by which a member's controllers use the registry.
+#[path = "../../../src/controllers.rs"]
+mod controller_api;
+
+use std::sync::Arc;
+
+use controller_api::ControllerApi;
+use skiff_controllers::{Api, Config};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::support::{Client, Cluster, eventually};
+
+pub fn start_controllers(cluster: &Cluster) -> DropGuard {
+    let (ca, root_ca) = tokio::sync::watch::channel("CA".to_owned());
+    let config = Config {
+        metrics: Default::default(),
+        root_ca,
+        pod_cidr: "10.244.0.0/16".into(),
+        node_grace_seconds: 40,
+        load_balancer_pool: None,
+    };
+    let (registry, stop) = (cluster.server.registry(), CancellationToken::new());
+    let guard = stop.clone().drop_guard();
+    tokio::spawn(async move {
+        let _ca = ca;
+        let api = move |name| -> Arc<dyn Api> { Arc::new(ControllerApi::new(registry.clone(), name)) };
+        skiff_controllers::run(api, config, stop).await;
+    });
+    guard
+}
+
+pub async fn answers(client: &Client, path: &str, code: u16) -> anyhow::Result<()> {
+    eventually(&format!("{path} answers {code}"), async || {
+        Ok(client.get(path).await?.code == code)
+    })
+    .await
+}
