@@ -159,7 +159,13 @@ pub(super) fn workload(errors: &mut Errors, object: &Value, kind: &str) {
                     v.as_object().is_none_or(|m| m.is_empty()) && v.as_array().is_none_or(Vec::is_empty)
                 })
             }) {
-                errors.invalid(&at, found.clone(), "empty selector is invalid for deployment");
+                // Kubernetes says "deployment" for a ReplicaSet too.
+                let noun = kind.replace("ReplicaSet", "Deployment").to_lowercase();
+                errors.invalid(
+                    &at,
+                    found.clone(),
+                    &format!("empty selector is invalid for {noun}"),
+                );
             }
         }
     }
@@ -261,7 +267,6 @@ fn strategy(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             let (unavailable, surge) = (get(rolling, "maxUnavailable"), get(rolling, "maxSurge"));
             count_or_percent(errors, &at.field("maxUnavailable"), unavailable);
             count_or_percent(errors, &at.field("maxSurge"), surge);
-            let is_zero = |v: Option<&Value>| v.and_then(Value::as_i64).or_else(|| percent(v)) == Some(0);
             if is_zero(unavailable) && is_zero(surge) {
                 errors.invalid(
                     &at.field("maxUnavailable"),
@@ -269,14 +274,36 @@ fn strategy(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                     "may not be 0 when `maxSurge` is 0",
                 );
             }
-            if percent(unavailable).is_some_and(|p| p > 100) {
-                errors.invalid(
-                    &at.field("maxUnavailable"),
-                    unavailable.cloned().unwrap_or_default(),
-                    "must not be greater than 100%",
-                );
-            }
+            at_most_100_percent(errors, &at.field("maxUnavailable"), unavailable);
         }
         other => errors.not_supported(path, other, &["Recreate", "RollingUpdate"]),
+    }
+}
+
+/// Whether a count or percentage is zero.
+pub(super) fn is_zero(value: Option<&Value>) -> bool {
+    value.and_then(Value::as_i64).or_else(|| percent(value)) == Some(0)
+}
+
+/// Refuses a percentage above 100.
+pub(super) fn at_most_100_percent(errors: &mut Errors, path: &Path<'_>, value: Option<&Value>) {
+    if percent(value).is_some_and(|p| p > 100) {
+        errors.invalid(
+            path,
+            value.cloned().unwrap_or_default(),
+            "must not be greater than 100%",
+        );
+    }
+}
+
+/// Refuses a status update that lowers `collisionCount`.
+pub(super) fn collision_count(errors: &mut Errors, new: &Value, old: &Value) {
+    let path = "status.collisionCount";
+    if int(new, path) < int(old, path) {
+        errors.invalid(
+            &Path::root(path),
+            int(new, path).unwrap_or_default(),
+            "cannot be decremented",
+        );
     }
 }

@@ -4,7 +4,7 @@ pub(crate) mod config_map;
 pub(crate) mod controller_revision;
 pub mod cron_job;
 pub mod custom_resource_definition;
-pub(crate) mod daemon_set;
+pub mod daemon_set;
 pub(crate) mod deployment;
 pub(crate) mod endpoint_slice;
 pub(crate) mod endpoints;
