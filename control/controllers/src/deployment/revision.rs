@@ -10,10 +10,9 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use super::rollout;
-use crate::machinery::Object;
+use crate::machinery::{Object, history::hash};
 
 /// Label that tells the pods of one template from those of another.
 pub const HASH_LABEL: &str = "pod-template-hash";
@@ -35,23 +34,6 @@ const OWN: [&str; 6] = [
     MAX,
     "deprecated.deployment.rollback.to",
 ];
-
-/// Letters that can't form words, and no digit that looks like a letter (Kubernetes, "safe encoding").
-const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
-
-/// The template's hash, as 10 safe characters.
-pub fn hash(template: &PodTemplateSpec, collisions: Option<i32>) -> String {
-    let mut hasher = Sha256::new();
-    // Field order is fixed by the type and maps are sorted, so equal templates give equal text.
-    hasher.update(serde_json::to_vec(template).unwrap_or_default());
-    hasher.update(collisions.unwrap_or(0).to_le_bytes());
-    let digest = hasher.finalize();
-    digest
-        .iter()
-        .take(10)
-        .map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]))
-        .collect()
-}
 
 /// Whether a ReplicaSet's template is the Deployment's, apart from the hash label. Release 0.1.0 stored templates as
 /// they were sent, so either may have zero values that the other lacks.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{revision, rollout};
 use crate::{
-    machinery::{Object, pods},
+    machinery::{Object, history, pods},
     testing::{Cluster, cluster::deployment},
 };
 
@@ -59,12 +59,12 @@ fn a_new_size_is_shared_in_proportion_and_the_rest_goes_to_the_largest() {
 #[test]
 fn the_hash_is_stable_and_ten_safe_characters() {
     let d = typed(deployment("web", 1, "a"));
-    let hash = revision::hash(&d.spec.template, None);
-    assert_eq!(hash, revision::hash(&d.spec.template, Some(0)));
-    assert_ne!(hash, revision::hash(&d.spec.template, Some(1)));
+    let hash = history::hash(&d.spec.template, None);
+    assert_eq!(hash, history::hash(&d.spec.template, Some(0)));
+    assert_ne!(hash, history::hash(&d.spec.template, Some(1)));
     assert_ne!(
         hash,
-        revision::hash(&typed(deployment("web", 1, "b")).spec.template, None)
+        history::hash(&typed(deployment("web", 1, "b")).spec.template, None)
     );
     assert_eq!(hash.len(), 10);
     assert!(

@@ -11,6 +11,7 @@ pub mod client;
 mod clock;
 mod controller;
 pub mod events;
+pub mod history;
 pub mod listen;
 mod meta;
 mod metrics;
@@ -19,6 +20,7 @@ pub mod ownership;
 pub mod podcontrol;
 pub mod pods;
 pub mod queue;
+pub mod replica;
 pub mod runner;
 pub mod selector;
 

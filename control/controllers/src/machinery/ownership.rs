@@ -43,6 +43,20 @@ pub fn claims<O: Object, T: Object>(owner: &O, wanted: &LabelSelector, candidate
 }
 
 impl Client {
+    /// Adopts and releases objects by `wanted`, and returns those that `owner` then controls. Only `eligible` orphans are adopted.
+    pub async fn claim_selected<O: Cached, T: Cached>(
+        &self,
+        owner: &O,
+        wanted: &LabelSelector,
+        eligible: impl Fn(&T) -> bool,
+    ) -> Result<Vec<Arc<T>>, Error> {
+        let cache = T::cache(&self.caches);
+        let mut candidates = cache.orphans(owner.namespace(), |labels| selector::matches(wanted, labels));
+        candidates.retain(|orphan| eligible(orphan));
+        candidates.extend(cache.owned_by(owner.uid()));
+        self.claim(owner, claims(owner, wanted, candidates)).await
+    }
+
     /// Carries out claims; returns the objects owned afterwards. Adoption asks the API first whether the owner is
     /// still there: an owner that was deleted and made anew must not take what the garbage collector is after.
     pub async fn claim<O: Cached, T: Cached>(

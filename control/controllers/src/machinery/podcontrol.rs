@@ -12,7 +12,7 @@ use super::{Client, Error, EventType, Object, runner::chain};
 use crate::DeleteOptions;
 
 /// Pods created or deleted at the same time.
-const BATCH: usize = 64;
+pub const BATCH: usize = 64;
 
 /// A pod from `template`, controlled by `owner` and named after it with a generated suffix.
 pub fn from_template(owner: &impl Object, template: &PodTemplateSpec) -> Pod {

@@ -14,7 +14,7 @@ mod amounts;
 mod bind;
 mod choose;
 mod company;
-mod filter;
+pub(crate) mod filter;
 mod message;
 mod nominations;
 mod pending;

@@ -1,17 +1,191 @@
-//! StatefulSet.
+//! StatefulSet: one pod per ordinal, with a stable name and its own claims.
+//!
+//! A reconcile syncs the revision history, applies the retention policy to the claims, carries out one step of the [`plan`], and
+//! writes the status of the pods as they are afterwards.
 
-use crate::machinery::{self, Client, Worker};
+mod act;
+mod claims;
+mod identity;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::future::join_all;
+use k8s_openapi::{
+    api::{
+        apps::v1::{ControllerRevision, StatefulSet},
+        core::v1::{Pod, PodTemplateSpec},
+    },
+    apimachinery::pkg::apis::meta::v1::LabelSelector,
+};
+
+use crate::machinery::{
+    self, Client, Key, Object, Outcome, Queue, Worker,
+    history::{self, History, Revisioned},
+    listen,
+    podcontrol::BATCH,
+    replica::Replica,
+};
+use act::Writer;
+use plan::{Observed, Revision};
 
 /// The controller.
-pub struct Controller;
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+}
 
 impl machinery::Controller for Controller {
-    async fn run(&self, _worker: &Worker) {}
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.stateful_sets.keys();
+        worker
+            .process(&self.queue, 8, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
+impl Revisioned for StatefulSet {
+    const HASH_LABEL: &'static str = "controller.kubernetes.io/hash";
+
+    fn selector(&self) -> &LabelSelector {
+        &self.spec.selector
+    }
+    fn template(&self) -> &PodTemplateSpec {
+        &self.spec.template
+    }
+    fn history_limit(&self) -> Option<i32> {
+        self.spec.revision_history_limit
+    }
+    fn collision_count(&self) -> Option<i32> {
+        self.status.as_ref()?.collision_count
+    }
 }
 
 impl Controller {
     /// Registers its listeners.
-    pub fn new(_client: Client) -> Self {
-        Self
+    pub fn new(client: Client) -> Self {
+        let queue: Arc<Queue<Key>> = Arc::default();
+        listen::own_keys::<StatefulSet>(&client.caches, &queue);
+        listen::keys_of_parents::<StatefulSet, Pod>(&client.caches, &queue, Revisioned::selector);
+        listen::keys_of_parents::<StatefulSet, ControllerRevision>(
+            &client.caches,
+            &queue,
+            Revisioned::selector,
+        );
+        // A pod of another owner, such as an earlier set of the same name, may have held a name that the set needs.
+        let sets = queue.clone();
+        client.caches.pods.listen(move |old, new| {
+            if let (Some(pod), None) = (old, new)
+                && let Some((name, _)) = identity::split(pod.name())
+            {
+                sets.add(Key::new(pod.namespace(), name));
+            }
+        });
+        let (sets, caches) = (queue.clone(), Arc::downgrade(&client.caches));
+        client.caches.claims.listen(move |old, new| {
+            let (Some(claim), Some(caches)) = (new.or(old), caches.upgrade()) else {
+                return;
+            };
+            let Some((prefix, _)) = identity::split(claim.name()) else {
+                return;
+            };
+            for set in caches.stateful_sets.in_namespace(claim.namespace()) {
+                if prefix.ends_with(set.name()) {
+                    sets.add(set.key());
+                }
+            }
+        });
+        Self { client, queue }
     }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let client = &self.client;
+        let Some(set) = client.caches.stateful_sets.get_key(&key) else {
+            return Ok(None);
+        };
+        let set = &*set;
+        let is_member = |pod: &Pod| identity::ordinal(set, pod).is_some();
+        let pods = client.claim_selected(set, set.selector(), is_member).await?;
+        let Some(history) = client.sync_history(set).await? else {
+            return Ok(None);
+        };
+        let (current, current_template) = current_revision(set, &history);
+        let mut observed = Observed {
+            set,
+            replicas: self.by_ordinal(set, pods),
+            current,
+            update: history.latest.name(),
+        };
+        let stepped = if set.is_terminating() {
+            Ok(None)
+        } else {
+            self.step(&observed, &current_template).await
+        };
+
+        observed.replicas = self.by_ordinal(set, client.caches.pods.owned_by(set.uid()));
+        let mut new = set.clone();
+        new.status = Some(plan::status(&observed, history.collision_count));
+        let replicas: Vec<&Replica> = observed.replicas.values().collect();
+        let in_use = |revision: &ControllerRevision| {
+            revision.name() == current || replicas.iter().any(|r| r.revision() == revision.name())
+        };
+        client
+            .finish_reconcile((set, &new), &history, in_use, &replicas, stepped)
+            .await
+    }
+
+    fn by_ordinal(&self, set: &StatefulSet, pods: Vec<Arc<Pod>>) -> BTreeMap<i64, Replica> {
+        let (caches, now) = (&self.client.caches, self.client.now());
+        let entry = |pod: Arc<Pod>| {
+            let ordinal = identity::ordinal(set, &pod)?;
+            Some((
+                ordinal,
+                Replica::new(caches, pod, set.spec.min_ready_seconds, now),
+            ))
+        };
+        pods.into_iter().filter_map(entry).collect()
+    }
+
+    /// Plans one step and carries it out.
+    async fn step(&self, observed: &Observed<'_>, current_template: &PodTemplateSpec) -> Outcome {
+        let set = observed.set;
+        let writer = Writer {
+            client: &self.client,
+            set,
+        };
+        writer.apply_retention_policy(&observed.replicas).await?;
+        let plan = plan::plan(observed, self.client.now());
+        let mut results = Vec::new();
+        for batch in plan.delete.chunks(BATCH) {
+            results.extend(join_all(batch.iter().map(|pod| writer.delete_pod(pod))).await);
+        }
+        let new_pod = |&(ordinal, revision): &(i64, Revision)| match revision {
+            Revision::Current => identity::new_pod(set, ordinal, observed.current, current_template),
+            Revision::Update => identity::new_pod(set, ordinal, observed.update, set.template()),
+        };
+        for batch in plan.create.chunks(BATCH) {
+            let pods: Vec<Pod> = batch.iter().map(new_pod).collect();
+            results.extend(join_all(pods.iter().map(|pod| writer.create_pod(pod))).await);
+            // Quota or admission would refuse the next batch too.
+            if results.iter().any(Result::is_err) {
+                break;
+            }
+        }
+        results.push(writer.repair(&observed.replicas).await);
+        results
+            .into_iter()
+            .collect::<Result<(), _>>()
+            .map(|()| plan.again)
+    }
+}
+
+/// The name and template of `status.currentRevision`, or of the latest revision if that one is gone.
+fn current_revision<'a>(set: &StatefulSet, history: &'a History) -> (&'a str, PodTemplateSpec) {
+    let name = set.status.as_ref().and_then(|s| s.current_revision.as_deref());
+    let revision = history.older.iter().find(|r| Some(r.name()) == name);
+    revision
+        .and_then(|r| Some((r.name(), history::template_of(r)?)))
+        .unwrap_or_else(|| (history.latest.name(), set.spec.template.clone()))
 }

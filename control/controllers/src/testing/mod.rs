@@ -2,6 +2,7 @@
 //! deletion and finalizers. It can be told to die between any two writes.
 
 pub mod cluster;
+pub mod crash;
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,0 +1,230 @@
+//! Decides on which nodes a DaemonSet creates and deletes pods, and computes its status.
+
+use std::{sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::{
+        apps::v1::{DaemonSet, DaemonSetStatus},
+        core::v1::Pod,
+    },
+    apimachinery::pkg::util::intstr::IntOrString,
+};
+
+use super::{backoff::Backoff, placement::Placement};
+use crate::machinery::{
+    amounts::scaled,
+    pods,
+    replica::{Replica, count, non_zero},
+};
+
+/// A node and the DaemonSet's pods for it.
+pub struct Slot {
+    pub node: String,
+    pub placement: Placement,
+    /// Bound pods first, then by age.
+    pub replicas: Vec<Replica>,
+}
+
+/// The state that a plan is computed from.
+pub struct Observed<'a> {
+    pub set: &'a DaemonSet,
+    /// The hash of the latest revision.
+    pub hash: &'a str,
+    pub slots: Vec<Slot>,
+}
+
+/// The next step.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// The nodes that get a pod.
+    pub create: Vec<String>,
+    pub delete: Vec<Arc<Pod>>,
+    /// The time until a failed pod may be replaced.
+    pub again: Option<Duration>,
+}
+
+/// The update strategy, with percentages resolved.
+#[derive(Clone, Copy)]
+enum Strategy {
+    OnDelete,
+    /// Deletes the old pod first, with this many nodes unavailable at most.
+    Replace(i32),
+    /// Creates the new pod first, on this many nodes at once.
+    Surge(i32),
+}
+
+/// The pods that stay on a node after [`prune`].
+struct Kept<'a> {
+    slot: &'a Slot,
+    outdated: Option<&'a Replica>,
+    updated: Option<&'a Replica>,
+}
+
+/// Plans the next step.
+pub fn plan(observed: &Observed<'_>, backoff: &Backoff, now: Timestamp) -> Plan {
+    let strategy = strategy(observed);
+    let surges = matches!(strategy, Strategy::Surge(_));
+    let mut plan = Plan::default();
+    let mut kept = Vec::new();
+    for slot in &observed.slots {
+        if slot.placement == Placement::Remove {
+            plan.delete.extend(
+                slot.replicas
+                    .iter()
+                    .filter(|r| !r.terminating)
+                    .map(|r| r.pod.clone()),
+            );
+            continue;
+        }
+        // Without surge, a terminating pod keeps its node until its containers have stopped.
+        let is_gone = |r: &Replica| r.terminating && (surges || pods::is_terminal(&r.pod));
+        if slot.placement == Placement::Run && slot.replicas.iter().all(is_gone) {
+            plan.create.push(slot.node.clone());
+        }
+        delete_terminal(slot, backoff.remaining(&slot.node, now), &mut plan);
+        kept.push(prune(slot, observed.hash, surges, &mut plan));
+    }
+    match strategy {
+        Strategy::OnDelete => {}
+        Strategy::Replace(limit) => replace(&kept, limit, &mut plan),
+        Strategy::Surge(limit) => surge(&kept, limit, &mut plan),
+    }
+    plan
+}
+
+fn desired<'a>(observed: &'a Observed<'_>) -> impl Iterator<Item = &'a Slot> {
+    observed
+        .slots
+        .iter()
+        .filter(|slot| slot.placement == Placement::Run)
+}
+
+fn strategy(observed: &Observed<'_>) -> Strategy {
+    let strategy = observed.set.spec.update_strategy.as_ref();
+    if strategy.is_some_and(|s| s.type_.as_deref() == Some("OnDelete")) {
+        return Strategy::OnDelete;
+    }
+    let rolling = strategy
+        .and_then(|s| s.rolling_update.clone())
+        .unwrap_or_default();
+    let nodes = count(desired(observed));
+    let resolve = |value: Option<IntOrString>| value.map_or(0, |value| scaled(&value, nodes, true));
+    match resolve(rolling.max_surge) {
+        0 => Strategy::Replace(resolve(rolling.max_unavailable).max(1)),
+        surge => Strategy::Surge(surge),
+    }
+}
+
+/// Deletes the pods that have ended, unless the node's backoff has `delay` left.
+fn delete_terminal(slot: &Slot, delay: Option<Duration>, plan: &mut Plan) {
+    for replica in slot
+        .replicas
+        .iter()
+        .filter(|r| !r.terminating && pods::is_terminal(&r.pod))
+    {
+        match delay {
+            Some(delay) => plan.again = plan.again.into_iter().chain([delay]).min(),
+            None => plan.delete.push(replica.pod.clone()),
+        }
+    }
+}
+
+/// Keeps the first active pod of a node and deletes the rest. With surge, a ready outdated pod stays until the updated one is available.
+fn prune<'a>(slot: &'a Slot, hash: &str, surges: bool, plan: &mut Plan) -> Kept<'a> {
+    let (mut outdated, mut updated) = (None, None);
+    for replica in slot
+        .replicas
+        .iter()
+        .filter(|r| !r.terminating && !pods::is_terminal(&r.pod))
+    {
+        let has_room = surges || outdated.or(updated).is_none();
+        let place = if replica.revision() == hash {
+            &mut updated
+        } else {
+            &mut outdated
+        };
+        if has_room && place.is_none() {
+            *place = Some(replica);
+        } else {
+            plan.delete.push(replica.pod.clone());
+        }
+    }
+    if let (Some(old), Some(new)) = (outdated, updated)
+        && (new.available || !old.ready)
+    {
+        plan.delete.push(old.pod.clone());
+        outdated = None;
+    }
+    Kept {
+        slot,
+        outdated,
+        updated,
+    }
+}
+
+/// Deletes outdated pods: unavailable ones at once, the others while fewer than `limit` nodes are unavailable.
+fn replace(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
+    let is_unavailable = |k: &&Kept<'_>| {
+        k.slot.placement == Placement::Run && !k.outdated.or(k.updated).is_some_and(|r| r.available)
+    };
+    let mut room = limit - count(kept.iter().filter(is_unavailable));
+    for replica in kept.iter().filter_map(|k| k.outdated) {
+        if !replica.available || room > 0 {
+            plan.delete.push(replica.pod.clone());
+            room -= i32::from(replica.available);
+        }
+    }
+}
+
+/// Creates updated pods beside outdated ones: at once beside unavailable ones, else while fewer than `limit` nodes wait for theirs.
+fn surge(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
+    let nodes = || kept.iter().filter(|k| k.slot.placement == Placement::Run);
+    // A terminal pod is a failed attempt that waits out its backoff.
+    let has_failed = |k: &Kept<'_>| {
+        k.slot
+            .replicas
+            .iter()
+            .any(|r| !r.terminating && pods::is_terminal(&r.pod))
+    };
+    let is_waiting = |k: &&Kept<'_>| {
+        k.updated
+            .map_or(k.outdated.is_none() || has_failed(k), |r| !r.available)
+    };
+    let mut room = limit - count(nodes().filter(is_waiting));
+    let mut candidates: Vec<_> = nodes()
+        .filter(|k| k.updated.is_none() && !has_failed(k))
+        .filter_map(|k| Some((k.outdated?.available, &k.slot.node)))
+        .collect();
+    candidates.sort_unstable();
+    for (available, node) in candidates {
+        if !available || room > 0 {
+            plan.create.push(node.clone());
+            room -= 1;
+        }
+    }
+}
+
+/// Computes the status. A node with several pods counts as updated only when all of them are.
+pub fn status(observed: &Observed<'_>, collision_count: Option<i32>) -> DaemonSetStatus {
+    let occupied = || desired(observed).filter(|slot| !slot.replicas.is_empty());
+    let wanted = count(desired(observed));
+    let available = count(occupied().filter(|slot| slot.replicas.iter().any(|r| r.available)));
+    let updated = occupied().filter(|slot| slot.replicas.iter().all(|r| r.revision() == observed.hash));
+    let misplaced = observed
+        .slots
+        .iter()
+        .filter(|slot| slot.placement != Placement::Run);
+    DaemonSetStatus {
+        desired_number_scheduled: wanted,
+        current_number_scheduled: count(occupied()),
+        number_misscheduled: count(misplaced.filter(|slot| !slot.replicas.is_empty())),
+        number_ready: count(occupied().filter(|slot| slot.replicas.iter().any(|r| r.ready))),
+        updated_number_scheduled: non_zero(count(updated)),
+        number_available: non_zero(available),
+        number_unavailable: non_zero(wanted - available),
+        collision_count,
+        observed_generation: observed.set.metadata.generation,
+        conditions: observed.set.status.as_ref().and_then(|s| s.conditions.clone()),
+    }
+}

@@ -1,0 +1,58 @@
+//! A pod as the StatefulSet and DaemonSet plans see it.
+
+use std::{sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+
+use super::{Caches, Object, history::REVISION_LABEL, pods};
+
+/// A pod and its state at one moment. A terminating or terminal pod is neither ready nor available.
+#[derive(Clone, Debug)]
+pub struct Replica {
+    /// The pod.
+    pub pod: Arc<Pod>,
+    /// Its deletion has begun, even if the watch has not shown that yet.
+    pub terminating: bool,
+    /// Its Ready condition is true.
+    pub ready: bool,
+    /// It has been ready for `minReadySeconds`.
+    pub available: bool,
+    /// The time until a ready pod becomes available.
+    pub available_in: Option<Duration>,
+}
+
+impl Replica {
+    /// Observes `pod` at `now`.
+    pub fn new(caches: &Caches, pod: Arc<Pod>, min_ready_seconds: Option<i32>, now: Timestamp) -> Self {
+        let terminating = caches.pods.is_deleting(&pod);
+        let ready = !terminating && !pods::is_terminal(&pod) && pods::is_ready(&pod);
+        let availability = if ready {
+            pods::availability(&pod, min_ready_seconds.unwrap_or(0), now)
+        } else {
+            Ok(false)
+        };
+        Self {
+            pod,
+            terminating,
+            ready,
+            available: availability == Ok(true),
+            available_in: availability.err(),
+        }
+    }
+
+    /// The value of its revision label, or empty.
+    pub fn revision(&self) -> &str {
+        self.pod.labels().get(REVISION_LABEL).map_or("", String::as_str)
+    }
+}
+
+/// Counts items for a status field.
+pub fn count<T>(items: impl Iterator<Item = T>) -> i32 {
+    i32::try_from(items.count()).unwrap_or(i32::MAX)
+}
+
+/// Omits zero, as Kubernetes does in optional status fields.
+pub fn non_zero(number: i32) -> Option<i32> {
+    (number != 0).then_some(number)
+}

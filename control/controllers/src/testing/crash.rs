@@ -1,0 +1,38 @@
+//! Kills the controllers after each write of a scenario in turn.
+
+use std::{fmt::Debug, time::Duration};
+
+use super::Cluster;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Applies `change` to the cluster from `start`, kills the controllers after 1, 2, 3 … writes and restarts them. Asserts that
+/// `outcome` always equals that of an undisturbed run, and returns it.
+pub async fn kill_at_every_write<T: PartialEq + Debug>(
+    start: impl AsyncFn() -> Cluster,
+    change: impl Fn(&Cluster),
+    outcome: impl Fn(&Cluster) -> T,
+) -> T {
+    let mut cluster = start().await;
+    change(&cluster);
+    cluster.settle(MINUTE).await;
+    let expected = outcome(&cluster);
+    cluster.stop().await;
+    for writes in 1..300 {
+        let mut cluster = start().await;
+        cluster.api.die_after(Some(writes));
+        change(&cluster);
+        cluster.settle(Duration::from_secs(8)).await;
+        let survived = !cluster.api.is_dead();
+        cluster.stop().await;
+        cluster.api.die_after(None);
+        cluster.start();
+        cluster.settle(MINUTE).await;
+        assert_eq!(outcome(&cluster), expected, "killed after {writes} writes");
+        cluster.stop().await;
+        if survived {
+            return expected;
+        }
+    }
+    panic!("no run was long enough to finish");
+}
