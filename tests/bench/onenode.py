@@ -1,0 +1,115 @@
+"""A one-node cluster and the output format, shared by the benchmarks `firstlight` and `workloads`."""
+
+import base64
+import http.client
+import json
+import os
+import pathlib
+import re
+import shutil
+import socket
+import ssl
+import subprocess
+import tempfile
+import time
+
+REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
+FIGURES = []
+# The longest silence on a connection, so that a stuck cluster ends the benchmark.
+TIMEOUT_SECONDS = 60
+
+
+def figure(name, value, goal, unit):
+    """Prints are kept for the end, so that they stand together."""
+    FIGURES.append((name, value, goal, unit))
+    print(f"  {name}: {value:.4g} {unit} " + (f"(goal: at most {goal})" if goal else ""), flush=True)
+
+
+def print_machine():
+    print(f"machine: {os.cpu_count()} cores, Linux {os.uname().release}, user {os.geteuid()}, "
+          f"load {os.getloadavg()[0]:.1f}")
+
+
+def print_figures():
+    print()
+    for name, value, goal, unit in FIGURES:
+        verdict = "ok" if goal is None or value <= goal else "short"
+        print(f"figure {name} skiff={value:.4g} peer=- ratio=- goal={goal or '-'} unit={unit} {verdict}")
+
+
+def free_port():
+    with socket.socket() as s:
+        s.bind(("127.0.0.1", 0))
+        return s.getsockname()[1]
+
+
+class Cluster:
+    """One `skiff up` in directories of its own."""
+
+    def __init__(self, skiff):
+        self.skiff = skiff
+        self.dir = pathlib.Path(tempfile.mkdtemp(prefix="skiff-bench-"))
+        self.env = dict(os.environ, SKIFF_DATA_DIR=str(self.dir / "data"), SKIFF_RUN_DIR=str(self.dir / "run"))
+        self.env["KUBECONFIG"] = str(self.dir / "data/kubeconfig")
+        self.port = free_port()
+
+    def run(self, *args, **kwargs):
+        return subprocess.run([self.skiff, *args], env=self.env, check=True, capture_output=True, text=True, **kwargs)
+
+    def up(self):
+        begin = time.monotonic()
+        self.run("up", "--port", str(self.port))
+        return time.monotonic() - begin
+
+    def kubectl(self, *args, **kwargs):
+        return subprocess.run(["kubectl", *args], env=self.env, check=True, capture_output=True, text=True, **kwargs)
+
+    def connect(self):
+        """Opens a connection to the API server as the administrator."""
+        config = pathlib.Path(self.env["KUBECONFIG"]).read_text()
+        files = [self.dir / key for key in ("certificate-authority-data", "client-certificate-data", "client-key-data")]
+        for file in files:
+            file.write_bytes(base64.b64decode(re.search(rf"{file.name}: (\S+)", config)[1]))
+        context = ssl.create_default_context(cafile=files[0])
+        context.load_cert_chain(files[1], files[2])
+        connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=context, timeout=TIMEOUT_SECONDS)
+        connection.connect()
+        return connection
+
+    def processes(self):
+        """Every process of this cluster but those inside containers, by role."""
+        roles = {}
+        for role in ("monitor", "server", "agent"):
+            roles[json.loads((self.dir / f"run/{role}.json").read_text())["pid"]] = role
+        agent = next(pid for pid, role in roles.items() if role == "agent")
+        mounts = os.readlink(f"/proc/{agent}/ns/mnt")
+        for entry in pathlib.Path("/proc").glob("[0-9]*/cmdline"):
+            pid = int(entry.parent.name)
+            try:
+                command = entry.read_bytes().split(b"\0")
+                name = (entry.parent / "comm").read_text().strip()
+                # The spawner and the supervisors have no arguments.
+                is_runtime = name.startswith("skiff-") and os.readlink(entry.parent / "ns/mnt") == mounts
+            except OSError:
+                continue
+            if (is_runtime or str(self.dir / "run").encode() in command) and pid not in roles:
+                roles[pid] = name
+        return roles
+
+    def down(self):
+        subprocess.run([self.skiff, "down", "--purge"], env=self.env, stdin=subprocess.DEVNULL, capture_output=True,
+                       check=False)
+        shutil.rmtree(self.dir, ignore_errors=True)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.down()
+
+
+def import_image(cluster):
+    """The example's image, straight into the node's store."""
+    with tempfile.TemporaryDirectory() as work:
+        subprocess.run([REPOSITORY / "tests/lib/hello-image.sh", work, "-"], check=True, capture_output=True)
+        cluster.run("image", "import", f"{work}/layout", "--name", "bench.test/hello:v1")
