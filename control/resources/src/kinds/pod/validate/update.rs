@@ -199,8 +199,14 @@ fn resize(errors: &mut Errors, new: &Value, old: &Value) {
     let mut munged = new.clone();
     for field in ["spec.containers", "spec.initContainers"] {
         let before = list(old, field);
-        for (container, before) in list_mut(&mut munged, field).iter_mut().zip(before) {
-            for amounts in ["resources.limits", "resources.requests"] {
+        for (i, (container, before)) in list_mut(&mut munged, field).iter_mut().zip(before).enumerate() {
+            for kind in ["requests", "limits"] {
+                let amounts = &format!("resources.{kind}");
+                let now = get(container, amounts);
+                if entries(before, amounts).any(|(name, _)| now.and_then(|now| now.get(name)).is_none()) {
+                    let detail = format!("resource {kind} cannot be removed");
+                    errors.forbidden(&Path::root(field).index(i).field(amounts), &detail);
+                }
                 for name in ["cpu", "memory"] {
                     let old = get(before, amounts).and_then(|a| a.get(name)).cloned();
                     match (get_mut(container, amounts).and_then(Value::as_object_mut), old) {
