@@ -250,7 +250,7 @@ impl Keeper {
             me: identity.id,
             written: String::new(),
         };
-        keeper.write(&identity.members)?;
+        keep_old_on_full_disk(keeper.write(&identity.members), &paths.admin_kubeconfig())?;
         Ok(keeper)
     }
 
@@ -289,6 +289,24 @@ impl Keeper {
         }
         Ok(())
     }
+}
+
+/// Ignores the failure to renew the kubeconfig at `path` if the disk is full and an earlier one is there. The cluster must start
+/// then: only through it can the pod or volume that filled the disk be deleted.
+pub fn keep_old_on_full_disk(renewed: Result<()>, path: &std::path::Path) -> Result<()> {
+    use std::io::{
+        self,
+        ErrorKind::{QuotaExceeded, StorageFull},
+    };
+
+    renewed.or_else(|error| {
+        let cause = error.root_cause().downcast_ref::<io::Error>();
+        if path.exists() && cause.is_some_and(|cause| matches!(cause.kind(), StorageFull | QuotaExceeded)) {
+            tracing::warn!(?path, "the disk is full; keeping the previous kubeconfig");
+            return Ok(());
+        }
+        Err(error)
+    })
 }
 
 fn issue(pki: &Pki) -> Result<(SystemTime, pki::Identity)> {

@@ -2,7 +2,10 @@
 
 use std::{
     fs::{File, TryLockError},
-    os::{fd::OwnedFd, unix::fs::MetadataExt as _},
+    os::{
+        fd::OwnedFd,
+        unix::fs::{FileExt as _, MetadataExt as _},
+    },
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -127,7 +130,13 @@ impl Process {
     pub fn save(self, path: &Path) -> Result<()> {
         // Two may write the same at once: a monitor, and the child it speaks of.
         let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-        std::fs::write(&temporary, FORMAT.encode(&self)).with_context(|| format!("write {temporary:?}"))?;
+        let text = FORMAT.encode(&self);
+        if let Err(error) = std::fs::write(&temporary, &text) {
+            let _ = std::fs::remove_file(&temporary);
+            return overwrite(path, &text)
+                .map_err(|_| error)
+                .with_context(|| format!("write {temporary:?}"));
+        }
         std::fs::rename(&temporary, path).with_context(|| format!("write {path:?}"))
     }
 
@@ -227,6 +236,13 @@ fn foreground_file(run: &Path, role: &str) -> PathBuf {
 /// Whether the monitor of this run directory has started us.
 pub fn has_monitor(run: &Path) -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some_and(|path| Path::new(&path) == notify_socket(run))
+}
+
+/// Replaces the JSON in an existing file with one write and without a new block, so that a restart works on a full disk.
+fn overwrite(path: &Path, json: &str) -> std::io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    let width = usize::try_from(file.metadata()?.len()).unwrap_or(0);
+    file.write_all_at(format!("{json:width$}").as_bytes(), 0)
 }
 
 /// Remembers ourselves: for the monitor, if it has started us (it may have been killed before it could), else for whoever asks what runs

@@ -177,6 +177,8 @@ pub fn start_logging() {
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(false)
+        // It would report a failed write with `eprintln!`, which panics when the log file's disk is full.
+        .log_internal_errors(false)
         .try_init();
 }
 

@@ -97,6 +97,7 @@ pub async fn start(config: Config) -> Result<Member> {
             Identity { joined: true, .. } => FirstStart::Join,
             _ => FirstStart::Alone,
         },
+        reserve: true,
         ..skiff_store::Config::new(data_dir.join("store"))
     };
     let store = Store::open_with(store_config, peers.transport())

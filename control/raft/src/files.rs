@@ -10,7 +10,7 @@ use std::{
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -23,6 +23,7 @@ use rustix::{fs::FallocateFlags, io::Errno};
 use crate::{
     direct::Appender,
     freeing::{FreedAside, Freeing},
+    reserve::{Reserve, is_full},
 };
 
 /// Opens a file for reading and writing, which nobody else can read; makes an empty one if it is not there.
@@ -47,11 +48,7 @@ pub fn free_space(path: &Path) -> io::Result<u64> {
 
 /// Whether it is for lack of what there may be again: space, or descriptors.
 pub(crate) fn is_shortage(error: &io::Error) -> bool {
-    let is_full = matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    );
-    is_full || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+    is_full(error) || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// What the log's files went through; shared with tests, which can also break things here.
@@ -61,6 +58,7 @@ pub struct FileHealth {
     written: AtomicU64,
     sync_error: Mutex<Option<String>>,
     no_space: AtomicBool,
+    pub(crate) reserve: OnceLock<Reserve>,
     fault_sync: AtomicBool,
     fault_space: AtomicBool,
     fault_read_only: AtomicBool,
@@ -304,7 +302,11 @@ impl Write for Writer {
         } else if health.fault_read_only.load(Ordering::Relaxed) {
             Err(io::Error::from(io::ErrorKind::ReadOnlyFilesystem))
         } else {
-            self.appender.append(file, buf, self.at.offset)
+            let mut append = || self.appender.append(file, buf, self.at.offset);
+            match (append(), health.reserve.get()) {
+                (Err(error), Some(reserve)) => reserve.retry(error, buf.len() as u64, append),
+                (result, _) => result,
+            }
         };
         match result {
             Ok(()) => {

@@ -22,6 +22,7 @@ use crate::{
     files::FileHealth,
     log::Log,
     machine::StateMachine,
+    reserve::{Reserve, ReserveConfig},
     roster::{Members, Progress},
     transport::Transport,
 };
@@ -56,6 +57,8 @@ pub enum FirstStart {
 pub struct Config {
     /// Directory of the log, which must exist.
     pub dir: PathBuf,
+    /// Space to set aside for a full disk.
+    pub reserve: Option<ReserveConfig>,
     /// This member's id, not 0.
     pub member: u64,
     /// What to do when there is no log yet.
@@ -82,6 +85,7 @@ impl Config {
         Self {
             dir: dir.into(),
             member,
+            reserve: None,
             first_start: FirstStart::Alone,
             tick: Duration::from_millis(50),
             heartbeat_ticks: 2,
@@ -94,7 +98,7 @@ impl Config {
 }
 
 /// The reason of what a full disk refuses.
-pub(crate) const NO_SPACE: &str = "no space left on the disk of the log";
+pub const NO_SPACE: &str = "no space left on the disk of the log";
 
 /// Why a call failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -326,8 +330,17 @@ impl<O: Send + 'static> Group<O> {
         T: Transport,
     {
         let health = Arc::new(FileHealth::default());
-        let log = Arc::new(Log::open(&config.dir, health.clone())?);
-        let shared = Arc::new(Shared::new(health));
+        let shared = Arc::new(Shared::new(health.clone()));
+        match config
+            .reserve
+            .as_ref()
+            .map(|reserve| Reserve::open(reserve, shared.members.subscribe()))
+        {
+            Some(Ok(reserve)) => drop(health.reserve.set(reserve)),
+            Some(Err(error)) => tracing::warn!(%error, "cannot open the reserve file"),
+            None => {}
+        }
+        let log = Arc::new(Log::open(&config.dir, health)?);
         let requests = driver::start(&config, log, machine, transport, shared.clone())?;
         Ok(Self {
             requests: Arc::new(Door(requests)),
@@ -419,11 +432,16 @@ impl<O: Send + 'static> Group<O> {
 
     /// Why this member can't write its log, if it can't: no space, or what has closed the group.
     pub fn trouble(&self) -> Option<String> {
-        let full = || self.shared.full.load(Ordering::Relaxed);
+        let full = || self.shared.full.load(Ordering::Relaxed) || self.is_on_reserve();
         match self.shared.closed() {
             Some(closed) => Some(closed.to_string()),
             None => full().then(|| NO_SPACE.to_owned()),
         }
+    }
+
+    /// Returns whether the disk is full and the log lives on its reserve. Callers should then propose only what frees space.
+    pub fn is_on_reserve(&self) -> bool {
+        self.shared.health.reserve.get().is_some_and(Reserve::is_in_use)
     }
 
     /// Why the group is closed, if it is.

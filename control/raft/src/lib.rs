@@ -24,6 +24,7 @@ mod log;
 mod logger;
 mod machine;
 mod replay;
+mod reserve;
 mod roster;
 mod storage;
 mod transport;
@@ -34,11 +35,12 @@ pub use confirmed::accept_loss;
 pub use disk::LogError;
 pub use files::{FileHealth, free_space};
 pub use group::{
-    Answer, Config, Error, FirstStart, Group, Leadership, MemberChange, OpenError, Request, Shared, Stats,
-    change_of,
+    Answer, Config, Error, FirstStart, Group, Leadership, MemberChange, NO_SPACE, OpenError, Request, Shared,
+    Stats, change_of,
 };
 pub use machine::{Attempt, Job, Position, StateMachine};
 pub use raft::eraftpb;
 pub use replay::{Replayed, replay};
+pub use reserve::ReserveConfig;
 pub use roster::{Members, Progress};
 pub use transport::{Alone, Transport, decode, encode};

@@ -3,7 +3,7 @@
 use std::{
     fs::{DirBuilder, File, OpenOptions},
     io::{ErrorKind, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::Path,
 };
 
@@ -42,7 +42,8 @@ pub(super) fn read_or_make(
     }
 }
 
-/// Writes a file so that a crash leaves the old content or the new, never a part.
+/// Writes a file so that a crash leaves the old content or the new, never a part. A file that has this content already needs no
+/// disk space, so a server can start on a full disk.
 ///
 /// # Errors
 /// `File`.
@@ -58,7 +59,11 @@ pub(super) fn write_private_bytes(path: &Path, bytes: &[u8]) -> Result<(), PkiEr
         source,
     };
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-    let write = || {
+    let is_private = path
+        .metadata()
+        .is_ok_and(|found| found.permissions().mode() & 0o777 == 0o600);
+    let is_current = is_private && std::fs::read(path).is_ok_and(|found| found == bytes);
+    let replace = || {
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -67,7 +72,12 @@ pub(super) fn write_private_bytes(path: &Path, bytes: &[u8]) -> Result<(), PkiEr
             .open(&temporary)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
+        std::fs::rename(&temporary, path)
+    };
+    let write = || {
+        if !is_current {
+            replace().inspect_err(|_| drop(std::fs::remove_file(&temporary)))?;
+        }
         match path.parent() {
             Some(dir) => File::open(dir)?.sync_all(),
             None => Ok(()),

@@ -1,4 +1,4 @@
-//! The store's directory: `FORMAT`, `LOCK`, `checkpoint`, `log/`.
+//! The store's directory: `FORMAT`, `LOCK`, `checkpoint`, `reserve`, `log/`.
 //!
 //! A first start that is killed at any point leaves a directory that the next start completes: `FORMAT` is there
 //! before anything else, and as a whole.

@@ -20,6 +20,7 @@ mod machine;
 mod map;
 mod paced;
 mod replication;
+mod reserve;
 mod rounds;
 #[cfg(test)]
 mod simulation;
@@ -219,6 +220,8 @@ pub struct Config {
     pub max_bytes: usize,
     /// A checkpoint is written after this many bytes of log, or as many as the state has, whichever is more.
     pub checkpoint_log_bytes: u64,
+    /// Whether to set disk space aside, so that objects can still be deleted when the disk is full.
+    pub reserve: bool,
 }
 
 impl Config {
@@ -235,6 +238,7 @@ impl Config {
             max_objects: 2_000_000,
             max_bytes: 8 << 30,
             checkpoint_log_bytes: 32 << 20,
+            reserve: false,
         }
     }
 }

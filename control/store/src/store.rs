@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skiff_raft::{Alone, FirstStart, Group, Leadership, Stats, Transport};
+use skiff_raft::{Alone, FirstStart, Group, Leadership, NO_SPACE, ReserveConfig, Stats, Transport};
 use tokio::sync::watch;
 
 use crate::{
@@ -11,6 +11,7 @@ use crate::{
     directory::{Directory, check_not_gone, log_failed},
     machine::Machine,
     map::prefix_end,
+    reserve,
     snapshot::Snapshot,
     watch::{Watch, Watched},
 };
@@ -66,6 +67,10 @@ impl Store {
             let machine = Machine::new(config.clone(), watched.clone(), Arc::new(directory), checkpoint);
             let raft = skiff_raft::Config {
                 first_start: config.first_start,
+                reserve: config.reserve.then(|| ReserveConfig {
+                    path: config.dir.join("reserve"),
+                    bytes: reserve::BYTES,
+                }),
                 ..skiff_raft::Config::new(log, config.member)
             };
             let dir = raft.dir.clone();
@@ -118,6 +123,10 @@ impl Store {
             });
         }
         self.check_room(&txn)?;
+        if self.inner.group.is_on_reserve() && !reserve::frees_space(&txn, |key| self.get(key).is_some()) {
+            let reason = format!("{NO_SPACE}; only deletions are accepted");
+            return Err(skiff_raft::Error::Unavailable(reason).into());
+        }
         self.inner.group.propose(data.into()).await?
     }
 

@@ -472,7 +472,9 @@ impl<'a> Tasks<'a> {
             let state = hooks::state(id, "stopped", None, &self.sandbox.dir, &task.annotations);
             let _ = hooks::run("poststop", all.poststop(), &state);
         }
-        self.save()
+        // A full disk must not keep a pod from stopping. A stale entry only names a process and a cgroup that are gone.
+        let _ = self.save();
+        Ok(())
     }
 
     /// Kills a container's processes and waits for its first one.
