@@ -363,6 +363,13 @@ pub struct NodeArgs {
     /// Sysctls that pods may set beside the safe ones, separated by commas; a * at the end stands for any more (kernel.msg*)
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = sysctls)]
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// Evict pods below these levels, such as 'memory.available<500Mi,nodefs.available<10%'; '' evicts none [default: 100Mi of
+    /// memory; 5% of the disk, its inodes and the PIDs, but at most 1Gi, 10000 and 500]
+    #[arg(long, value_name = "THRESHOLDS")]
+    pub eviction_hard: Option<skiff_node_agent::Thresholds>,
+    /// How long a pressure condition stays after its cause has gone [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub eviction_pressure_transition_period: Option<std::time::Duration>,
     /// Registry (host or host:port) that is spoken to without TLS
     #[arg(long, value_name = "HOST")]
     pub insecure_registry: Vec<String>,
@@ -442,6 +449,13 @@ fn seconds(text: &str) -> Result<f64, String> {
         .contains(&seconds)
         .then_some(seconds)
         .ok_or_else(|| "from 0 to 3600".to_owned())
+}
+
+fn duration(text: &str) -> Result<std::time::Duration, String> {
+    let parsed = text.parse::<jiff::SignedDuration>().ok();
+    parsed
+        .and_then(|duration| duration.try_into().ok())
+        .ok_or_else(|| "expected a duration such as 0s, 30s or 5m".to_owned())
 }
 
 /// Those of the whole machine are nobody's to set.

@@ -241,6 +241,12 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &Fixed) -> skiff_node
         forwarder_port: node.forwarder_port,
         egress: node.egress.way(),
         allowed_unsafe_sysctls: node.allowed_unsafe_sysctls.clone(),
+        eviction: skiff_node_agent::EvictionConfig {
+            hard: node.eviction_hard.clone().unwrap_or_default(),
+            transition_period: node
+                .eviction_pressure_transition_period
+                .unwrap_or(skiff_node_agent::EvictionConfig::DEFAULT_TRANSITION_PERIOD),
+        },
         insecure_registries: node.insecure_registry.clone(),
         mirrors: node.registry_mirror.clone(),
     }

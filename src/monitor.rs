@@ -424,6 +424,15 @@ fn fixed_arguments(server: &ServerArgs) -> Vec<String> {
 fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
     let mut out = fixed_arguments(server);
     out.push(format!("--max-pods={}", node.max_pods));
+    out.extend(
+        node.eviction_hard
+            .iter()
+            .map(|hard| format!("--eviction-hard={hard}")),
+    );
+    let transition = node
+        .eviction_pressure_transition_period
+        .map(|period| period.as_millis());
+    out.extend(transition.map(|millis| format!("--eviction-pressure-transition-period={millis}ms")));
     out.push(format!("--egress={}", node.egress.name()));
     out.extend(node.node_name.iter().map(|n| format!("--node-name={n}")));
     out.extend(
@@ -486,8 +495,9 @@ pub fn prepare(paths: &Paths, args: &UpArgs, node: &str) -> Result<()> {
         &format!("{NODE}{node}"),
         &pki.issue_node(node)?,
     );
-    pki::write_private(&paths.node_kubeconfig(), &kubeconfig)?;
-    Ok(())
+    let path = paths.node_kubeconfig();
+    let written = pki::write_private(&path, &kubeconfig);
+    kubeconfig::keep_old_on_full_disk(written.map_err(Into::into), &path)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The agent as a whole: what its parts share, and the order in which they come up.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     fs, io,
     net::{IpAddr, SocketAddr, ToSocketAddrs as _},
     sync::{Arc, OnceLock},
@@ -31,8 +31,8 @@ use crate::{
     enter::Entered,
     env::field::Facts,
     events::Recorder,
-    images, node, peers,
-    pod::{manager::Manager, resize::Promises, saved::Saved},
+    eviction, images, node, peers,
+    pod::{allocation::Allocations, manager::Manager, saved::Saved},
     policy,
     relay::Ways,
     servers::{Renewing, Servers, listen},
@@ -62,8 +62,10 @@ pub(crate) struct Agent {
     host_ips: watch::Sender<Vec<IpAddr>>,
     /// The API server that this node joined.
     server: http::Uri,
-    /// What pods may count on.
-    pub promises: Promises,
+    /// The resources and host ports that pods hold.
+    pub allocations: Allocations,
+    /// The pressure conditions that are true.
+    pub pressure: watch::Sender<BTreeSet<eviction::Condition>>,
     /// This node's Node object as last seen; `None` until the API has answered.
     pub node: watch::Sender<Option<Arc<Node>>>,
     /// What the machine has.
@@ -229,7 +231,8 @@ pub(crate) async fn run(
         events: Recorder::start(client.clone(), config.node_name.clone()),
         capacity: node::Capacity::measure(&config.data_dir, config.max_pods),
         node: watch::Sender::new(None),
-        promises: Promises::default(),
+        allocations: Allocations::default(),
+        pressure: watch::Sender::default(),
         services: services::Table::default(),
         policies,
         volume_stats: local::stats::Stats::default(),
@@ -251,6 +254,7 @@ pub(crate) async fn run(
     info!(node = agent.config.node_name, ip = %host_ip, rootless = entered.rootless, "node agent starts");
 
     let manager = Manager::start(Arc::clone(&agent), saved);
+    eviction::start(Arc::clone(&agent), manager.clone(), stop.clone());
     policy::start(Arc::clone(&agent), manager.clone(), news_for_policies);
     images::start(Arc::clone(&agent), manager.clone(), stop.clone());
     tokio::spawn(local::monitor::run(Arc::clone(&agent)));

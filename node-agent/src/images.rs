@@ -8,8 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::Api;
+use k8s_openapi::api::core::v1::Pod;
 use skiff_image::{Image, ImageStore};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -26,25 +25,40 @@ const HIGH: u64 = 85;
 const LOW: u64 = 80;
 const MIN_AGE: Duration = Duration::from_secs(120);
 
+/// A goal that removes all unused images, and is not expected to be met.
+const EVERYTHING: u64 = u64::MAX;
+
 /// Looks after the disk until `stop`.
 pub(crate) fn start(agent: Arc<Agent>, pods: Manager, stop: CancellationToken) {
     tokio::spawn(stop.run_until_cancelled_owned(async move {
         loop {
             // Before the first look too: until the API has answered nobody knows all pods.
             tokio::time::sleep(PERIOD).await;
-            let names = pods.list().iter().flat_map(|pod| names(pod)).collect();
-            let (store, dir) = (agent.images.clone(), agent.config.data_dir.join("images"));
-            let look = tokio::task::spawn_blocking(move || look(&store, &dir, &names));
-            let Ok(Err((reason, message))) = look.await else {
-                continue;
-            };
-            warn!(reason, message, "make room on the disk of the images");
-            let nodes: Api<Node> = Api::all(agent.client.clone());
-            if let Ok(node) = nodes.get(&agent.config.node_name).await {
-                agent.events.node(&node, true, reason, message);
-            }
+            collect(&agent, &pods.list(), excess).await;
         }
     }));
+}
+
+/// Removes every image that no unfinished pod uses, to relieve disk pressure.
+pub(crate) async fn remove_unused(agent: &Agent, pods: &Manager) {
+    if pods.is_synced() {
+        let mut active = pods.list();
+        active.retain(|pod| model::ended(pod).is_none());
+        collect(agent, &active, |_, _| EVERYTHING).await;
+    }
+}
+
+/// Frees the bytes that `goal` returns for the disk's size and available bytes, keeping the images of `pods`.
+async fn collect(agent: &Agent, pods: &[Arc<Pod>], goal: fn(u64, u64) -> u64) {
+    let names = pods.iter().flat_map(|pod| names(pod)).collect();
+    let (store, dir) = (agent.images.clone(), agent.config.data_dir.join("images"));
+    let look = tokio::task::spawn_blocking(move || look(&store, &dir, &names, goal));
+    if let Ok(Err((reason, message))) = look.await {
+        warn!(reason, message, "make room on the disk of the images");
+        if let Some(node) = &*agent.node.borrow() {
+            agent.events.node(node, true, reason, message);
+        }
+    }
 }
 
 /// Images a pod uses: those it names, and those its containers were started from, which may have lost their names since.
@@ -67,7 +81,12 @@ fn names(pod: &Pod) -> Vec<String> {
 }
 
 /// Removes images if the disk is too full; reason and message of an event if that does not help.
-fn look(store: &ImageStore, dir: &Path, names: &BTreeSet<String>) -> Result<(), (&'static str, String)> {
+fn look(
+    store: &ImageStore,
+    dir: &Path,
+    names: &BTreeSet<String>,
+    goal: fn(u64, u64) -> u64,
+) -> Result<(), (&'static str, String)> {
     // None of these is removed as long as we have them.
     let used: Vec<Image> = names
         .iter()
@@ -80,11 +99,11 @@ fn look(store: &ImageStore, dir: &Path, names: &BTreeSet<String>) -> Result<(), 
     let failed = |message| ("ImageGCFailed", message);
     let disk = nix::sys::statvfs::statvfs(dir).map_err(|error| failed(format!("{dir:?}: {error}")))?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-    let wanted = excess(bytes(disk.blocks()), bytes(disk.blocks_available()));
+    let wanted = goal(bytes(disk.blocks()), bytes(disk.blocks_available()));
     let freed = store
         .free(wanted, SystemTime::now() - MIN_AGE)
         .map_err(|error| failed(chain(&error)))?;
-    if freed >= wanted {
+    if freed >= wanted || wanted == EVERYTHING {
         return Ok(());
     }
     let message = format!(

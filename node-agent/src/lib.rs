@@ -23,6 +23,7 @@ mod descriptors;
 mod enter;
 mod env;
 mod events;
+mod eviction;
 mod images;
 mod node;
 mod peers;
@@ -44,6 +45,7 @@ pub mod volumes {
 }
 
 pub use enter::ids::login;
+pub use eviction::{EvictionConfig, ThresholdError, Thresholds};
 pub use pod::admit::is_namespaced;
 pub use skiff_netns_proxy::Handover;
 pub use skiff_pod_network::DualRange;
@@ -91,6 +93,8 @@ pub struct Config {
     pub egress: Option<EgressWay>,
     /// Sysctls that pods may set beside the safe ones; a `*` at the end stands for any more.
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// When pods are evicted to protect the node.
+    pub eviction: EvictionConfig,
     /// Registries spoken to without TLS.
     pub insecure_registries: Vec<String>,
     /// Registry mirrors, `(registry, mirror)`.

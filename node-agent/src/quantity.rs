@@ -17,6 +17,18 @@ fn parse(quantity: &Quantity) -> Option<skiff_quantity::Quantity> {
     quantity.0.trim().parse().ok()
 }
 
+/// Formats bytes with the largest binary suffix that loses nothing.
+pub(crate) fn binary(bytes: u64) -> String {
+    let suffixes = [(40, "Ti"), (30, "Gi"), (20, "Mi"), (10, "Ki")];
+    let exact = suffixes
+        .into_iter()
+        .find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift);
+    exact.map_or_else(
+        || bytes.to_string(),
+        |(shift, suffix)| format!("{}{suffix}", bytes >> shift),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

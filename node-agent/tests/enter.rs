@@ -24,6 +24,7 @@ fn main() {
         forwarder_port: None,
         egress: None,
         allowed_unsafe_sysctls: Vec::new(),
+        eviction: Default::default(),
         insecure_registries: Vec::new(),
         mirrors: Vec::new(),
     };

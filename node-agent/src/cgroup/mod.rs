@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use k8s_openapi::{
-    api::core::v1::{Container, Pod, ResourceRequirements},
+    api::core::v1::{Container, Pod, PodSpec, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ pub(crate) fn qos(pod: &Pod) -> &'static str {
     for resources in all {
         for name in ["cpu", "memory"] {
             let limit = amount(resources, true, name);
-            let request = amount(resources, false, name).or(limit);
+            let request = request(resources, name);
             any |= limit.is_some() || request.is_some();
             guaranteed &= limit.is_some() && request == limit;
         }
@@ -85,7 +85,20 @@ fn amount(resources: Option<&ResourceRequirements>, limit: bool, name: &str) -> 
     } else {
         resources.requests.as_ref()
     };
-    let quantity: &Quantity = map?.get(name)?;
+    positive(map?.get(name)?, name)
+}
+
+/// Returns a request that is not zero. An absent one defaults to the limit; an explicit zero does not.
+fn request(resources: Option<&ResourceRequirements>, name: &str) -> Option<i64> {
+    let requests = resources.and_then(|resources| resources.requests.as_ref());
+    amount(
+        resources,
+        !requests.is_some_and(|all| all.contains_key(name)),
+        name,
+    )
+}
+
+fn positive(quantity: &Quantity, name: &str) -> Option<i64> {
     let value = if name == "cpu" {
         quantity::milli(quantity)
     } else {
@@ -109,8 +122,7 @@ pub(crate) fn pod_path(run_dir: &Path, pod: &Pod) -> String {
 pub(crate) fn container_resources(support: &Support, container: &Container) -> Value {
     resources(
         support,
-        amount(container.resources.as_ref(), false, "cpu")
-            .or_else(|| amount(container.resources.as_ref(), true, "cpu")),
+        request(container.resources.as_ref(), "cpu"),
         amount(container.resources.as_ref(), true, "cpu"),
         amount(container.resources.as_ref(), true, "memory"),
     )
@@ -127,18 +139,26 @@ pub(crate) fn pod_resources(support: &Support, pod: &Pod) -> Value {
     )
 }
 
-/// What a pod asks for: millicores of `cpu`, or bytes of `memory`.
+/// What a pod asks for: millicores of `cpu`, or whole units of any other resource.
 pub(crate) fn requested(pod: &Pod, name: &str) -> i64 {
     sum(pod, false, name).unwrap_or(0)
 }
 
-/// Limits or requests of the pod as a whole, or of as many containers as run at the same time. None: not all have such a limit.
+/// Returns [`workload`] plus the overhead of the pod's RuntimeClass.
 fn sum(pod: &Pod, limit: bool, name: &str) -> Option<i64> {
     let spec = pod.spec.as_ref()?;
-    // Who has a limit and says nothing else asks for as much.
-    let of = |resources: Option<&ResourceRequirements>| {
-        let asked = amount(resources, limit, name);
-        asked.or_else(|| amount(resources, true, name).filter(|_| !limit))
+    let overhead = spec
+        .overhead
+        .as_ref()
+        .and_then(|all| positive(all.get(name)?, name));
+    Some(workload(spec, limit, name)?.saturating_add(overhead.unwrap_or(0)))
+}
+
+/// Limits or requests of the pod as a whole, or of as many containers as run at the same time. None: not all have such a limit.
+fn workload(spec: &PodSpec, limit: bool, name: &str) -> Option<i64> {
+    let of = |resources: Option<&ResourceRequirements>| match limit {
+        true => amount(resources, true, name),
+        false => request(resources, name),
     };
     if let Some(whole) = of(spec.resources.as_ref()) {
         return Some(whole);
@@ -148,16 +168,16 @@ fn sum(pod: &Pod, limit: bool, name: &str) -> Option<i64> {
         amount => amount,
     };
     // An init container runs beside the sidecars that were started before it.
-    let (mut sidecars, mut most) = (0, 0);
+    let (mut sidecars, mut most) = (0_i64, 0);
     for container in spec.init_containers.iter().flatten() {
         let own = of_container(container)?;
-        most = most.max(sidecars + own);
+        most = most.max(sidecars.saturating_add(own));
         if container.restart_policy.as_deref() == Some("Always") {
-            sidecars += own;
+            sidecars = sidecars.saturating_add(own);
         }
     }
-    let main: Option<i64> = spec.containers.iter().map(of_container).sum();
-    Some(most.max(sidecars + main?))
+    let mut main = spec.containers.iter().map(of_container);
+    Some(most.max(main.try_fold(sidecars, |sum, own| Some(sum.saturating_add(own?)))?))
 }
 
 /// As a change of what is in force: limits that are not there are lifted, and one of memory that is used already is refused.
@@ -180,11 +200,11 @@ fn resources(
     cpu_limit: Option<i64>,
     memory_limit: Option<i64>,
 ) -> Value {
-    let shares = cpu_request.map_or(2, |milli| (milli * 1024 / 1000).clamp(2, 262_144));
+    let shares = cpu_request.map_or(2, |milli| (milli.saturating_mul(1024) / 1000).clamp(2, 262_144));
     let mut value = json!({ "cpu": { "shares": shares } });
     if let Some(milli) = cpu_limit {
         value["cpu"]["period"] = json!(100_000);
-        value["cpu"]["quota"] = json!((milli * 100).max(1000));
+        value["cpu"]["quota"] = json!(milli.saturating_mul(100).max(1000));
     }
     if let Some(bytes) = memory_limit {
         value["memory"] = json!({ "limit": bytes });
@@ -195,8 +215,21 @@ fn resources(
     value
 }
 
+/// The reason of the event with [`unenforced_warning`].
+pub(crate) const LIMITS_NOT_ENFORCED: &str = "LimitsNotEnforced";
+
+/// Returns the warning for a pod with limits that this node cannot enforce.
+pub(crate) fn unenforced_warning(pod: &Pod, support: &Support) -> Option<String> {
+    let names = unenforced(pod, support).join(" and ");
+    let reason = support
+        .reason
+        .as_deref()
+        .unwrap_or("the controllers are not available");
+    (!names.is_empty()).then(|| format!("Limits of {names} are not enforced on this node: {reason}"))
+}
+
 /// Names the limits a pod asks for that are not enforced here.
-pub(crate) fn unenforced(pod: &Pod, support: &Support) -> Vec<&'static str> {
+fn unenforced(pod: &Pod, support: &Support) -> Vec<&'static str> {
     let missing = support.missing();
     let spec = pod.spec.iter();
     let all: Vec<Option<&ResourceRequirements>> = spec
@@ -227,10 +260,8 @@ pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) 
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {
-            let request = amount(container.resources.as_ref(), false, "memory")
-                .or_else(|| amount(container.resources.as_ref(), true, "memory"))
-                .unwrap_or(0);
-            (1000 - (1000 * request) / node_memory.max(1)).clamp(3, 999)
+            let request = request(container.resources.as_ref(), "memory").unwrap_or(0);
+            (1000 - request.saturating_mul(1000) / node_memory.max(1)).clamp(3, 999)
         }
     }
 }

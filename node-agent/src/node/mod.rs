@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub(crate) use self::status::{Capacity, State};
+pub(crate) use self::status::{Capacity, State, proc_bytes};
 use crate::{Config, agent::Agent, enter::Entered};
 
 /// Pause between two renewals of the lease, and how long one holds. Source: Kubernetes, "Nodes", heartbeats.
@@ -41,7 +41,7 @@ const LEASE_SECONDS: i32 = 40;
 const LEASES: &str = "kube-node-lease";
 /// The status is sent at least this often.
 const REPORT: Duration = Duration::from_secs(300);
-/// Pressure is looked at this often; nothing tells us when a disk fills up.
+/// The list of images is refreshed this often.
 const MEASURE: Duration = Duration::from_secs(60);
 
 /// Keeps the Node and its lease until `stop`.
@@ -102,6 +102,7 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
     let mut reported: Option<tokio::time::Instant> = None;
     let mut sent: Option<k8s_openapi::api::core::v1::NodeStatus> = None;
     let mut pause = Duration::from_millis(200);
+    let mut pressure = agent.pressure.subscribe();
     loop {
         let now_state = state.borrow_and_update().clone();
         let images = agent.images.clone();
@@ -151,6 +152,7 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
                 // Nobody changes the state any more; heartbeats go on.
                 tokio::time::sleep(MEASURE).await;
             },
+            Ok(()) = pressure.changed() => {}
             () = tokio::time::sleep(wait) => {}
         }
     }

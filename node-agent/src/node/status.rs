@@ -14,7 +14,7 @@ use serde_json::json;
 use skiff_image::Image;
 use skiff_pod_network::EgressWay;
 
-use crate::{Config, agent::Agent};
+use crate::{Config, agent::Agent, eviction::Condition, pod::allocation::Amounts};
 
 /// The Kubernetes version whose API this is.
 pub(crate) const KUBERNETES: &str = "v1.37.0";
@@ -63,22 +63,34 @@ impl Capacity {
         let storage = nix::sys::statvfs::statvfs(data_dir)
             .map(|stat| stat.blocks().saturating_mul(stat.fragment_size()))
             .unwrap_or(0);
+        let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+        let memory = proc_bytes(&meminfo, "MemTotal").unwrap_or(0);
         Self {
             cpu_milli: i64::try_from(cpus).unwrap_or(1) * 1000,
-            memory: meminfo("MemTotal").unwrap_or(0),
+            memory: i64::try_from(memory).unwrap_or(i64::MAX),
             storage: i64::try_from(storage).unwrap_or(i64::MAX),
             pods,
         }
     }
+
+    /// Returns the capacity by resource name.
+    pub fn amounts(&self) -> Amounts {
+        let all = [
+            ("cpu", self.cpu_milli),
+            ("memory", self.memory),
+            ("ephemeral-storage", self.storage),
+            ("pods", self.pods.into()),
+        ];
+        all.map(|(name, amount)| (name.to_owned(), amount)).into()
+    }
 }
 
-/// Bytes of a line of /proc/meminfo.
-fn meminfo(name: &str) -> Option<i64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
+/// Returns the bytes of a `Name: 123 kB` line, as in `/proc/meminfo`.
+pub(crate) fn proc_bytes(text: &str, name: &str) -> Option<u64> {
     let line = text
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-    let kib: i64 = line.split_whitespace().next()?.parse().ok()?;
+    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kib * 1024)
 }
 
@@ -135,10 +147,8 @@ pub(super) fn status(
         ("pods".to_owned(), quantity(i64::from(capacity.pods))),
     ]
     .into();
-    let memory = meminfo("MemAvailable").unwrap_or(i64::MAX);
-    let free = nix::sys::statvfs::statvfs(&agent.config.data_dir)
-        .map(|stat| stat.blocks_available().saturating_mul(stat.fragment_size()))
-        .unwrap_or(u64::MAX);
+    let pressure = agent.pressure.borrow().clone();
+    let pressure = |condition| Observed::pressure(condition, pressure.contains(&condition));
     let missing = agent.cgroups.missing();
     let limits = if missing.is_empty() {
         Observed::new(
@@ -158,44 +168,9 @@ pub(super) fn status(
     };
     // Reasons and messages are the kubelet's: people and tools look for them.
     let observed = [
-        // 100 MiB of memory is Kubernetes' default eviction threshold; of the disk it wants a tenth, which on today's disks is
-        // far more than pods need: half of that.
-        if memory < 100 << 20 {
-            Observed::new(
-                "MemoryPressure",
-                true,
-                "KubeletHasInsufficientMemory",
-                "less than 100 MiB of memory available",
-            )
-        } else {
-            Observed::new(
-                "MemoryPressure",
-                false,
-                "KubeletHasSufficientMemory",
-                "kubelet has sufficient memory available",
-            )
-        },
-        if capacity.storage > 0 && (free as i128) < i128::from(capacity.storage) / 20 {
-            Observed::new(
-                "DiskPressure",
-                true,
-                "KubeletHasDiskPressure",
-                "less than 5% of the data directory's disk is free",
-            )
-        } else {
-            Observed::new(
-                "DiskPressure",
-                false,
-                "KubeletHasNoDiskPressure",
-                "kubelet has no disk pressure",
-            )
-        },
-        Observed::new(
-            "PIDPressure",
-            false,
-            "KubeletHasSufficientPID",
-            "kubelet has sufficient PID available",
-        ),
+        pressure(Condition::Memory),
+        pressure(Condition::Disk),
+        pressure(Condition::Pid),
         limits,
         match &state.network {
             Ok(()) => Observed::new("Ready", true, "KubeletReady", "kubelet is posting ready status"),
@@ -273,6 +248,18 @@ struct Observed {
 }
 
 impl Observed {
+    fn pressure(condition: Condition, is: bool) -> Self {
+        let (reason, has) = match (condition, is) {
+            (Condition::Memory, true) => ("KubeletHasInsufficientMemory", "insufficient memory available"),
+            (Condition::Memory, false) => ("KubeletHasSufficientMemory", "sufficient memory available"),
+            (Condition::Disk, true) => ("KubeletHasDiskPressure", "disk pressure"),
+            (Condition::Disk, false) => ("KubeletHasNoDiskPressure", "no disk pressure"),
+            (Condition::Pid, true) => ("KubeletHasInsufficientPID", "insufficient PID available"),
+            (Condition::Pid, false) => ("KubeletHasSufficientPID", "sufficient PID available"),
+        };
+        Self::new(condition.name(), is, reason, &format!("kubelet has {has}"))
+    }
+
     fn new(kind: &'static str, is: bool, reason: &'static str, message: &str) -> Self {
         Self {
             kind,

@@ -1,9 +1,23 @@
 //! What this node refuses to run: demands that it can't meet and that would otherwise be dropped in silence. Reasons and texts are those
 //! of the kubelet's admission handlers.
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec, SecurityContext};
+use std::time::Duration;
 
-use super::model::{self, View};
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, SecurityContext};
+use kube::{Api, ResourceExt as _};
+
+use super::{
+    allocation::Conflict,
+    model::{self, View},
+    placement, plan,
+};
+use crate::{agent::Agent, eviction, quantity};
+
+/// The start of the status message of every refused pod.
+const REJECTED: &str = "Pod was rejected: ";
+
+/// How long to wait for the current Node before a refusal.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const SYSCTL: &str = "SysctlForbidden";
 const APPARMOR: &str = "AppArmor";
@@ -26,6 +40,72 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
+/// The reason and message of a refusal.
+pub(crate) type Refusal = (String, String);
+
+/// Decides on a pod that is new to this node, and allocates its requests if it is admitted.
+pub(crate) async fn admit(agent: &Agent, pod: &Pod) -> Result<(), Refusal> {
+    if let Some((reason, message)) = refusal(pod, &agent.config.allowed_unsafe_sysctls) {
+        return Err((reason.into(), message));
+    }
+    if pod
+        .labels()
+        .get("kubernetes.io/os")
+        .is_some_and(|os| os != "linux")
+    {
+        let text = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+        return Err(("PodOSSelectorNodeLabelDoesNotMatch".into(), text.into()));
+    }
+    if let Some(message) = eviction::refusal(pod, &agent.pressure.borrow()) {
+        return Err((plan::EVICTED.into(), message));
+    }
+    let cached = agent.node.borrow().clone();
+    if cached.is_some() && fit(agent, pod, cached.as_deref()).is_ok() {
+        return Ok(());
+    }
+    // The scheduler may have seen a label, taint or extended resource change before our watch did, and a refusal is final.
+    let nodes: Api<Node> = Api::all(agent.client.clone());
+    let current = tokio::time::timeout(NODE_TIMEOUT, nodes.get(&agent.config.node_name)).await;
+    let current = current.ok().and_then(Result::ok);
+    fit(agent, pod, current.as_ref().or(cached.as_deref()))
+}
+
+/// Checks the pod against the Node, if there is one yet, and against the other pods.
+fn fit(agent: &Agent, pod: &Pod, node: Option<&Node>) -> Result<(), Refusal> {
+    let failed = |name: &str, why: &str| Err((name.to_owned(), format!("Predicate {name} failed: {why}")));
+    if node.is_some_and(|node| !placement::selects(pod, node)) {
+        return failed(
+            "NodeAffinity",
+            "node(s) didn't match Pod's node affinity/selector",
+        );
+    }
+    let taints = node.and_then(|node| node.spec.as_ref()?.taints.as_ref());
+    let mut taints = taints.into_iter().flatten();
+    if taints.any(|taint| taint.effect == "NoExecute" && !placement::tolerates(pod, taint)) {
+        return failed(
+            "TaintToleration",
+            "node(s) had taints that the pod didn't tolerate",
+        );
+    }
+    let advertised = node.and_then(|node| node.status.as_ref()?.capacity.as_ref());
+    let advertised = advertised.into_iter().flatten();
+    let advertised = advertised.filter_map(|(name, amount)| Some((name.clone(), quantity::value(amount)?)));
+    let allocatable = advertised.chain(agent.capacity.amounts()).collect();
+    agent.allocations.admit(pod, &allocatable).map_err(|conflict| {
+        let reason = match &conflict {
+            Conflict::Capacity { name, .. } | Conflict::Resource { name, .. } => format!("OutOf{name}"),
+            Conflict::HostPort => "NodePorts".to_owned(),
+        };
+        (reason, conflict.to_string())
+    })
+}
+
+/// Emits the event of a refusal and returns the pod's failure.
+pub(crate) fn reject(agent: &Agent, pod: &Pod, (reason, message): Refusal) -> (String, String) {
+    agent.events.pod(pod, None, true, &reason, message.clone());
+    (reason, format!("{REJECTED}{message}"))
+}
+
 /// Why this node does not run a pod: reason and message. `unsafe_sysctls` are those allowed beside the safe ones.
 pub(crate) fn refusal(pod: &Pod, unsafe_sysctls: &[String]) -> Option<(&'static str, String)> {
     let spec = pod.spec.as_ref()?;
@@ -45,9 +125,10 @@ pub(crate) fn refusal(pod: &Pod, unsafe_sysctls: &[String]) -> Option<(&'static 
 }
 
 /// Whether the pod was refused: none of its containers has ever been anything.
-pub(crate) fn is_refused(view: &View) -> bool {
-    let reason = view.failure.as_ref().map(|(reason, _)| reason.as_str());
-    reason.is_some_and(|reason| [SYSCTL, APPARMOR, OS].contains(&reason))
+pub(crate) fn is_refused(pod: &Pod, view: &View) -> bool {
+    let known = view.failure.as_ref().map(|(_, message)| message);
+    let message = known.or_else(|| model::ended(pod)?.message.as_ref());
+    message.is_some_and(|message| message.starts_with(REJECTED))
 }
 
 fn forbidden_sysctl(spec: &PodSpec, allowed: &[String]) -> Option<String> {

@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -17,25 +20,35 @@ use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use super::{
+    admit,
     cleanup::Leftovers,
-    model::{View, name, namespace, uid},
+    model::{self, View, name, namespace, uid},
+    resize,
     saved::Saved,
     worker::{self, Msg, Running},
 };
-use crate::agent::Agent;
+use crate::{agent::Agent, container::Places, enter};
 
 /// The pods of this node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Manager {
     pods: Arc<RwLock<BTreeMap<String, Running>>>,
+    is_synced: Arc<AtomicBool>,
 }
 
 impl Manager {
     /// Starts to run pods: those an earlier agent left at once, without waiting for the API.
     pub fn start(agent: Arc<Agent>, saved: Vec<Saved>) -> Self {
-        let manager = Self { pods: Arc::default() };
+        let manager = Self {
+            pods: Arc::default(),
+            is_synced: Arc::default(),
+        };
         let (done, finished) = mpsc::unbounded_channel();
         let leftovers = Leftovers::list(&agent.config);
+        // Before any worker runs: a deferred resize must not take what another pod holds.
+        for Saved { pod, view } in &saved {
+            restore_allocation(&agent, pod, view);
+        }
         for Saved { pod, view } in saved {
             let uid = uid(&pod).to_owned();
             let running = worker::start(Arc::clone(&agent), Arc::new(pod), view, done.clone());
@@ -71,6 +84,16 @@ impl Manager {
             .collect()
     }
 
+    /// Returns the workers of all pods.
+    pub fn workers(&self) -> Vec<Running> {
+        self.pods.read().values().cloned().collect()
+    }
+
+    /// Returns whether the API has listed this node's pods. Until then some may be unknown.
+    pub fn is_synced(&self) -> bool {
+        self.is_synced.load(Ordering::Acquire)
+    }
+
     async fn run(
         self,
         agent: Arc<Agent>,
@@ -83,7 +106,7 @@ impl Manager {
         // A watch with a list in it: one round trip until the first pod.
         let config = watcher::Config::default().fields(&selector);
         let mut events = std::pin::pin!(watcher::watcher(api, config));
-        let mut listed: Option<BTreeSet<String>> = None;
+        let mut listing: Vec<Pod> = Vec::new();
         let mut pause = Duration::from_millis(50);
         loop {
             let event = tokio::select! {
@@ -101,22 +124,20 @@ impl Manager {
                     pause = (pause * 2).min(Duration::from_secs(2));
                     continue;
                 }
-                Some(Ok(Event::Init)) => listed = Some(BTreeSet::new()),
-                Some(Ok(Event::InitApply(pod))) => {
-                    if let Some(listed) = &mut listed {
-                        listed.insert(uid(&pod).to_owned());
-                    }
-                    self.tell(&agent, Arc::new(pod), &done);
-                }
+                Some(Ok(Event::Init)) => listing.clear(),
+                Some(Ok(Event::InitApply(pod))) => listing.push(pod),
                 Some(Ok(Event::InitDone)) => {
-                    let mut listed = listed.take().unwrap_or_default();
-                    self.sweep(&listed);
+                    let mut listed = listing.iter().map(|pod| uid(pod).to_owned()).collect();
+                    self.sweep(&agent, &listed);
+                    self.take(&agent, std::mem::take(&mut listing), &done).await;
+                    self.is_synced.store(true, Ordering::Release);
                     let old = std::mem::take(&mut leftovers);
                     listed.extend(self.pods.read().keys().cloned());
                     tokio::spawn(old.remove_unknown(Arc::clone(&agent), listed));
                 }
-                Some(Ok(Event::Apply(pod))) => self.tell(&agent, Arc::new(pod), &done),
+                Some(Ok(Event::Apply(pod))) => self.take(&agent, vec![pod], &done).await,
                 Some(Ok(Event::Delete(pod))) => {
+                    agent.allocations.release(uid(&pod));
                     if let Some(running) = self.pods.read().get(uid(&pod)) {
                         let _ = running.sender.send(Msg::Gone);
                     }
@@ -126,27 +147,65 @@ impl Manager {
         }
     }
 
-    fn tell(&self, agent: &Arc<Agent>, pod: Arc<Pod>, done: &mpsc::UnboundedSender<String>) {
-        let mut pods = self.pods.write();
-        match pods.get(uid(&pod)) {
-            Some(running) => {
-                let _ = running.sender.send(Msg::Desired(pod));
+    /// Passes pods to their workers, then admits the new ones, oldest first, and starts workers for them.
+    async fn take(&self, agent: &Arc<Agent>, pods: Vec<Pod>, done: &mpsc::UnboundedSender<String>) {
+        let mut unknown = Vec::new();
+        for pod in pods {
+            if model::ended(&pod).is_some() {
+                agent.allocations.release(uid(&pod));
             }
-            None => {
-                debug!(namespace = namespace(&pod), name = name(&pod), "new pod");
-                let uid = uid(&pod).to_owned();
-                let running = worker::start(Arc::clone(agent), pod, View::default(), done.clone());
-                pods.insert(uid, running);
+            if let Some(running) = self.pods.read().get(uid(&pod)) {
+                let _ = running.sender.send(Msg::Desired(Arc::new(pod)));
+                continue;
             }
+            let is_new = is_new(agent, &pod);
+            if !is_new {
+                restore_allocation(agent, &pod, &View::default());
+            }
+            unknown.push((is_new, pod));
+        }
+        unknown.sort_by_key(|(is_new, pod)| (*is_new, pod.metadata.creation_timestamp.clone()));
+        for (is_new, pod) in unknown {
+            debug!(namespace = namespace(&pod), name = name(&pod), "new pod");
+            let mut view = View::default();
+            if is_new && let Err(refusal) = admit::admit(agent, &pod).await {
+                view.failure = Some(admit::reject(agent, &pod, refusal));
+            }
+            let uid = uid(&pod).to_owned();
+            let mut pods = self.pods.write();
+            pods.insert(
+                uid,
+                worker::start(Arc::clone(agent), Arc::new(pod), view, done.clone()),
+            );
         }
     }
 
     /// Pods that a complete list does not have are gone.
-    fn sweep(&self, listed: &BTreeSet<String>) {
+    fn sweep(&self, agent: &Agent, listed: &BTreeSet<String>) {
         for (uid, running) in self.pods.read().iter() {
             if !listed.contains(uid) {
+                agent.allocations.release(uid);
                 let _ = running.sender.send(Msg::Gone);
             }
         }
+    }
+}
+
+/// Returns whether a pod without a worker needs admission. One that this node has ever started does not, even after a reboot.
+fn is_new(agent: &Agent, pod: &Pod) -> bool {
+    pod.status
+        .as_ref()
+        .is_none_or(|status| status.start_time.is_none())
+        && model::ended(pod).is_none()
+        && pod.metadata.deletion_timestamp.is_none()
+        && enter::supervisor_pid(&Places::of(&agent.config, pod).run).is_none()
+}
+
+/// Accounts for a pod that an earlier agent admitted.
+fn restore_allocation(agent: &Agent, pod: &Pod, view: &View) {
+    if model::ended(pod).is_none() && view.failure.is_none() {
+        agent
+            .allocations
+            .restore(resize::before_resize(pod, view).as_ref().unwrap_or(pod));
     }
 }

@@ -2,10 +2,12 @@
 //! [`manager`] that feeds the workers from the API.
 
 pub(crate) mod admit;
+pub(crate) mod allocation;
 pub(crate) mod cleanup;
 pub(crate) mod handle;
 pub(crate) mod manager;
 pub(crate) mod model;
+pub(crate) mod placement;
 pub(crate) mod plan;
 pub(crate) mod publish;
 pub(crate) mod resize;

@@ -31,15 +31,22 @@ pub(crate) struct View {
     pub terminating_since: Option<Timestamp>,
     /// The node gave up on the pod: reason and message of its status.
     pub failure: Option<(String, String)>,
-    /// The node does not give what the pod asks for now: reason and message of the condition, and when it is asked again.
+    /// The node does not give what the pod asks for now: the `PodResizePending` condition.
     #[serde(skip)]
-    pub resize_pending: Option<Hold>,
+    pub resize_pending: Option<PendingResize>,
     /// A container of `spec.containers` has begun in this sandbox: init containers are through.
     #[serde(default)]
     pub initialized: bool,
 }
 
 impl View {
+    /// Returns whether the node has evicted the pod.
+    pub fn is_evicted(&self) -> bool {
+        self.failure
+            .as_ref()
+            .is_some_and(|(reason, _)| reason == super::plan::EVICTED)
+    }
+
     /// Takes note of what the pod asks for now, and asked for before. Another image is looked for at once, whatever came of the
     /// one before.
     pub fn follow(&mut self, before: &Pod, now: &Pod) {
@@ -85,6 +92,17 @@ impl View {
             }
         }
     }
+}
+
+/// A resize that the node has not granted.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct PendingResize {
+    /// `Deferred` or `Infeasible`.
+    pub reason: &'static str,
+    /// The resource that is lacking.
+    pub message: String,
+    /// The resources that the containers keep meanwhile.
+    pub allocated: super::resize::Resources,
 }
 
 /// How far the sandbox is.

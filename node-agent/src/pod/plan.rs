@@ -135,11 +135,7 @@ fn resize(
     plan: &mut Plan,
 ) {
     let change = Change::of(container, instance);
-    if !change.any() {
-        return;
-    }
-    if let Some(hold) = &view.resize_pending {
-        plan.wake_at(hold.until);
+    if !change.any() || view.resize_pending.is_some() {
         return;
     }
     let name = container.name.clone();
@@ -396,8 +392,11 @@ fn wind_down(
             .terminating_since
             .map_or(0, |since| now.duration_since(since).as_secs());
         // A pod that is a burden to its node goes at once, and so does one whose object is gone: it was removed by force.
-        let evicted = view.failure.as_ref().is_some_and(|(reason, _)| reason == EVICTED);
-        let grace = if evicted || view.gone { 1 } else { grace(pod) };
+        let grace = if view.is_evicted() || view.gone {
+            1
+        } else {
+            grace(pod)
+        };
         let grace_s = (grace - spent).max(1);
         for container in to_stop {
             match view.containers.get(&container.name).map(|i| &i.state) {

@@ -1,13 +1,15 @@
-//! Resizing in place: what running containers have been given of cpu and memory, beside what their pod asks for now; and whether
-//! the node has as much. Source: Kubernetes, "Resize CPU and Memory Resources assigned to Containers".
+//! Resizing in place: what running containers have been given of cpu and memory, beside what their pod asks for now.
+//! Source: Kubernetes, "Resize CPU and Memory Resources assigned to Containers".
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
-use parking_lot::Mutex;
 
-use super::model::{self, Instance, State, View};
-use crate::{cgroup, quantity};
+use super::{
+    model::{Instance, State, View},
+    status::RESIZE_PENDING,
+};
+use crate::quantity;
 
 /// What can be changed of a running container.
 const CPU: &str = "cpu";
@@ -23,15 +25,7 @@ pub(crate) struct Change {
 impl Change {
     /// Of a running instance; of any other there is nothing to change, for the next one begins with what is asked for.
     pub fn of(container: &Container, instance: &Instance) -> Self {
-        match instance.state {
-            State::Running { .. } => Self::since_start(container, instance),
-            _ => Self::default(),
-        }
-    }
-
-    /// Whether the instance runs or not.
-    fn since_start(container: &Container, instance: &Instance) -> Self {
-        let Some(given) = &instance.given else {
+        let (State::Running { .. }, Some(given)) = (&instance.state, &instance.given) else {
             return Self::default();
         };
         let nothing = ResourceRequirements::default();
@@ -68,112 +62,71 @@ impl Change {
     }
 }
 
-/// Whether any container is to have other amounts than the last instance of it.
-pub(crate) fn is_wanted(pod: &Pod, view: &View) -> bool {
-    let containers = model::containers(pod);
-    let mut instances = containers
+/// Resources by container name.
+pub(crate) type Resources = BTreeMap<String, ResourceRequirements>;
+
+fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod.spec
         .iter()
-        .filter_map(|(_, container)| Some((container, view.containers.get(&container.name)?)));
-    instances.any(|(container, instance)| Change::since_start(container, instance).any())
+        .flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
 }
 
-/// Millicores, and bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Amounts {
-    pub cpu: i64,
-    pub memory: i64,
+/// Returns the resources in a pod's spec.
+pub(crate) fn resources(pod: &Pod) -> Resources {
+    containers(pod)
+        .map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default()))
+        .collect()
 }
 
-impl Amounts {
-    /// What a pod asks for.
-    pub fn of(pod: &Pod) -> Self {
-        Self {
-            cpu: cgroup::requested(pod, CPU),
-            memory: cgroup::requested(pod, MEMORY),
-        }
-    }
+/// Returns whether two versions of a pod ask for different resources.
+pub(crate) fn differs(old: &Pod, new: &Pod) -> bool {
+    resources(old) != resources(new)
 }
 
-/// What the pods of the node may count on.
-#[derive(Debug, Default)]
-pub(crate) struct Promises(Mutex<BTreeMap<String, Amounts>>);
-
-/// Why a pod does not get what it asks for now.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
-    /// It never will on this node.
-    #[error("Node didn't have enough capacity: {name}, requested: {requested}, capacity: {capacity}")]
-    Infeasible {
-        name: &'static str,
-        requested: i64,
-        capacity: i64,
-    },
-    /// Others have it.
-    #[error(
-        "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
-    )]
-    Deferred {
-        name: &'static str,
-        requested: i64,
-        used: i64,
-        capacity: i64,
-    },
-}
-
-impl Refusal {
-    /// As the condition of the pod has it.
-    pub fn reason(&self) -> &'static str {
-        match self {
-            Self::Infeasible { .. } => "Infeasible",
-            Self::Deferred { .. } => "Deferred",
-        }
-    }
-}
-
-impl Promises {
-    /// What the scheduler has decided, or an earlier agent: it is not questioned.
-    pub fn note(&self, uid: &str, amounts: Amounts) {
-        self.0.lock().insert(uid.to_owned(), amounts);
-    }
-
-    /// The pod needs nothing any more.
-    pub fn forget(&self, uid: &str) {
-        self.0.lock().remove(uid);
-    }
-
-    /// Gives a pod other amounts, if the node has them.
-    pub fn change(&self, uid: &str, wanted: Amounts, capacity: Amounts) -> Result<(), Refusal> {
-        let mut promises = self.0.lock();
-        let before = promises.get(uid).copied().unwrap_or_default();
-        let others = promises.iter().filter(|(other, _)| *other != uid);
-        let used = others.fold(Amounts::default(), |sum, (_, amounts)| Amounts {
-            cpu: sum.cpu + amounts.cpu,
-            memory: sum.memory + amounts.memory,
-        });
-        for (name, requested, before, used, capacity) in [
-            (CPU, wanted.cpu, before.cpu, used.cpu, capacity.cpu),
-            (MEMORY, wanted.memory, before.memory, used.memory, capacity.memory),
-        ] {
-            if requested > capacity {
-                return Err(Refusal::Infeasible {
-                    name,
-                    requested,
-                    capacity,
-                });
-            }
-            // To take less is always possible.
-            if requested > before && used + requested > capacity {
-                return Err(Refusal::Deferred {
-                    name,
-                    requested,
-                    used,
-                    capacity,
-                });
+/// Returns a copy of the pod in which the named containers have these resources.
+pub(crate) fn with_resources(pod: &Pod, resources: &Resources) -> Pod {
+    let mut pod = pod.clone();
+    if let Some(spec) = &mut pod.spec {
+        for container in spec
+            .init_containers
+            .iter_mut()
+            .flatten()
+            .chain(&mut spec.containers)
+        {
+            if let Some(own) = resources.get(&container.name) {
+                container.resources = Some(own.clone());
             }
         }
-        promises.insert(uid.to_owned(), wanted);
-        Ok(())
     }
+    pod
+}
+
+/// Returns the pod with the resources that it had under an earlier agent, if its spec asks for others: the resize was pending
+/// or in progress, or came while no agent ran. After a reboot the `view` is empty, and only the status tells.
+pub(crate) fn before_resize(pod: &Pod, view: &View) -> Option<Pod> {
+    let status = pod.status.iter();
+    let mut conditions = status
+        .clone()
+        .flat_map(|status| status.conditions.iter().flatten());
+    let trust_status =
+        view.containers.is_empty() || conditions.any(|condition| condition.type_ == RESIZE_PENDING);
+    let reported = status
+        .filter(|_| trust_status)
+        .flat_map(|status| {
+            status
+                .container_statuses
+                .iter()
+                .chain(&status.init_container_statuses)
+        })
+        .flatten()
+        .filter_map(|container| Some((container.name.clone(), container.resources.clone()?)));
+    let running = view
+        .containers
+        .iter()
+        .filter(|(_, instance)| instance.state.is_alive());
+    let given = running.filter_map(|(name, instance)| Some((name.clone(), instance.given.clone()?)));
+    let before = with_resources(pod, &reported.chain(given).collect());
+    differs(&before, pod).then_some(before)
 }
 
 #[cfg(test)]
@@ -238,24 +191,21 @@ mod tests {
     }
 
     #[test]
-    fn what_the_node_has_not_is_refused_and_what_others_have_is_put_off() {
-        let amounts = |cpu, memory| Amounts { cpu, memory };
-        let capacity = amounts(2000, 100);
-        let promises = Promises::default();
-        promises.note("a", amounts(500, 40));
-        promises.note("b", amounts(1000, 40));
-        let reason = |cpu, memory| {
-            let changed = promises.change("a", amounts(cpu, memory), capacity);
-            changed.err().map(|refusal| refusal.reason())
+    fn a_new_agent_learns_the_allocation_from_the_view_or_the_status() {
+        let cpu = |cpu: &str| json!({"requests": {"cpu": cpu}});
+        let status = json!({"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0, "resources": cpu("1")});
+        let pod = json!({
+            "spec": {"containers": [{"name": "c", "resources": cpu("64")}]},
+            "status": {"containerStatuses": [status]},
+        });
+        let pod: Pod = serde_json::from_value(pod).expect("pod");
+        let allocated = |view: &View| before_resize(&pod, view).map(|pod| json!(resources(&pod)["c"]));
+        let running_with = |given| View {
+            containers: [("c".to_owned(), running(cpu(given)))].into(),
+            ..View::default()
         };
-        assert_eq!(reason(1000, 60), None);
-        assert_eq!(reason(1001, 60), Some("Deferred"));
-        assert_eq!(reason(1000, 61), Some("Deferred"));
-        assert_eq!(reason(2001, 60), Some("Infeasible"));
-        promises.forget("b");
-        assert_eq!(reason(2000, 100), None);
-        // On a node that is overcommitted, to take less is fine.
-        promises.note("b", amounts(1000, 40));
-        assert_eq!(reason(1500, 100), None);
+        assert_eq!(allocated(&View::default()), Some(cpu("1")));
+        assert_eq!(allocated(&running_with("2")), Some(cpu("2")));
+        assert_eq!(allocated(&running_with("64")), None);
     }
 }

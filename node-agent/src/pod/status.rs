@@ -18,7 +18,7 @@ use super::{
     plan::{self, Plan},
     resize,
 };
-use crate::container::spec::Access;
+use crate::{container::spec::Access, eviction};
 
 /// Reason of an end before the start: what was to be run can't be.
 pub(crate) const START_ERROR: &str = "StartError";
@@ -38,7 +38,7 @@ pub(crate) fn status(
     now: Timestamp,
 ) -> PodStatus {
     // Of a pod that was refused there is nothing to tell but why.
-    let containers = if admit::is_refused(view) {
+    let containers = if admit::is_refused(pod, view) {
         Vec::new()
     } else {
         model::containers(pod)
@@ -193,16 +193,13 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
     };
     let running = instance.state.started_at().is_some();
     // What it has, and what it may have; of one that asks for nothing there is nothing to say.
-    let wanted = container.resources.as_ref();
-    let amounts = instance
-        .given
-        .as_ref()
-        .or(wanted)
-        .filter(|amounts| running && (amounts.limits.is_some() || amounts.requests.is_some()));
-    let granted = match view.resize_pending {
-        Some(_) => amounts,
-        None => amounts.and(wanted),
+    let granted = match &view.resize_pending {
+        Some(pending) => pending.allocated.get(&container.name),
+        None => container.resources.as_ref().filter(|_| running),
     };
+    let amounts = (instance.given.as_ref().filter(|_| running))
+        .or(granted)
+        .filter(|amounts| amounts.limits.is_some() || amounts.requests.is_some());
     ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
@@ -468,10 +465,9 @@ fn conditions(
         });
     }
     conditions.extend(resize_condition(pod, view, containers, &old, now));
-    if let Some((_, message)) = view
-        .failure
-        .as_ref()
-        .filter(|(reason, _)| reason == plan::EVICTED)
+    // A pod that exceeded a limit of its own is no disruption: a Job that ignores disruptions would retry it for ever.
+    if let Some((_, message)) = &view.failure
+        && message.starts_with(eviction::NODE_WAS_LOW)
     {
         let previous = old.get("DisruptionTarget");
         conditions.push(PodCondition {
@@ -501,14 +497,14 @@ fn resize_condition(
         let instance = view.containers.get(&container.name)?;
         resize::Change::of(container, instance).any().then_some(instance)
     });
-    let (kind, hold) = match &view.resize_pending {
-        Some(hold) => (RESIZE_PENDING, Some(hold)),
+    let (kind, cause) = match &view.resize_pending {
+        Some(pending) => (RESIZE_PENDING, Some((pending.reason, &pending.message))),
         None => {
             let first = changing.next()?;
             let failed = std::iter::once(first)
                 .chain(changing)
                 .find_map(|instance| match &instance.resize {
-                    Step::Failed(hold) => Some(hold),
+                    Step::Failed(hold) => Some((hold.reason.as_str(), &hold.message)),
                     _ => None,
                 });
             (RESIZE_IN_PROGRESS, failed)
@@ -518,8 +514,8 @@ fn resize_condition(
     Some(PodCondition {
         type_: kind.into(),
         status: "True".into(),
-        reason: hold.map(|hold| hold.reason.clone()),
-        message: hold.map(|hold| hold.message.clone()),
+        reason: cause.map(|(reason, _)| reason.to_owned()),
+        message: cause.map(|(_, message)| message.clone()),
         last_transition_time: since.or(Some(Time(now))),
         observed_generation: pod.metadata.generation,
         ..PodCondition::default()

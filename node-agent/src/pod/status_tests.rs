@@ -386,3 +386,22 @@ fn a_refused_pod_has_failed_and_its_containers_have_never_been() {
     assert_eq!(status.reason.as_deref(), Some("SysctlForbidden"));
     assert_eq!(status.container_statuses, None);
 }
+
+#[test]
+fn only_an_eviction_under_node_pressure_is_a_disruption() {
+    let is_disruption = |message: &str| {
+        let evicted = View {
+            failure: Some((plan::EVICTED.into(), message.into())),
+            ..view(State::Waiting)
+        };
+        let conditions = json!(run(&pod(one()), &evicted, at(5)).conditions).to_string();
+        conditions.contains("DisruptionTarget")
+    };
+    assert!(is_disruption("The node was low on resource: memory. "));
+    assert!(!is_disruption(
+        "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". "
+    ));
+    assert!(!is_disruption(
+        "Pod was rejected: The node had condition: [DiskPressure]. "
+    ));
+}

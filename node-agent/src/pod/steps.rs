@@ -82,6 +82,18 @@ pub(crate) async fn resize(
     changed.await.map_err(|error| chain(&error))
 }
 
+/// Updates the pod's cgroup before a container starts, in case the pod was resized while that container was not running.
+pub(crate) async fn resize_sandbox(agent: &Agent, pod: &Pod, handle: &Arc<Handle>) {
+    if !agent.cgroups.any || pod.metadata.generation <= Some(1) {
+        return;
+    }
+    let whole = cgroup::changed(cgroup::pod_resources(&agent.cgroups, pod));
+    // Lower limits are refused while another container has yet to shrink; its resize sets them.
+    if let Err(error) = handle.call(move |pod| pod.update_pod(&whole)).await {
+        debug!(%error, "update the cgroup of a pod");
+    }
+}
+
 async fn make(
     agent: &Arc<Agent>,
     pod: &Arc<Pod>,
@@ -93,18 +105,10 @@ async fn make(
         .map_err(|error| chain(&error))?;
     let places = Places::of(&agent.config, pod);
     let spec = pod.spec.clone().unwrap_or_default();
-    let unenforced = cgroup::unenforced(pod, &agent.cgroups);
-    if !unenforced.is_empty() {
-        let text = format!(
-            "Limits of {} are not enforced on this node: {}",
-            unenforced.join(" and "),
-            agent
-                .cgroups
-                .reason
-                .as_deref()
-                .unwrap_or("the controllers are not available")
-        );
-        agent.events.pod(pod, None, true, "LimitsNotEnforced", text);
+    if let Some(message) = cgroup::unenforced_warning(pod, &agent.cgroups) {
+        agent
+            .events
+            .pod(pod, None, true, cgroup::LIMITS_NOT_ENFORCED, message);
     }
     let host_network = model::host_network(pod);
     let sysctls = spec
@@ -363,17 +367,22 @@ pub(crate) fn remove(handle: Option<Arc<Handle>>, places: &Places, name: &str, a
     });
     // Logs: the last and the one before stay.
     if let Some(old) = attempt.checked_sub(2) {
-        let path = places.log(name, old);
-        let _ = std::fs::remove_file(&path);
-        for rotated in 1..10 {
-            let _ = std::fs::remove_file(path.with_extension(format!("log.{rotated}")));
-        }
-        discard(&places.instance(name, old));
+        discard_instance(places, name, old);
     }
 }
 
+/// Removes the logs and files of an instance that another has followed.
+pub(crate) fn discard_instance(places: &Places, name: &str, attempt: u32) {
+    let path = places.log(name, attempt);
+    let _ = std::fs::remove_file(&path);
+    for rotated in 1..10 {
+        let _ = std::fs::remove_file(path.with_extension(format!("log.{rotated}")));
+    }
+    discard(&places.instance(name, attempt));
+}
+
 /// Removes files of an instance that has ended. A failure is only logged: the pod's teardown tries again and reports it.
-fn discard(path: &Path) {
+pub(crate) fn discard(path: &Path) {
     if let Err(error) = skiff_sys::tree::remove(path) {
         warn!(%error, "remove the files of a container");
     }

@@ -3,6 +3,7 @@
 
 mod adopt;
 mod instances;
+mod resizing;
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -24,8 +25,7 @@ use super::{
     model::{self, Hold, Kind, Sandbox, Step, View},
     plan::{self, Action, Plan},
     publish::{self, Wanted},
-    resize::{self, Amounts},
-    restore, saved, status, steps,
+    resize, restore, saved, status, steps,
 };
 use crate::{
     agent::Agent,
@@ -36,9 +36,6 @@ use crate::{
     policy, probe,
     volume::{self, Mounted},
 };
-
-/// Seconds until what could not be given to a running container is tried again.
-const RESIZE_PAUSE: i64 = 5;
 
 /// What can happen to a pod.
 #[derive(Debug)]
@@ -65,7 +62,7 @@ pub(crate) enum Msg {
     SupervisorGone(u32),
     /// A probe has a new opinion.
     Probed(String, u32, probe::Verdict),
-    /// It takes more of the disk than it may: why.
+    /// The pod exceeds a limit of ephemeral storage, or its node is under pressure: the status message.
     Evicted(String),
     /// Sandbox and volumes are taken down.
     TornDown,
@@ -115,6 +112,7 @@ pub(crate) fn start(
     let publisher = publish::start(Arc::clone(&agent));
     let worker = Worker {
         places: Places::of(&agent.config, &pod),
+        before_resize: resize::before_resize(&pod, &view).map(Arc::new),
         agent,
         pod,
         view,
@@ -161,6 +159,8 @@ async fn due(wake: Option<Timestamp>) {
 struct Worker {
     agent: Arc<Agent>,
     pod: Arc<Pod>,
+    /// The pod with the resources allocated to it, until a resize is granted.
+    before_resize: Option<Arc<Pod>>,
     places: Places,
     view: View,
     handle: Option<Arc<Handle>>,
@@ -195,10 +195,11 @@ impl Worker {
     async fn run(mut self, mut messages: mpsc::UnboundedReceiver<Msg>) {
         self.restore().await;
         let mut addresses = self.agent.addresses();
+        let mut freed = self.agent.allocations.freed();
         loop {
             let now = Timestamp::now();
             self.give_up_when_due(now);
-            self.grant_resize(now);
+            self.allocate_resize();
             let plan = plan::plan(&self.pod, &self.view, now);
             if plan.actions.contains(&Action::Forget) {
                 return self.forget().await;
@@ -208,7 +209,7 @@ impl Worker {
             }
             if plan.finished {
                 self.leaving.cancel();
-                self.agent.promises.forget(model::uid(&self.pod));
+                self.agent.allocations.release(model::uid(&self.pod));
             }
             self.announce(&plan);
             self.publish(&plan, now);
@@ -218,6 +219,7 @@ impl Worker {
                 // The time has come, or the host has another address, which the status names: look again.
                 () = due(plan.wake) => Some(Msg::Desired(Arc::clone(&self.pod))),
                 Ok(()) = addresses.changed() => Some(Msg::Desired(Arc::clone(&self.pod))),
+                Ok(()) = freed.changed(), if self.before_resize.is_some() => continue,
             };
             let Some(message) = message else { return };
             self.take(message);
@@ -236,27 +238,6 @@ impl Worker {
         }
     }
 
-    /// Asks the node for what the pod wants now, if that has changed.
-    fn grant_resize(&mut self, now: Timestamp) {
-        let (uid, wanted) = (model::uid(&self.pod), Amounts::of(&self.pod));
-        if !resize::is_wanted(&self.pod, &self.view) {
-            self.view.resize_pending = None;
-            self.agent.promises.note(uid, wanted);
-            return;
-        }
-        let node = &self.agent.capacity;
-        let capacity = Amounts {
-            cpu: node.cpu_milli,
-            memory: node.memory,
-        };
-        let refused = self.agent.promises.change(uid, wanted, capacity).err();
-        self.view.resize_pending = refused.map(|refusal| match self.view.resize_pending.take() {
-            // Not anew each time: what is published would change.
-            Some(before) if before.until > now && before.message == refusal.to_string() => before,
-            _ => hold(refusal.reason(), refusal.to_string(), RESIZE_PAUSE),
-        });
-    }
-
     /// Begins an action; the view says so at once.
     fn perform(&mut self, action: Action, now: Timestamp) {
         debug!(?action, "perform");
@@ -273,7 +254,12 @@ impl Worker {
                         self.leaving.clone(),
                         &self.sender,
                     ),
-                    None => steps::sandbox(&self.agent, &self.pod, self.leaving.clone(), &self.sender),
+                    None => steps::sandbox(
+                        &self.agent,
+                        &self.allocated_pod(),
+                        self.leaving.clone(),
+                        &self.sender,
+                    ),
                 }
             }
             Action::Volumes => {
@@ -313,11 +299,14 @@ impl Worker {
                 self.view.follow(&self.pod, &pod);
                 let meta = |pod: &Pod| (pod.metadata.labels.clone(), pod.metadata.annotations.clone());
                 let relabelled = meta(&pod) != meta(&self.pod);
+                let resized = self.note_resources(&pod);
                 self.pod = pod;
                 *self.shared.pod.write() = Arc::clone(&self.pod);
                 if relabelled {
                     let _ = self.agent.policies.send(policy::News::Relabelled);
-                    // Files with labels and annotations follow at once.
+                }
+                if relabelled || resized {
+                    // Files with labels, annotations and resources follow at once.
                     if let Some(refresh) = self.refresh.take() {
                         refresh.abort();
                         self.refresh = volume::refresh(&self.agent, &self.pod, true);
@@ -372,7 +361,8 @@ impl Worker {
             Msg::SupervisorGone(_) => self.supervisor_gone(),
             Msg::Probed(name, attempt, verdict) => self.probed(&name, attempt, verdict),
             Msg::Evicted(message) => {
-                if self.view.failure.is_none() {
+                // It replaces a failure that allows a grace period, but not the outcome of a pod that has just finished.
+                if !self.view.is_evicted() && !self.leaving.is_cancelled() {
                     self.event(None, true, plan::EVICTED, message.clone());
                     self.view.failure = Some((plan::EVICTED.into(), message));
                 }
@@ -442,7 +432,7 @@ impl Worker {
 
     /// Removes what the pod leaves on this node.
     async fn forget(self) {
-        self.agent.promises.forget(model::uid(&self.pod));
+        self.agent.allocations.release(model::uid(&self.pod));
         for task in self
             .tasks
             .into_values()

@@ -116,7 +116,7 @@ async fn is_reachable(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Res
     };
     let nodes: Api<Node> = Api::all(request.agent.client.clone());
     let node = nodes.get(&request.agent.config.node_name).await?;
-    Ok(super::affinity::matches(required, &node))
+    Ok(crate::pod::placement::matches(required, &node))
 }
 
 /// Records that the pod uses the volume, unless it is exclusive and another pod does.

@@ -2,7 +2,6 @@
 //! under `<data>/pods/<uid>/volumes/<name>`; secrets and memory volumes are a tmpfs in the agent's mount namespace, which pods keep
 //! alive without the agent. Persistent volumes are elsewhere ([`claim`], [`local`]).
 
-mod affinity;
 mod atomic;
 mod claim;
 mod emptydir;

@@ -73,8 +73,7 @@ impl Worker {
         }
         let unsafe_sysctls = &self.agent.config.allowed_unsafe_sysctls;
         if let Some((reason, message)) = admit::refusal(&self.pod, unsafe_sysctls) {
-            self.event(None, true, reason, message.clone());
-            self.view.failure = Some((reason.into(), format!("Pod was rejected: {message}")));
+            self.view.failure = Some(admit::reject(&self.agent, &self.pod, (reason.into(), message)));
         }
     }
 

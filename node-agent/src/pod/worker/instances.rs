@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ResourceRequirements;
 use skiff_runtime::supervisor::ContainerState;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::{Msg, RESIZE_PAUSE, Worker, container_name, hold};
+use super::{Msg, Worker, container_name, hold};
 use crate::{
     container::{
         self,
@@ -99,9 +98,9 @@ impl Worker {
             instance.attempt += 1;
         }
         instance.state = State::Creating;
-        if self.view.resize_pending.is_some() {
+        if let Some(pending) = &self.view.resize_pending {
             // What it asks for now has not been granted: it goes on with what it had.
-            container.resources = instance.given.take().or(container.resources);
+            container.resources = pending.allocated.get(&name).cloned().or(container.resources);
         }
         instance.given = Some(container.resources.clone().unwrap_or_default());
         instance.resize = Step::Absent;
@@ -124,7 +123,7 @@ impl Worker {
         // A crash from here on finds the instance in the supervisor.
         self.save();
         let plan = container::Plan {
-            pod: self.pod.clone(),
+            pod: self.allocated_pod(),
             container,
             attempt,
             source,
@@ -135,52 +134,10 @@ impl Worker {
         };
         let (agent, sender) = (self.agent.clone(), self.sender.clone());
         tokio::spawn(async move {
+            steps::resize_sandbox(&agent, &plan.pod, &plan.handle).await;
             let result = container::start(&agent, plan).await;
             let _ = sender.send(Msg::Started(name, attempt, result));
         });
-    }
-
-    /// Gives a running container what it asks for.
-    pub(super) fn resize(&mut self, name: String) {
-        let (Some(container), Some(handle)) = (self.container(&name), self.handle.clone()) else {
-            return;
-        };
-        let Some(instance) = self.view.containers.get_mut(&name) else {
-            return;
-        };
-        instance.resize = Step::Doing;
-        let attempt = instance.attempt;
-        let (agent, pod, sender) = (self.agent.clone(), self.pod.clone(), self.sender.clone());
-        tokio::spawn(async move {
-            let id = model::instance_id(&name, attempt);
-            let result = steps::resize(&agent, &pod, &handle, &container, id).await;
-            let given = Some(container.resources.unwrap_or_default());
-            let _ = sender.send(Msg::Resized(name, attempt, given, result));
-        });
-    }
-
-    pub(super) fn resized(
-        &mut self,
-        name: &str,
-        attempt: u32,
-        given: Option<ResourceRequirements>,
-        result: Result<(), String>,
-    ) {
-        let instance = self.view.containers.get_mut(name);
-        let Some(instance) = instance.filter(|instance| instance.attempt == attempt) else {
-            return;
-        };
-        match result {
-            Ok(()) => {
-                info!(container = name, "resized");
-                instance.given = given;
-                instance.resize = Step::Absent;
-            }
-            Err(message) => {
-                warn!(container = name, message, "resize");
-                instance.resize = Step::Failed(hold("Error", message, RESIZE_PAUSE));
-            }
-        }
     }
 
     pub(super) fn stop(&mut self, name: String, why: String, grace_s: i64, again: bool, now: Timestamp) {

@@ -21,8 +21,9 @@ use serde_json::json;
 
 pub use self::{
     files::StoreError,
-    store::{Info, Store, Usage, Volume},
+    store::{Info, Store, Volume},
 };
+pub use super::usage::Usage;
 use super::{Error, unblock};
 use crate::agent::Agent;
 

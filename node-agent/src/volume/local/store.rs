@@ -10,7 +10,7 @@
 //! all. Paths are made from the name alone, never from a PersistentVolume's `spec`.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::BTreeMap,
     fs::{self, File},
     io,
     os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
@@ -27,10 +27,7 @@ use super::{
 use crate::{
     Config,
     pod::cleanup::entries,
-    volume::{
-        holds::Hold,
-        walk::{Entry, walk},
-    },
+    volume::{holds::Hold, usage::Usage},
 };
 
 const INFO: &str = "volume.json";
@@ -62,15 +59,6 @@ pub struct Volume {
     pub(super) dir: PathBuf,
 }
 
-/// The disk usage of a volume.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// Allocated bytes.
-    pub bytes: u64,
-    /// Files and directories.
-    pub inodes: u64,
-}
-
 impl Volume {
     /// Returns the directory that pods see.
     pub fn path(&self) -> PathBuf {
@@ -98,18 +86,7 @@ impl Volume {
     /// # Errors
     /// If the volume cannot be opened. Unreadable files inside it are left out.
     pub fn usage(&self) -> Result<Usage, StoreError> {
-        let measure = || {
-            let root = Entry::root(&self.path())?;
-            let (mut usage, mut linked) = (Usage::default(), HashSet::new());
-            for Entry { stat, .. } in walk(&root)?.flatten() {
-                if stat.st_nlink == 1 || linked.insert(stat.st_ino) {
-                    usage.bytes += u64::try_from(stat.st_blocks).unwrap_or(0) * 512;
-                    usage.inodes += 1;
-                }
-            }
-            Ok(usage)
-        };
-        measure().map_err(StoreError::io("measure", &self.path()))
+        Usage::of_tree(&self.path()).map_err(StoreError::io("measure", &self.path()))
     }
 }
 

@@ -1,19 +1,23 @@
-//! A disk without space: writes are refused with the reason, nothing acknowledged is lost, and space heals it.
+//! A disk without space: writes are refused with the reason, nothing acknowledged is lost, and space heals it. The pod that
+//! filled it is evicted, or can be deleted.
 
-use std::{fs::File, io::Read as _};
+use std::{fs::File, io::Read as _, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::{Api, api::PostParams};
 use serde_json::json;
-use skiff_tests::{Cluster, Disk, DiskKind, Role, User, eventually, need_root};
+use skiff_tests::{
+    Cluster, Disk, DiskKind, Process, Role, User, eventually, is_ready, need_root, run, shell_pod,
+};
 use tempfile::TempDir;
 
-use crate::same;
+use crate::{has, pods::wait_failed, same};
 
 skiff_tests::cases! {
     own: a_full_disk_refuses_writes_and_loses_nothing;
+    ordinary: a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted;
 }
 
 /// More than what fits, but bounded: a disk that never fills up is a failure of the test.
@@ -62,6 +66,14 @@ fn map(number: usize) -> Result<ConfigMap> {
     }))?)
 }
 
+/// Uses up the space that the log has allocated ahead, and checks the refusal.
+fn write_until_refused(mut write: impl FnMut(usize) -> Result<()>) -> Result<()> {
+    let refused = (10..MOST_WRITES)
+        .find_map(|number| write(number).err())
+        .context("the disk is full, and writes are taken for ever")?;
+    has(&format!("{refused:#}"), &["no space left"])
+}
+
 fn a_full_disk_refuses_writes_and_loses_nothing(user: User) -> Result<()> {
     need_root()?;
     let cluster = Cluster::new(user)?;
@@ -77,13 +89,7 @@ fn a_full_disk_refuses_writes_and_loses_nothing(user: User) -> Result<()> {
     };
     (0..10).try_for_each(&mut write)?;
     small.disk.fill()?;
-    let refused = (10..MOST_WRITES)
-        .find_map(|number| write(number).err())
-        .context("the disk is full, and writes are taken for ever")?;
-    ensure!(
-        format!("{refused:#}").contains("no space left"),
-        "the refusal does not say why: {refused:#}"
-    );
+    write_until_refused(&mut write)?;
     // Reading needs no disk.
     cluster.block_on(maps.get("m0"))?;
     for server in cluster.processes_with(Role::Server) {
@@ -98,5 +104,79 @@ fn a_full_disk_refuses_writes_and_loses_nothing(user: User) -> Result<()> {
         let stored = cluster.block_on(maps.get(name))?;
         same(stored.data, map.data.clone())?;
     }
+    Ok(())
+}
+
+fn a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted(user: User) -> Result<()> {
+    need_root()?;
+    let cluster = Cluster::new(user)?;
+    let small = SmallDisk::mount(&cluster, user)?;
+    let disk = small.disk.path();
+    run(Command::new("mount")
+        .args(["-o", "remount,nr_inodes=4000"])
+        .arg(disk))?
+    .ok()?;
+    cluster.up("--eviction-pressure-transition-period=0s").ok()?;
+    let (ns, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let pod = |name: &str, work: &str| {
+        let script = format!("trap exit TERM; cd /scratch; while :; do {work}; sleep 0.1; done 2>/dev/null");
+        let mut pod = shell_pod(name, &image, &script);
+        pod["spec"]["volumes"] = json!([{"name": "scratch", "emptyDir": {}}]);
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "scratch", "mountPath": "/scratch"}]);
+        pod
+    };
+    let fill = "cat /dev/zero >>file";
+    let wait_for_relief = || {
+        eventually("the pressure to end", || {
+            let pressure = "{.items[0].status.conditions[?(@.type=='DiskPressure')].status}{.items[0].spec.taints[*].key}";
+            same(
+                cluster
+                    .kubectl(["get", "nodes", "-o", &format!("jsonpath={pressure}")])
+                    .ok()?
+                    .as_str(),
+                "False",
+            )
+        })
+    };
+    ns.apply(&[pod("bystander", "sleep 1")])?;
+    ns.wait_ready("bystander")?;
+
+    for (name, work, resource) in [
+        ("bytes", fill, "ephemeral-storage"),
+        ("inodes", "touch $(seq 4000)", "inodes"),
+    ] {
+        ns.apply(&[pod(name, work)])?;
+        let message = wait_failed(&ns, name, "Evicted")?.message.context("a message")?;
+        has(
+            &message,
+            &[&format!("The node was low on resource: {resource}. ")],
+        )?;
+        wait_for_relief()?;
+    }
+
+    // Nothing evicts a critical pod, and it takes whatever space becomes free.
+    let mut critical = pod("critical", fill);
+    critical["spec"]["priorityClassName"] = json!("system-node-critical");
+    ns.apply(&[critical])?;
+    eventually("a full disk", || same(rustix::fs::statvfs(disk)?.f_bavail, 0))?;
+    let maps: Api<ConfigMap> = Api::namespaced(cluster.client_that_asks_once()?, ns.name());
+    let write = |number| {
+        Ok(cluster
+            .block_on(maps.create(&PostParams::default(), &map(number)?))
+            .map(drop)?)
+    };
+    write_until_refused(write)?;
+    for role in [Role::Server, Role::Agent] {
+        cluster.processes_with(role).iter().for_each(Process::kill);
+    }
+    eventually("the restarted server", || ns.kubectl("get pod critical").ok())?;
+    ns.kubectl("delete pod critical --wait=false").ok()?;
+    ns.wait_gone::<Pod>("critical")?;
+    wait_for_relief()?;
+    ns.kubectl("create configmap afterwards").ok()?;
+    ensure!(
+        is_ready(&ns.get("bystander")?),
+        "a pod that uses no disk was evicted"
+    );
     Ok(())
 }

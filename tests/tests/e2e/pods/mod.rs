@@ -1,7 +1,9 @@
 //! Pods as the API describes them, in real namespaces.
 
+mod admission;
 mod cleanup;
 mod configuration;
+mod eviction;
 mod hooks;
 mod host;
 mod images;
@@ -18,3 +20,16 @@ mod security;
 mod sidecars;
 mod storage;
 mod users;
+
+use anyhow::{Context, Result};
+use k8s_openapi::api::core::v1::PodStatus;
+use serde_json::json;
+use skiff_tests::Namespace;
+
+/// Waits for a pod to fail, checks the reason and returns the status.
+pub fn wait_failed(ns: &Namespace<'_>, name: &str, reason: &str) -> Result<PodStatus> {
+    let pod = ns.wait_pod(name, "to fail", |pod| json!(pod.status)["phase"] == "Failed")?;
+    let status = pod.status.context("a status")?;
+    crate::same(status.reason.as_deref(), Some(reason))?;
+    Ok(status)
+}

@@ -1,24 +1,35 @@
 //! Other amounts for containers that run.
 
 use anyhow::{Context, Result};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{
     Api,
-    api::{Patch, PatchParams},
+    api::{ListParams, Patch, PatchParams},
 };
+use rustix::process::Signal;
 use serde_json::{Value, json};
-use skiff_tests::{Cluster, Namespace, User, container_status, eventually, pod};
+use skiff_tests::{Cluster, Namespace, Role, User, container_status, eventually, pod};
 
 use crate::{has, same};
 
 skiff_tests::cases! {
     shared: a_running_container_gets_what_it_asks_for_now;
+    own: a_resize_waits_for_room_and_for_memory_across_an_agent_restart;
 }
 
 /// Asks for other amounts of the only container.
 fn resize(ns: &Namespace<'_>, cpu: &str, memory: &str) -> Result<()> {
+    patch(ns, json!({"containers": [guaranteed("main", cpu, memory)]}))
+}
+
+/// Returns a container's name and resources.
+fn guaranteed(name: &str, cpu: &str, memory: &str) -> Value {
     let amounts = json!({"cpu": cpu, "memory": memory});
-    let patch = json!({"spec": {"containers": [{"name": "main", "resources": {"limits": amounts, "requests": amounts}}]}});
+    json!({"name": name, "resources": {"limits": amounts, "requests": amounts}})
+}
+
+fn patch(ns: &Namespace<'_>, spec: Value) -> Result<()> {
+    let patch = json!({"spec": spec});
     let pods: Api<Pod> = ns.api();
     let (how, patch) = (PatchParams::default(), Patch::Strategic(patch));
     ns.cluster()
@@ -93,6 +104,9 @@ fn a_running_container_gets_what_it_asks_for_now(cluster: &Cluster) -> Result<()
     resize(&ns, "300m", "96Mi")?;
     same(given(&ns, "300m", "96Mi")?, 1)?;
     eventually("its new limit", || enforced(&ns, 30_000, 96 << 20))?;
+    // The pod's own cgroup has grown too.
+    ns.kubectl("exec p -- busybox dd if=/dev/zero of=/dev/null bs=72M count=1")
+        .ok()?;
 
     // More than the node has.
     resize(&ns, "5000", "96Mi")?;
@@ -105,4 +119,71 @@ fn a_running_container_gets_what_it_asks_for_now(cluster: &Cluster) -> Result<()
     resize(&ns, "250m", "96Mi")?;
     same(given(&ns, "250m", "96Mi")?, 1)?;
     enforced(&ns, 25_000, 96 << 20)
+}
+
+fn a_resize_waits_for_room_and_for_memory_across_an_agent_restart(user: User) -> Result<()> {
+    let cluster = Cluster::start(user)?;
+    let (ns, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let nodes = cluster.block_on(Api::<Node>::all(cluster.client()).list(&ListParams::default()))?;
+    let cores = json!(nodes.items[0].status)["capacity"]["cpu"].clone();
+    let millicores = 1000 * cores.as_str().context("the node's CPUs")?.parse::<u32>()?;
+    let container = |name, cpu: &str| {
+        let mut container = guaranteed(name, cpu, "64Mi");
+        container["image"] = json!(image);
+        container["command"] = json!(["sh", "-c", "trap exit TERM; sleep 1000 & wait"]);
+        container
+    };
+    let mut sidecar = container("sidecar", "100m");
+    sidecar["restartPolicy"] = json!("Always");
+    let rest = format!("{}m", millicores - 500);
+    ns.apply(&[
+        pod(
+            "p",
+            json!({"initContainers": [sidecar], "containers": [container("main", "400m")]}),
+        ),
+        pod("rest", json!({"containers": [container("main", &rest)]})),
+    ])?;
+    ns.wait_ready("p")?;
+    ns.wait_ready("rest")?;
+    let wait_for = |kind: &str, reason: &str| {
+        ns.wait_pod("p", reason, |pod| condition(pod, kind).as_deref() == Some(reason))
+    };
+    let sidecar_cpu =
+        |pod: &Pod| json!(container_status(pod, "sidecar"))["resources"]["limits"]["cpu"].clone();
+
+    patch(
+        &ns,
+        json!({"initContainers": [guaranteed("sidecar", "200m", "64Mi")]}),
+    )?;
+    same(
+        sidecar_cpu(&wait_for("PodResizePending", "Deferred")?),
+        json!("100m"),
+    )?;
+    cluster
+        .processes_with(Role::Agent)
+        .iter()
+        .for_each(|agent| agent.signal(Signal::KILL));
+    // The new agent reports this generation only if it still counts both pods.
+    patch(
+        &ns,
+        json!({"initContainers": [guaranteed("sidecar", "300m", "64Mi")]}),
+    )?;
+    ns.wait_pod("p", "to stay deferred", |pod| {
+        let lacking = format!("cpu, requested: 700, used: {}", millicores - 500);
+        json!(pod.status).to_string().contains(&lacking)
+    })?;
+    ns.kubectl("delete pod rest --wait=false").ok()?;
+    ns.wait_pod("p", "to be resized", |pod| sidecar_cpu(pod) == "300m")?;
+
+    if user != User::Root {
+        return Ok(());
+    }
+    let fill = "head -c 40000000 /dev/zero >/dev/shm/held";
+    ns.kubectl(["exec", "p", "-c", "main", "--", "sh", "-c", fill])
+        .ok()?;
+    resize(&ns, "400m", "24Mi")?;
+    let stuck = wait_for("PodResizeInProgress", "Error")?;
+    has(&json!(stuck.status).to_string(), &["unable to set memory limit"])?;
+    resize(&ns, "400m", "56Mi")?;
+    same(given(&ns, "400m", "56Mi")?, 0)
 }
