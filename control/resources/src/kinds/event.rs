@@ -236,6 +236,7 @@ fn source(event: &Value) -> String {
 }
 
 /// The object is in the namespace of its event; events of cluster-wide objects are in `default` or `kube-system`.
+/// An event with `eventTime` may be about an object in another namespace.
 fn about(errors: &mut Errors, event: &Value) {
     let (own, theirs) = (
         text(event, "metadata.namespace"),
@@ -246,7 +247,7 @@ fn about(errors: &mut Errors, event: &Value) {
         if !matches!(own, "default" | "kube-system") {
             errors.invalid(&path, theirs, "does not match event.namespace");
         }
-    } else if own != theirs {
+    } else if own != theirs && get(event, "eventTime").is_none() {
         errors.invalid(&path, theirs, "does not match event.namespace");
     }
 }
@@ -298,5 +299,22 @@ fn modern(errors: &mut Errors, event: &Value) {
         if !text(event, field).is_empty() {
             errors.invalid(&Path::root("source"), text(event, field), "needs to be unset");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_an_event_with_event_time_may_be_about_another_namespace() {
+        let strategy = Event { modern: false };
+        let mut event =
+            json!({"metadata": {"name": "e", "namespace": "a"}, "involvedObject": {"namespace": "b"}});
+        assert_eq!(strategy.validate(&event).len(), 1);
+        event["eventTime"] = json!("2026-01-01T00:00:00.000000Z");
+        assert_eq!(strategy.validate(&event), []);
     }
 }

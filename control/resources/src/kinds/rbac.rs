@@ -80,7 +80,7 @@ impl Strategy for RoleBinding {
         self.role_ref(&mut errors, object);
         let subjects = Path::root("subjects");
         for (i, found) in list(object, "subjects").iter().enumerate() {
-            subject(&mut errors, &subjects.index(i), found);
+            subject(&mut errors, &subjects.index(i), found, self.cluster);
         }
         errors.into_vec()
     }
@@ -216,7 +216,7 @@ impl RoleBinding {
     }
 }
 
-fn subject(errors: &mut Errors, path: &Path<'_>, subject: &Value) {
+fn subject(errors: &mut Errors, path: &Path<'_>, subject: &Value, is_cluster_wide: bool) {
     let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
     if name.is_empty() {
         errors.required(&path.field("name"), "");
@@ -230,7 +230,8 @@ fn subject(errors: &mut Errors, path: &Path<'_>, subject: &Value) {
             if !group.is_empty() {
                 errors.not_supported(&path.field("apiGroup"), group, &[""]);
             }
-            if text(subject, "namespace").is_empty() {
+            // In a RoleBinding it defaults to the binding's own.
+            if is_cluster_wide && text(subject, "namespace").is_empty() {
                 errors.required(&path.field("namespace"), "");
             }
         }
@@ -240,5 +241,24 @@ fn subject(errors: &mut Errors, path: &Path<'_>, subject: &Value) {
             }
         }
         _ => errors.not_supported(&path.field("kind"), kind, &["ServiceAccount", "User", "Group"]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_service_account_needs_a_namespace_only_in_a_cluster_role_binding() {
+        let fields = |cluster, metadata: Value| {
+            let binding = json!({"metadata": metadata, "subjects": [{"kind": "ServiceAccount", "name": "s"}],
+                "roleRef": {"apiGroup": GROUP, "kind": "ClusterRole", "name": "view"}});
+            let errors = RoleBinding { cluster }.validate(&binding);
+            errors.into_iter().map(|error| error.field).collect::<Vec<_>>()
+        };
+        assert!(fields(false, json!({"name": "b", "namespace": "n"})).is_empty());
+        assert_eq!(fields(true, json!({"name": "b"})), ["subjects[0].namespace"]);
     }
 }

@@ -9,8 +9,8 @@ use super::resources;
 use crate::{
     quantity,
     value::{
-        entries, flag, get_mut, has, int, list, list_mut, set, set_default, set_default_int,
-        set_default_text, text,
+        entries, flag, get_mut, int, list, list_mut, set, set_default, set_default_int, set_default_text,
+        text,
     },
 };
 
@@ -173,7 +173,7 @@ fn add_requests(resources: &mut Value, missing: Vec<(String, Value)>) {
 
 /// A pod with resources of its own requests what its containers request together, else its limits.
 fn pod_level_requests(spec: &mut Value) {
-    if !has(spec, "resources") {
+    if entries(spec, "resources").next().is_none() {
         return;
     }
     let supported = |name: &str| matches!(name, "cpu" | "memory") || name.starts_with("hugepages-");
@@ -294,6 +294,14 @@ pub(crate) fn source_names(volume: &Value) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn empty_pod_level_resources_get_no_requests() {
+        let container = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
+        let mut object = json!({"spec": {"resources": {}, "containers": [container]}});
+        pod(&mut object);
+        assert_eq!(object["spec"]["resources"], json!({}));
+    }
 
     #[test]
     fn a_bare_pod_gets_all_documented_defaults() {
