@@ -65,7 +65,12 @@ fn stable_parts(object: &Value) -> Value {
     if is_maintained {
         return metadata["uid"].clone();
     }
+    let [api_version, kind] = ["apiVersion", "kind"].map(|field| object[field].as_str().unwrap_or_default());
     let mut object = object.clone();
+    // The first write to an object of release 0.1.0, even to its status, drops its zero values.
+    if let Some(ty) = skiff_schema::lookup(api_version, kind) {
+        skiff_schema::canonicalize(&mut object, ty);
+    }
     object["status"].take();
     object["metadata"]["resourceVersion"].take();
     object["metadata"]["managedFields"].take();
