@@ -22,7 +22,12 @@ pub(super) fn check(
         return check_namespace(storage, resource, new, old);
     }
     let is_pod = resource.is("", "pods");
-    let pod = if is_pod { new } else { &new["spec"]["template"] };
+    let pod = match (&*resource.group, &*resource.plural) {
+        ("", "pods") => new,
+        ("", "podtemplates") => &new["template"],
+        ("batch", "cronjobs") => &new["spec"]["jobTemplate"]["spec"]["template"],
+        _ => &new["spec"]["template"],
+    };
     // Of a pod that is there little changes that matters here.
     let is_known = is_pod && old.is_some_and(|old| images(old) == images(new));
     if !pod["spec"].is_object() || is_known {

@@ -54,3 +54,37 @@ async fn a_bundle_is_admitted_only_where_host_paths_are() -> anyhow::Result<()> 
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_kind_with_a_pod_template_gets_a_warning_at_the_enforced_level() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let enforce = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
+    assert_eq!(admin.patch(DEFAULT, MERGE, &enforce).await?.code, 200);
+    let labels = json!({"a": "b"});
+    let template = |restart: &str| {
+        json!({"metadata": {"labels": labels},
+            "spec": {"hostPID": true, "restartPolicy": restart, "containers": [{"name": "c", "image": "i"}]}})
+    };
+    let service = json!({"selector": {"matchLabels": labels}, "template": template("Always")});
+    let job = json!({"template": template("Never")});
+    let cron_job = json!({"schedule": "@daily", "jobTemplate": {"spec": job}});
+    let controller = json!({"template": template("Always")});
+    for (group, plural, field, value) in [
+        ("api", "podtemplates", "template", &template("Always")),
+        ("api", "replicationcontrollers", "spec", &controller),
+        ("apis/apps", "replicasets", "spec", &service),
+        ("apis/apps", "statefulsets", "spec", &service),
+        ("apis/apps", "daemonsets", "spec", &service),
+        ("apis/batch", "jobs", "spec", &job),
+        ("apis/batch", "cronjobs", "spec", &cron_job),
+    ] {
+        let path = format!("/{group}/v1/namespaces/default/{plural}");
+        let created = admin
+            .post(&path, &json!({"metadata": {"name": "a"}, field: value}))
+            .await?;
+        assert_eq!(created.code, 201, "{:?}", created.body);
+        assert!(created.warnings().contains("hostPID=true"), "{plural}");
+    }
+    cluster.stop().await;
+    Ok(())
+}

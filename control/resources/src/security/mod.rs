@@ -65,11 +65,23 @@ impl Policy {
                 version: version.unwrap_or_else(|| LATEST.to_owned()),
             }
         };
-        let policy = Self {
+        let mut policy = Self {
             enforce: standard("enforce", Level::Restricted),
             warn: standard("warn", Level::Privileged),
         };
         standard("audit", Level::Privileged);
+        // Without a warn level, the author of a workload whose pods would be refused is warned.
+        let has = |name| label(namespace, name).1.is_some();
+        if !has("warn")
+            && label(namespace, "enforce")
+                .1
+                .is_some_and(|text| level(text).is_ok())
+        {
+            policy.warn.level = policy.enforce.level;
+            if !has("warn-version") {
+                policy.warn.version.clone_from(&policy.enforce.version);
+            }
+        }
         (policy, errors.into_vec())
     }
 }
@@ -82,13 +94,20 @@ fn read<T>(
     parse: fn(&str) -> Result<T, &'static str>,
     otherwise: T,
 ) -> Option<T> {
-    let label = format!("pod-security.kubernetes.io/{name}");
-    let text = get(namespace, "metadata.labels")?.get(&label)?.as_str()?;
+    let (label, text) = label(namespace, name);
+    let text = text?;
     let parsed = parse(text).unwrap_or_else(|why| {
         errors.invalid(&Path::root("metadata.labels").key(&label), text, why);
         otherwise
     });
     Some(parsed)
+}
+
+/// The key and the value of a Pod Security label.
+fn label<'a>(namespace: &'a Value, name: &str) -> (String, Option<&'a str>) {
+    let key = format!("pod-security.kubernetes.io/{name}");
+    let value = get(namespace, "metadata.labels").and_then(|labels| labels.get(&key)?.as_str());
+    (key, value)
 }
 
 fn level(text: &str) -> Result<Level, &'static str> {
