@@ -72,6 +72,8 @@ pub struct Rules {
     pub update_needs_version: bool,
     /// A DELETE answers with the object instead of a Status (`ReturnDeletedObject`).
     pub delete_returns_object: bool,
+    /// A DELETE without a propagation policy orphans the dependents (`DefaultGarbageCollectionPolicy`).
+    pub orphans_by_default: bool,
 }
 
 /// A subresource as discovery shows it.

@@ -141,6 +141,11 @@ impl Resource {
         self
     }
 
+    fn orphans_by_default(mut self) -> Self {
+        self.rules.orphans_by_default = true;
+        self
+    }
+
     fn delete_returns_object(mut self) -> Self {
         self.rules.delete_returns_object = true;
         self
@@ -223,7 +228,7 @@ fn rows() -> Vec<Resource> {
             "replicationcontrollers",
             kinds::replication_controller::ReplicationController,
         )
-        .delete_returns_object()
+        .orphans_by_default()
         .subs(&[SCALE, STATUS])
         .short(&["rc"])
         .all(),
@@ -358,7 +363,10 @@ fn rows() -> Vec<Resource> {
             .subs(&[STATUS])
             .short(&["cj"])
             .all(),
-        row(BATCH, "Job", "jobs", kinds::job::Job).subs(&[STATUS]).all(),
+        row(BATCH, "Job", "jobs", kinds::job::Job)
+            .orphans_by_default()
+            .subs(&[STATUS])
+            .all(),
         unmanaged(("networking.k8s.io", "v1"), "Ingress", "ingresses").short(&["ing"]),
         row(
             ("networking.k8s.io", "v1"),

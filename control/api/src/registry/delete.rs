@@ -50,6 +50,13 @@ pub struct DeleteOptions {
 }
 
 impl DeleteOptions {
+    /// The warning that Kubernetes gives for deleting Jobs without a propagation policy.
+    pub(crate) fn warning(&self, resource: &Resource) -> Option<String> {
+        let text = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove \
+                    them or set propagationPolicy=Orphan to suppress this warning";
+        (self.propagation.is_none() && resource.is("batch", "jobs")).then(|| text.to_owned())
+    }
+
     /// From the body of a request.
     ///
     /// # Errors
@@ -278,7 +285,10 @@ fn answer(resource: &Resource, old: &Value, bytes: Bytes, gone: bool) -> Deleted
 
 /// Puts the marks of a deletion on an object: finalizers of the propagation policy, the time and the grace period.
 fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
-    propagate(object, options.propagation);
+    let policy = options
+        .propagation
+        .or_else(|| default_propagation(resource, object));
+    propagate(object, policy);
     let now = meta::now();
     let grace = grace(resource, object, options.grace_seconds);
     let held = !meta::finalizers(object).is_empty();
@@ -334,6 +344,13 @@ fn grace(resource: &Resource, object: &Value, asked: Option<i64>) -> i64 {
     }
 }
 
+/// The policy of a delete that names none. ReplicationControllers and Jobs orphan their pods, unless an earlier delete or a
+/// finalizer has chosen already.
+fn default_propagation(resource: &Resource, object: &Value) -> Option<Propagation> {
+    let is_chosen = || meta::deleting(object) || meta::finalizers(object).contains(&FOREGROUND);
+    (resource.rules.orphans_by_default && !is_chosen()).then_some(Propagation::Orphan)
+}
+
 fn propagate(object: &mut Value, policy: Option<Propagation>) {
     let Some(policy) = policy else { return };
     let mut finalizers: Vec<String> = meta::finalizers(object)
@@ -376,6 +393,27 @@ mod tests {
         assert_eq!(object["metadata"]["finalizers"], json!(["foregroundDeletion"]));
         assert_eq!(object["metadata"]["generation"], 2);
         assert!(!is_to_be_removed(row("Deployment"), &object));
+    }
+
+    #[test]
+    fn only_replication_controllers_and_jobs_orphan_by_default() {
+        let finalizers = |kind, before: Value, propagation| {
+            let mut object = json!({"metadata": {"name": "a", "finalizers": before}});
+            let options = DeleteOptions {
+                propagation,
+                ..DeleteOptions::default()
+            };
+            mark(row(kind), &mut object, &options);
+            meta::finalizers(&object).join(",")
+        };
+        for kind in ["ReplicationController", "Job"] {
+            assert_eq!(finalizers(kind, json!([]), None), ORPHAN);
+            assert_eq!(finalizers(kind, json!([FOREGROUND]), None), FOREGROUND);
+            assert_eq!(finalizers(kind, json!([]), Some(Propagation::Background)), "");
+        }
+        for kind in ["ReplicaSet", "CronJob", "StatefulSet"] {
+            assert_eq!(finalizers(kind, json!([]), None), "");
+        }
     }
 
     #[test]

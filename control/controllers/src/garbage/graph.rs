@@ -84,6 +84,7 @@ pub struct Entry {
 #[derive(Clone, Debug)]
 pub struct Dependent {
     pub uid: Uid,
+    /// The owner must wait for it. False where it waits for the owner too: in a cycle, each would wait forever.
     pub blocks: bool,
 }
 
@@ -154,12 +155,13 @@ impl Graph {
     pub fn look(&self, uid: &Uid) -> Option<Seen> {
         let state = self.state.lock();
         let entry = state.entries.get(uid)?.clone();
+        let waiting = state.waiting_for(&entry);
         let dependents = state.dependents.get(uid).into_iter().flatten();
         let dependents = dependents
             .filter_map(|d| state.entries.get(d))
             .map(|d| Dependent {
                 uid: d.uid.clone(),
-                blocks: d.owners.iter().any(|o| o.uid == *uid && o.blocks),
+                blocks: d.owners.iter().any(|o| o.uid == *uid && o.blocks) && !waiting.contains(&d.uid),
             });
         Some(Seen {
             dependents: dependents.collect(),
@@ -374,6 +376,20 @@ fn may_matter(json: &str) -> bool {
 }
 
 impl State {
+    /// The owners in foreground deletion that wait for `entry`, directly or through other such owners.
+    fn waiting_for(&self, entry: &Entry) -> HashSet<&Uid> {
+        let (mut waiting, mut next) = (HashSet::new(), vec![entry]);
+        while let Some(entry) = next.pop() {
+            let blocked = entry.owners.iter().filter(|owner| owner.blocks);
+            for owner in blocked.filter_map(|owner| self.entries.get(&owner.uid)) {
+                if owner.deleting && owner.foreground && waiting.insert(&owner.uid) {
+                    next.push(owner);
+                }
+            }
+        }
+        waiting
+    }
+
     fn unlink(&mut self, owner: &Uid, dependent: &Uid) {
         if let Some(dependents) = self.dependents.get_mut(owner) {
             dependents.remove(dependent);

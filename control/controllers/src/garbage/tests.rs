@@ -158,6 +158,78 @@ async fn an_owner_that_is_no_longer_blocked_goes_at_once() {
     cluster.stop().await;
 }
 
+/// ConfigMaps `0` to `length - 1`, each a blocking dependent of the next, and the last of the first.
+fn cycle(cluster: &Cluster, length: usize) -> Vec<Value> {
+    let create = |number: usize| {
+        let map: ConfigMap = cluster.api.put(owned(&number.to_string(), json!([])));
+        json!([map.controller_reference()])
+    };
+    let references: Vec<Value> = (0..length).map(create).collect();
+    for number in 0..length {
+        cluster
+            .api
+            .change::<ConfigMap>("default", &number.to_string(), |map| {
+                map["metadata"]["ownerReferences"] = references[(number + 1) % length].clone();
+            });
+    }
+    references
+}
+
+fn in_cycle(cluster: &Cluster) -> usize {
+    let maps = cluster.api.all::<ConfigMap>();
+    maps.iter()
+        .filter(|map| map.name().parse::<usize>().is_ok())
+        .count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn foreground_deletion_of_a_cycle_ends_however_many_members_were_deleted_and_wherever_it_is_killed() {
+    for (length, deleted) in [(1, 1), (2, 2), (3, 1), (3, 3)] {
+        for writes in 0..8 {
+            let mut cluster = Cluster::new();
+            cycle(&cluster, length);
+            cluster.start();
+            cluster.settle(MINUTE).await;
+            assert_eq!(in_cycle(&cluster), length);
+            cluster.api.die_after(Some(writes));
+            for number in 0..deleted {
+                cluster
+                    .api
+                    .remove::<ConfigMap>("default", &number.to_string(), &delete("Foreground"));
+            }
+            cluster.settle(MINUTE).await;
+            if cluster.api.is_dead() {
+                cluster.stop().await;
+                cluster.api.die_after(None);
+                cluster.start();
+                cluster.settle(MINUTE).await;
+            }
+            assert_eq!(in_cycle(&cluster), 0, "{deleted} of {length}, {writes} writes");
+            cluster.stop().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_of_a_cycle_still_waits_for_its_other_dependents() {
+    let mut cluster = Cluster::new();
+    let mut held = owned("held", cycle(&cluster, 3).remove(0));
+    held["metadata"]["finalizers"] = json!(["example.com/held"]);
+    cluster.api.put::<ConfigMap>(held);
+    cluster.start();
+    cluster
+        .api
+        .remove::<ConfigMap>("default", "0", &delete("Foreground"));
+    cluster.settle(MINUTE).await;
+    assert!(cluster.api.one::<ConfigMap>("default", "0").is_some());
+    cluster.api.change::<ConfigMap>("default", "held", |held| {
+        held["metadata"]["finalizers"] = json!([])
+    });
+    cluster.settle(MINUTE).await;
+    assert_eq!(in_cycle(&cluster), 0);
+    cluster.stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn killed_after_any_write_and_started_again_the_collector_ends_in_the_same_state() {
     for propagation in ["Background", "Foreground", "Orphan"] {

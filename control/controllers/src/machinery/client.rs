@@ -194,6 +194,8 @@ impl Client {
             let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
             let options = DeleteOptions {
                 uid: Some(text("uid").to_owned()),
+                // Jobs and ReplicationControllers would otherwise wait for their pods to be orphaned.
+                propagation: Some("Background"),
                 ..DeleteOptions::default()
             };
             let (namespace, name) = (text("namespace"), text("name"));

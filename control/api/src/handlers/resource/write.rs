@@ -111,7 +111,7 @@ pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result
     } else {
         200
     };
-    let answer = Answer::new(
+    let mut answer = Answer::new(
         code,
         deleted.bytes,
         Accepted {
@@ -119,6 +119,7 @@ pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result
             ..Accepted::default()
         },
     );
+    answer.warnings.extend(options.warning(resource));
     Ok(answer.into_response(&parts.headers, &parts.query))
 }
 
@@ -143,6 +144,7 @@ pub(super) async fn delete_collection(
         .await?;
     let mut answer = Answer::new(200, bytes, parts.accepted);
     answer.warnings.extend(warning);
+    answer.warnings.extend(options.warning(resource));
     Ok(answer.into_response(&parts.headers, &parts.query))
 }
 
