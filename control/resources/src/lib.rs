@@ -167,6 +167,6 @@ pub struct ScalePaths<'a> {
     pub spec_replicas: &'a str,
     /// Observed replicas.
     pub status_replicas: &'a str,
-    /// Label selector (a LabelSelector object, printed as a string in Scale.status.selector).
+    /// Label selector (a LabelSelector object or a label map, printed as a string in Scale.status.selector).
     pub selector: &'a str,
 }

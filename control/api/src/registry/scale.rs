@@ -33,9 +33,7 @@ pub(crate) fn of(object: &Value, paths: &ScalePaths) -> Value {
     if replicas != 0 {
         scale["spec"]["replicas"] = json!(replicas);
     }
-    if let Some(selector) = object.pointer(paths.selector)
-        && let Ok(selector) = LabelSelector::from_object(Some(selector))
-    {
+    if let Some(selector) = object.pointer(paths.selector).and_then(selector_of) {
         scale["status"]["selector"] = json!(selector.to_string());
     }
     // A custom resource keeps its selector as a string, and may have neither a selector nor a namespace.
@@ -46,6 +44,14 @@ pub(crate) fn of(object: &Value, paths: &ScalePaths) -> Value {
     }
     meta::omit_empty(meta::metadata(&mut scale));
     scale
+}
+
+/// Parses a LabelSelector object, or the label map of a ReplicationController: only a map has string values.
+fn selector_of(value: &Value) -> Option<LabelSelector> {
+    if value.as_object()?.values().any(Value::is_string) {
+        return Some(LabelSelector::from_map(value));
+    }
+    LabelSelector::from_object(Some(value)).ok()
 }
 
 impl Registry {

@@ -27,6 +27,17 @@ pub fn keys_of_parents<P: Cached, C: Cached>(
     queue: &Arc<Queue<Key>>,
     selector_of: fn(&P) -> &LabelSelector,
 ) {
+    keys_of_selecting_parents::<P, C>(caches, queue, move |parent, labels| {
+        selector::matches(selector_of(parent), labels)
+    });
+}
+
+/// [`keys_of_parents`] with a predicate in place of a LabelSelector.
+pub fn keys_of_selecting_parents<P: Cached, C: Cached>(
+    caches: &Arc<Caches>,
+    queue: &Arc<Queue<Key>>,
+    selects: impl Fn(&P, &selector::Labels) -> bool + Send + Sync + 'static,
+) {
     let (queue, weak) = (queue.clone(), Arc::downgrade(caches));
     C::cache(caches).listen(move |old, new| {
         for child in [old, new].into_iter().flatten() {
@@ -36,9 +47,7 @@ pub fn keys_of_parents<P: Cached, C: Cached>(
                 None => {
                     let Some(caches) = weak.upgrade() else { return };
                     let parents = P::cache(&caches).in_namespace(child.namespace());
-                    let fitting = parents
-                        .iter()
-                        .filter(|p| selector::matches(selector_of(p), child.labels()));
+                    let fitting = parents.iter().filter(|p| selects(p, child.labels()));
                     fitting.for_each(|p| queue.add(p.key()));
                 }
             }

@@ -1,11 +1,11 @@
-//! ReplicaSet: as many pods as it wants, made from its template.
+//! ReplicaSet: as many pods as it wants, made from its template. ReplicationControllers use the same code through [`Replicated`].
 
 mod plan;
 pub mod rank;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{borrow::Cow, marker::PhantomData, sync::Arc};
 
 use k8s_openapi::api::{
     apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus},
@@ -13,52 +13,83 @@ use k8s_openapi::api::{
 };
 
 use crate::machinery::{
-    self, Client, Key, Object, Outcome, Queue, Worker, listen, ownership, podcontrol, pods, runner::chain,
-    selector,
+    self, Cached, Client, Key, Object, Outcome, Queue, Worker, listen, ownership, podcontrol, pods,
+    selector::{self, Labels},
 };
 use plan::{Observed, Plan, plan};
 
-/// The controller.
-pub struct Controller {
-    client: Client,
-    queue: Arc<Queue<Key>>,
+/// A kind that keeps a number of identical pods.
+pub trait Replicated: Cached {
+    /// Whether its selector matches these labels.
+    fn selects(&self, labels: &Labels) -> bool;
+    /// Its metadata, spec and conditions as a ReplicaSet.
+    fn as_replica_set(&self) -> Cow<'_, ReplicaSet>;
+    /// Replaces its status.
+    fn set_status(&mut self, status: ReplicaSetStatus);
 }
 
-impl machinery::Controller for Controller {
+impl Replicated for ReplicaSet {
+    fn selects(&self, labels: &Labels) -> bool {
+        selector::matches(&self.spec.selector, labels)
+    }
+
+    fn as_replica_set(&self) -> Cow<'_, ReplicaSet> {
+        Cow::Borrowed(self)
+    }
+
+    fn set_status(&mut self, status: ReplicaSetStatus) {
+        self.status = Some(status);
+    }
+}
+
+/// The controller of ReplicaSets.
+pub type Controller = Replicator<ReplicaSet>;
+
+/// The controller of one [`Replicated`] kind.
+pub struct Replicator<T> {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+    kind: PhantomData<T>,
+}
+
+impl<T: Replicated> machinery::Controller for Replicator<T> {
     async fn run(&self, worker: &Worker) {
-        let all = || self.client.caches.replica_sets.keys();
+        let all = || T::cache(&self.client.caches).keys();
         worker
             .process(&self.queue, 16, all, |key| self.reconcile(key))
             .await;
     }
 }
 
-impl Controller {
+impl<T: Replicated> Replicator<T> {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue = Arc::new(Queue::default());
-        listen::own_keys::<ReplicaSet>(&client.caches, &queue);
-        listen::keys_of_parents::<ReplicaSet, Pod>(&client.caches, &queue, |s| &s.spec.selector);
-        Self { client, queue }
+        listen::own_keys::<T>(&client.caches, &queue);
+        listen::keys_of_selecting_parents::<T, Pod>(&client.caches, &queue, T::selects);
+        Self {
+            client,
+            queue,
+            kind: PhantomData,
+        }
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {
         let caches = &self.client.caches;
-        let Some(set) = caches.replica_sets.get_key(&key) else {
+        let Some(owner) = T::cache(caches).get_key(&key) else {
             return Ok(None);
         };
+        let set = owner.as_replica_set();
         let mut candidates = caches.pods.owned_by(set.uid());
         candidates.extend(
             caches
                 .pods
-                .orphans(set.namespace(), |labels| {
-                    selector::matches(&set.spec.selector, labels)
-                })
+                .orphans(set.namespace(), |labels| owner.selects(labels))
                 .into_iter()
                 .filter(|p| !pods::is_terminal(p)),
         );
-        let claims = ownership::claims(&*set, &set.spec.selector, candidates);
-        let owned = self.client.claim(&*set, claims).await?;
+        let claims = ownership::claims(&*owner, &set.spec.selector, candidates);
+        let owned = self.client.claim(&*owner, claims).await?;
         let refused = owned.iter().filter(|p| pods::was_refused(p));
         let refused = refused.filter_map(|p| Some(p.metadata.creation_timestamp.as_ref()?.0));
         let refused = refused.max();
@@ -79,14 +110,14 @@ impl Controller {
             },
             self.client.now(),
         );
-        self.act(&set, plan).await
+        self.act(&owner, &set, plan).await
     }
 
     /// Active pods of all ReplicaSets of the same owner: a scale-down prefers nodes where several of them are.
     fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
         let caches = &self.client.caches;
         let sets = match set.controller() {
-            Some(owner) => caches.replica_sets.owned_by(&owner.uid),
+            Some(owner) => T::cache(caches).owned_by(&owner.uid),
             None => Vec::new(),
         };
         let uids = sets.iter().map(|s| s.uid()).chain([set.uid()]);
@@ -99,33 +130,32 @@ impl Controller {
             .collect()
     }
 
-    async fn act(&self, set: &Arc<ReplicaSet>, plan: Plan) -> Outcome {
+    async fn act(&self, owner: &T, set: &ReplicaSet, plan: Plan) -> Outcome {
         let pod = set
             .spec
             .template
             .as_ref()
-            .map(|template| podcontrol::from_template(&**set, template));
+            .map(|template| podcontrol::from_template(owner, template));
         let pods = pod.iter().cycle().take(plan.create);
-        let failed = match self
-            .client
-            .create_pods(&**set, pods.collect())
-            .await
-            .into_result()
-        {
+        let failed = match self.client.create_pods(owner, pods.collect()).await.into_result() {
             Ok(()) => self
                 .client
-                .delete_pods(&**set, &plan.delete)
+                .delete_pods(owner, &plan.delete)
                 .await
                 .err()
                 .map(|e| ("FailedDelete", e)),
             Err(error) => Some(("FailedCreate", error)),
         };
         let mut status = plan.status;
-        self.failure_condition(set, &mut status, failed.as_ref().map(|(r, e)| (*r, chain(e))));
-        let mut new = (**set).clone();
-        new.status = Some(status);
+        self.failure_condition(
+            set,
+            &mut status,
+            failed.as_ref().map(|(r, e)| (*r, podcontrol::api_message(e))),
+        );
+        let mut new = owner.clone();
+        new.set_status(status);
         // A set that was changed meanwhile comes again through its listener: whatever the result of this write.
-        match self.client.patch(&**set, &new, "status").await {
+        match self.client.patch(owner, &new, "status").await {
             Err(error) if !error.is_not_found() && failed.is_none() => return Err(error),
             _ => {}
         }

@@ -177,10 +177,15 @@ pub(super) fn workload(errors: &mut Errors, object: &Value, kind: &str) {
         );
         return;
     };
-    let at = path.field("template");
-    let template = get(spec, "template").unwrap_or(&empty);
     // No selector selects nothing, an empty one everything.
-    if selector.is_none() || (!parsed.requirements().is_empty() && !parsed.matches(template)) {
+    let is_selected = selector.is_some() && parsed.matches(&spec["template"]);
+    replicated_template(errors, spec, is_selected, kind);
+}
+
+/// Validates `spec.template` of a kind whose pods run until they are deleted.
+pub(super) fn replicated_template(errors: &mut Errors, spec: &Value, is_selected: bool, kind: &str) {
+    let (at, template) = (Path::root("spec.template"), &spec["template"]);
+    if !is_selected {
         errors.invalid(
             &at.field("metadata").field("labels"),
             get(template, "metadata.labels").cloned().unwrap_or_default(),

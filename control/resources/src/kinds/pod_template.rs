@@ -2,19 +2,60 @@
 
 use serde_json::Value;
 
+use super::pod;
 use crate::{
-    Column, Strategy,
-    print::{self, PLAIN},
+    Column, FieldError, Part, Strategy, meta,
+    print::{self, NAME, column},
+    validate::{
+        Errors, Path,
+        meta::{self as metadata, Scope},
+        names,
+    },
+    value::{get, get_mut, make_object},
 };
 
 pub(crate) struct PodTemplate;
 
 impl Strategy for PodTemplate {
+    fn default(&self, object: &mut Value) {
+        make_object(object, "template.spec");
+        if let Some(template) = get_mut(object, "template") {
+            pod::defaults::template(template);
+        }
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        meta::first_generation(object);
+    }
+
+    fn prepare_update(&self, _part: Part, new: &mut Value, old: &Value) {
+        meta::count_changes(new, old, &["template"]);
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+        pod::validate::template(&mut errors, &Path::root("template"), &object["template"]);
+        errors.into_vec()
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        pod::warnings::spec_at(object, "template.spec")
+    }
+
     fn columns(&self) -> &'static [Column] {
-        PLAIN
+        const COLUMNS: &[Column] = &[
+            NAME,
+            column("Containers", "string", "Names of each container in the template."),
+            column("Images", "string", "Images of each container in the template."),
+            column("Pod Labels", "string", "Labels of the template."),
+        ];
+        COLUMNS
     }
 
     fn cells(&self, object: &Value, _now: i64) -> Vec<Value> {
-        print::plain(object)
+        let (names, images) = print::containers(get(object, "template.spec"));
+        let labels = print::labels(get(object, "template.metadata.labels"));
+        vec![print::name(object), names.into(), images.into(), labels.into()]
     }
 }

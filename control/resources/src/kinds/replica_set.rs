@@ -88,21 +88,26 @@ impl Strategy for ReplicaSet {
     }
 
     fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        let number = |path| int(object, path).unwrap_or_default().into();
-        let (names, images) = print::containers(get(object, "spec.template.spec"));
-        vec![
-            print::name(object),
-            number("spec.replicas"),
-            number("status.replicas"),
-            number("status.readyReplicas"),
-            print::age(object, now),
-            names.into(),
-            images.into(),
-            print::label_selector(get(object, "spec.selector")).into(),
-        ]
+        cells(object, now, print::label_selector(get(object, "spec.selector")))
     }
 
     fn scale(&self) -> Option<ScalePaths<'_>> {
         Some(SCALE)
     }
+}
+
+/// The table row of a ReplicaSet or ReplicationController.
+pub(super) fn cells(object: &Value, now: i64, selector: String) -> Vec<Value> {
+    let number = |path| int(object, path).unwrap_or_default().into();
+    let (names, images) = print::containers(get(object, "spec.template.spec"));
+    vec![
+        print::name(object),
+        number("spec.replicas"),
+        number("status.replicas"),
+        number("status.readyReplicas"),
+        print::age(object, now),
+        names.into(),
+        images.into(),
+        selector.into(),
+    ]
 }

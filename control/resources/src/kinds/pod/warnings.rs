@@ -29,9 +29,14 @@ pub(super) fn pod(object: &Value) -> Vec<String> {
 
 /// Warnings about the template of a workload.
 pub(crate) fn template(object: &Value) -> Vec<String> {
+    spec_at(object, "spec.template.spec")
+}
+
+/// Warns about the pod spec at `path`.
+pub(crate) fn spec_at(object: &Value, path: &'static str) -> Vec<String> {
     let mut found = Vec::new();
-    if let Some(pod_spec) = get(object, "spec.template.spec") {
-        spec(&mut found, &Path::root("spec.template.spec"), pod_spec);
+    if let Some(pod_spec) = get(object, path) {
+        spec(&mut found, &Path::root(path), pod_spec);
     }
     found
 }
