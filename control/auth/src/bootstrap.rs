@@ -342,8 +342,8 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
     (
         "disruption-controller",
         &[
-            "R @ apps : deployments replicasets",
-            "R @ core : pods",
+            "R @ apps : deployments replicasets statefulsets",
+            "R @ core : pods replicationcontrollers",
             "R @ policy : poddisruptionbudgets",
             "patch update @ policy : poddisruptionbudgets/status",
             "patch update @ core : pods/status",

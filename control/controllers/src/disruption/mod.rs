@@ -1,23 +1,25 @@
 //! PodDisruptionBudgets: how many pods may be evicted now. The eviction itself is the API server's, which takes one
 //! from `status.disruptionsAllowed` and notes the pod in `status.disruptedPods`.
 
+mod owners;
 mod plan;
 pub mod stale;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use k8s_openapi::api::{
-    apps::v1::{Deployment, ReplicaSet},
-    core::v1::Pod,
+    apps::v1::{Deployment, ReplicaSet, StatefulSet},
+    core::v1::ReplicationController,
     policy::v1::PodDisruptionBudget,
 };
 
 use crate::machinery::{
-    self, Cached, Client, Key, Object, Outcome, Queue, Worker, listen,
+    self, Client, Key, Object, Outcome, Queue, Worker, listen,
     selector::{self, Labels},
 };
+use owners::Scalable;
 use plan::{Observed, plan};
 
 /// The controller.
@@ -52,8 +54,10 @@ impl Controller {
             }
         });
         // A share is one of what the owners of the pods want.
-        queue_all_when::<ReplicaSet>(&client, &queue, |s| s.spec.replicas);
-        queue_all_when::<Deployment>(&client, &queue, |d| d.spec.replicas);
+        queue_all_when::<ReplicaSet>(&client, &queue);
+        queue_all_when::<Deployment>(&client, &queue);
+        queue_all_when::<StatefulSet>(&client, &queue);
+        queue_all_when::<ReplicationController>(&client, &queue);
         Self { client, queue }
     }
 
@@ -65,7 +69,7 @@ impl Controller {
         let selected = caches
             .pods
             .labelled(&key.namespace, |labels| selects(&budget, labels));
-        let wanted = self.wanted(&selected);
+        let wanted = owners::desired_replicas(caches, &selected);
         let plan = plan(
             &Observed {
                 budget: &budget,
@@ -78,41 +82,14 @@ impl Controller {
         new.status = Some(plan.status);
         match self.client.patch(&*budget, &new, "status").await {
             Err(error) if !error.is_not_found() => Err(error),
+            Ok(Some(_)) => {
+                for (kind, reason, message) in plan.events {
+                    self.client.event(&*budget, kind, reason, message);
+                }
+                Ok(plan.again)
+            }
             _ => Ok(plan.again),
         }
-    }
-
-    /// What the controllers of these pods want, all together. Pods without one count for nothing, as in Kubernetes.
-    fn wanted(&self, selected: &[Arc<Pod>]) -> Result<i32, String> {
-        let caches = &self.client.caches;
-        let mut owners: BTreeMap<String, i32> = BTreeMap::new();
-        for pod in selected {
-            let Some(owner) = pod.controller() else { continue };
-            let set = (owner.kind == "ReplicaSet")
-                .then(|| caches.replica_sets.get(pod.namespace(), &owner.name))
-                .flatten()
-                .filter(|s| s.uid() == owner.uid);
-            let Some(set) = set else {
-                return Err(format!(
-                    "found no controllers for pod \"{}\": {} {} can't be scaled",
-                    pod.name(),
-                    owner.kind,
-                    owner.name
-                ));
-            };
-            // Pods of both sets of a rollout count for the one deployment.
-            let deployment = set
-                .controller()
-                .filter(|o| o.kind == "Deployment")
-                .and_then(|o| caches.deployments.get(set.namespace(), &o.name));
-            match deployment {
-                Some(deployment) => {
-                    owners.insert(deployment.uid().to_owned(), deployment.spec.replicas.unwrap_or(1))
-                }
-                None => owners.insert(set.uid().to_owned(), set.spec.replicas.unwrap_or(1)),
-            };
-        }
-        Ok(owners.values().sum())
     }
 }
 
@@ -123,13 +100,13 @@ fn selects(budget: &PodDisruptionBudget, labels: &Labels) -> bool {
 }
 
 /// Adds all budgets of a namespace when the wanted replicas of an object in it change.
-fn queue_all_when<T: Cached>(client: &Client, queue: &Arc<Queue<Key>>, replicas: fn(&T) -> Option<i32>) {
+fn queue_all_when<T: Scalable>(client: &Client, queue: &Arc<Queue<Key>>) {
     let (queue, weak) = (queue.clone(), Arc::downgrade(&client.caches));
     T::cache(&client.caches).listen(move |old, new| {
         let (Some(caches), Some(object)) = (weak.upgrade(), new.or(old)) else {
             return;
         };
-        if old.map(|o| replicas(o)) != new.map(|o| replicas(o)) {
+        if old.map(|o| o.replicas()) != new.map(|o| o.replicas()) {
             let budgets = caches.disruption_budgets.in_namespace(object.namespace());
             budgets.iter().for_each(|b| queue.add(b.key()));
         }

@@ -14,7 +14,7 @@ use k8s_openapi::{
     },
 };
 
-use crate::machinery::{Object, amounts::scaled, pods};
+use crate::machinery::{EventType, Object, amounts::scaled, pods};
 
 /// An evicted pod that has not begun to go after this time is taken to stay. Kubernetes: `DeletionTimeout`.
 const DELETION: Duration = Duration::from_secs(120);
@@ -34,6 +34,8 @@ pub struct Plan {
     pub status: PodDisruptionBudgetStatus,
     /// When the next evicted pod is taken to stay.
     pub again: Option<Duration>,
+    /// Type, reason and message of the events to record if the status changes.
+    pub events: Vec<(EventType, &'static str, String)>,
 }
 
 /// Plans. Source: `pkg/controller/disruption/disruption.go`.
@@ -42,6 +44,7 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
     let spec = budget.spec.clone().unwrap_or_default();
     let before = budget.status.clone().unwrap_or_default();
     let (evicted, again) = going(&before, &observed.pods, now);
+    let mut events = selection_events(&spec, &observed.pods);
     let (expected, desired) = match expectations(&spec, &observed.pods, &observed.wanted) {
         Ok(both) => both,
         Err(why) => {
@@ -50,7 +53,13 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
             status.disruptions_allowed = Some(0);
             status.observed_generation = budget.metadata.generation;
             set_condition(&mut status, "SyncFailed", &why, budget.metadata.generation, now);
-            return Plan { status, again };
+            let message = format!("Failed to calculate the number of expected pods: {why}");
+            events.push((EventType::Warning, "CalculateExpectedPodCountFailed", message));
+            return Plan {
+                status,
+                again,
+                events,
+            };
         }
     };
     let is_healthy =
@@ -76,7 +85,29 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
         "InsufficientPods"
     };
     set_condition(&mut status, reason, "", budget.metadata.generation, now);
-    Plan { status, again }
+    Plan {
+        status,
+        again,
+        events,
+    }
+}
+
+/// Reports a budget that selects no pods, or that needs the scale of a controller for pods that have none.
+fn selection_events(
+    spec: &PodDisruptionBudgetSpec,
+    pods: &[Arc<Pod>],
+) -> Vec<(EventType, &'static str, String)> {
+    let needs_scale =
+        spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)));
+    if pods.is_empty() {
+        vec![(EventType::Normal, "NoPods", "No matching pods found".into())]
+    } else if needs_scale && pods.iter().any(|pod| pod.controller().is_none()) {
+        let message = "Pods selected by this PodDisruptionBudget were found to be unmanaged and are not counted as \
+                       expected pods; set .spec.minAvailable to an integer to account for them";
+        vec![(EventType::Warning, "UnmanagedPods", message.into())]
+    } else {
+        Vec::new()
+    }
 }
 
 /// Evicted pods whose deletion has not been seen yet, and when the first of them is taken to stay.

@@ -1,6 +1,10 @@
 use std::time::Duration;
 
-use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod, policy::v1::PodDisruptionBudget};
+use k8s_openapi::api::{
+    apps::v1::{DaemonSet, Deployment, StatefulSet},
+    core::v1::{Event, Pod, ReplicationController},
+    policy::v1::PodDisruptionBudget,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -88,5 +92,59 @@ async fn a_budget_that_can_not_be_computed_allows_nothing() {
     let now = status(&cluster);
     assert_eq!(now["disruptionsAllowed"], 0);
     assert_eq!(now["conditions"][0]["reason"], "SyncFailed");
+    cluster.stop().await;
+}
+
+/// Adds a workload of two replicas whose pods the budget selects too.
+fn add_workload<T: Object>(cluster: &Cluster, name: &str) {
+    let mut object = deployment(name, 2, "image");
+    object["spec"]["template"]["metadata"]["labels"] = json!({"app": "web", "part": name});
+    object["spec"]["selector"] = match T::KIND {
+        "ReplicationController" => json!({"part": name}),
+        _ => json!({"matchLabels": {"part": name}}),
+    };
+    cluster.api.put::<T>(object);
+}
+
+fn has_event(cluster: &Cluster, reason: &str) -> bool {
+    let events = cluster.api.all::<Event>();
+    events.iter().any(|event| event.reason.as_deref() == Some(reason))
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_replicas_of_all_scalable_controllers_are_expected_and_unmanaged_pods_are_not() {
+    let (mut cluster, status) = budget(json!({"maxUnavailable": 1})).await;
+    add_workload::<StatefulSet>(&cluster, "db");
+    add_workload::<ReplicationController>(&cluster, "rc");
+    cluster.settle(LIMIT).await;
+    assert_eq!(status(&cluster)["expectedPods"], 8);
+    assert_eq!(status(&cluster)["disruptionsAllowed"], 1);
+    assert!(!has_event(&cluster, "UnmanagedPods"));
+    cluster.api.put::<Pod>(json!({
+        "metadata": {"namespace": "default", "name": "bare", "labels": {"app": "web"}},
+        "spec": {"nodeName": "n1", "containers": []},
+    }));
+    cluster.settle(LIMIT).await;
+    assert_eq!(status(&cluster)["expectedPods"], 8);
+    assert!(has_event(&cluster, "UnmanagedPods"));
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_of_a_daemon_set_need_an_integer_min_available() {
+    let (mut cluster, status) = budget(json!({"minAvailable": "50%"})).await;
+    add_workload::<DaemonSet>(&cluster, "agent");
+    cluster.settle(LIMIT).await;
+    assert_eq!(status(&cluster)["disruptionsAllowed"], 0);
+    assert_eq!(
+        status(&cluster)["conditions"][0]["message"],
+        "daemonsets.apps does not implement the scale subresource"
+    );
+    assert!(has_event(&cluster, "CalculateExpectedPodCountFailed"));
+    cluster
+        .api
+        .change::<PodDisruptionBudget>("default", "web", |b| b["spec"]["minAvailable"] = json!(3));
+    cluster.settle(LIMIT).await;
+    assert_eq!(status(&cluster)["disruptionsAllowed"], 2);
     cluster.stop().await;
 }

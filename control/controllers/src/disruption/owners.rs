@@ -1,0 +1,99 @@
+//! The replicas that the controllers of a budget's pods want.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use k8s_openapi::{
+    api::{
+        apps::v1::{Deployment, ReplicaSet, StatefulSet},
+        core::v1::{Pod, ReplicationController},
+    },
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
+
+use crate::machinery::{Cached, Caches, Object};
+
+/// A kind that owns pods and has a scale subresource.
+pub trait Scalable: Cached {
+    /// `spec.replicas`.
+    fn replicas(&self) -> Option<i32>;
+}
+
+impl Scalable for Deployment {
+    fn replicas(&self) -> Option<i32> {
+        self.spec.replicas
+    }
+}
+
+impl Scalable for ReplicaSet {
+    fn replicas(&self) -> Option<i32> {
+        self.spec.replicas
+    }
+}
+
+impl Scalable for StatefulSet {
+    fn replicas(&self) -> Option<i32> {
+        self.spec.replicas
+    }
+}
+
+impl Scalable for ReplicationController {
+    fn replicas(&self) -> Option<i32> {
+        self.spec.as_ref()?.replicas
+    }
+}
+
+/// Sums the desired replicas of the controllers of `pods`. Unmanaged pods add nothing, as in Kubernetes.
+///
+/// # Errors
+/// Kubernetes' message for a controller that is gone or cannot be scaled, such as a DaemonSet or a Job.
+pub fn desired_replicas(caches: &Caches, pods: &[Arc<Pod>]) -> Result<i32, String> {
+    let mut owners = BTreeMap::new();
+    for pod in pods {
+        let Some(owner) = pod.controller() else { continue };
+        let namespace = pod.namespace();
+        let found = match owner.kind.as_str() {
+            // The pods of both ReplicaSets of a rollout count for the one Deployment.
+            "ReplicaSet" => find::<ReplicaSet>(caches, namespace, owner).map(|set| {
+                let parent = set.controller();
+                let parent = parent.and_then(|parent| scale_of::<Deployment>(caches, namespace, parent));
+                parent.unwrap_or_else(|| scale(&*set))
+            }),
+            "Deployment" => scale_of::<Deployment>(caches, namespace, owner),
+            "StatefulSet" => scale_of::<StatefulSet>(caches, namespace, owner),
+            "ReplicationController" => scale_of::<ReplicationController>(caches, namespace, owner),
+            _ => return Err(not_scalable(owner)),
+        };
+        let (uid, replicas) =
+            found.ok_or_else(|| format!("found no controllers for pod {:?}", pod.name()))?;
+        owners.insert(uid, replicas);
+    }
+    Ok(owners.into_values().fold(0, i32::saturating_add))
+}
+
+fn find<T: Cached>(caches: &Caches, namespace: &str, owner: &OwnerReference) -> Option<Arc<T>> {
+    let found = T::cache(caches).get(namespace, &owner.name);
+    found.filter(|found| found.uid() == owner.uid)
+}
+
+fn scale_of<T: Scalable>(caches: &Caches, namespace: &str, owner: &OwnerReference) -> Option<(String, i32)> {
+    find::<T>(caches, namespace, owner).map(|found| scale(&*found))
+}
+
+/// The uid and the desired replicas.
+fn scale(owner: &impl Scalable) -> (String, i32) {
+    (owner.uid().to_owned(), owner.replicas().unwrap_or(1))
+}
+
+fn not_scalable(owner: &OwnerReference) -> String {
+    let group = owner.api_version.rsplit_once('/').map_or("", |(group, _)| group);
+    match skiff_resources::find_kind(&owner.api_version, &owner.kind) {
+        Some(row) => {
+            let dot = if group.is_empty() { "" } else { "." };
+            format!(
+                "{}{dot}{group} does not implement the scale subresource",
+                row.plural
+            )
+        }
+        None => format!("no matches for kind {:?} in group {group:?}", owner.kind),
+    }
+}
