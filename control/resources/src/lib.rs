@@ -15,6 +15,7 @@ pub mod local_volume;
 mod meta;
 pub mod names;
 mod print;
+pub mod quota;
 mod resource;
 pub mod security;
 pub mod selector;

@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use serde_json::{Value, json};
 
 use crate::{
-    kinds::pod::resources::{self, Amounts},
+    kinds::pod::resources::{self, Amounts, amounts},
     quantity::Quantity,
     value::{entries, get, get_mut, list, list_mut, make_object, text},
 };
@@ -129,13 +129,6 @@ pub fn check_claim<R: Borrow<Value>>(claim: &Value, ranges: &[R]) -> Vec<String>
         }
     }
     found
-}
-
-fn amounts(list: Option<&Value>) -> Amounts {
-    list.into_iter()
-        .flat_map(|l| entries(l, ""))
-        .filter_map(|(name, amount)| Some((name.to_owned(), Quantity::from_value(amount).ok()?)))
-        .collect()
 }
 
 fn check(found: &mut Vec<String>, limit: &Value, kind: &str, requests: &Amounts, limits: &Amounts) {

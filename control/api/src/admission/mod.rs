@@ -10,6 +10,7 @@ pub(crate) mod namespace;
 mod node;
 mod node_volume;
 mod pod;
+pub(crate) mod quota;
 mod runtime_class;
 mod security;
 mod service_account;

@@ -8,6 +8,7 @@ use skiff_resources::Resource;
 use skiff_store::{Committed, Entry, Op, Revision, Txn};
 
 use crate::{
+    admission::quota,
     status::Status,
     storage::{Storage, Target, meta, wire},
 };
@@ -66,7 +67,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<Option<Outcome<A, W>>, Status> {
         let answer = match plan {
             Ok(Plan::Write(txn, what)) => {
-                let committed = self.write(txn).await?;
+                let committed = self.write(txn, None).await?;
                 return Ok(committed.map(|committed| Outcome::Written(committed, what)));
             }
             Ok(Plan::Nothing(answer)) => Ok(answer),
@@ -83,7 +84,12 @@ impl<'a> Attempts<'a> {
         answer.map(|answer| Some(Outcome::Nothing(answer)))
     }
 
-    async fn write(&mut self, mut txn: Txn) -> Result<Option<Committed>, Status> {
+    /// Commits a transaction, with the quota charges of an update. Returns `None` if it must be planned again.
+    pub(super) async fn write(
+        &mut self,
+        mut txn: Txn,
+        quota: Option<quota::Write<'_>>,
+    ) -> Result<Option<Committed>, Status> {
         // An object near the size limit leaves no room for its last state: watchers then get the stored one.
         if self.is_too_large
             && let Some(Op::Delete(_, last)) = txn.ops.first_mut()
@@ -91,7 +97,11 @@ impl<'a> Attempts<'a> {
             *last = None;
         }
         let has_last_state = matches!(txn.ops.first(), Some(Op::Delete(_, Some(_))));
-        match self.storage.store().commit(txn).await {
+        let result = match quota {
+            Some(quota) => quota.commit(txn).await?,
+            None => self.storage.store().commit(txn).await,
+        };
+        match result {
             Ok(committed) => return Ok(Some(committed)),
             Err(skiff_store::Error::TooLarge { .. }) if has_last_state => self.is_too_large = true,
             Err(skiff_store::Error::Conflict { .. }) => {}

@@ -100,15 +100,13 @@ impl Registry {
                 self.plan_create(attributes, &object_key, converted.as_ref().unwrap_or(object))
             });
             let (txn, allocated) = planned.await?;
+            let new = allocated.as_ref().unwrap_or(object);
+            let quota = self.quota(resource, new, None);
             if attributes.ctx.dry_run {
-                return Ok(Some(Written::dry(
-                    resource,
-                    allocated.as_ref().unwrap_or(object),
-                    true,
-                    warnings,
-                )));
+                quota.check().await?;
+                return Ok(Some(Written::dry(resource, new, true, warnings)));
             }
-            match self.store().commit(txn).await {
+            match quota.commit(txn).await? {
                 Ok(committed) => {
                     let entry = committed.entries.into_iter().next().flatten();
                     let stored = allocated.unwrap_or_else(|| object.take());

@@ -24,6 +24,9 @@ use std::{
     sync::Arc,
 };
 
+use serde_json::Value;
+use skiff_resources::Resource;
+
 pub use bind::Binding;
 pub(crate) use bootstrap::run as bootstrap;
 pub use commit::Written;
@@ -32,7 +35,7 @@ pub use identity::Preconditions;
 pub use patch::{Patch, PatchFormat};
 
 pub(crate) use crate::storage::{api_version_of, key, meta};
-use crate::{DualRange, storage::Storage};
+use crate::{DualRange, admission::quota, storage::Storage};
 pub use crate::{
     request::RequestContext,
     storage::{Change, Follower, List, Object, Target},
@@ -43,6 +46,7 @@ pub use crate::{
 pub struct Registry {
     storage: Storage,
     ranges: Arc<Ranges>,
+    quota_locks: Arc<quota::Locks>,
 }
 
 /// Where Services get their addresses and ports.
@@ -59,6 +63,23 @@ impl Registry {
                 service_cidr,
                 node_ports,
             }),
+            quota_locks: Arc::default(),
+        }
+    }
+
+    /// The quota admission of a create (no `old`) or an update.
+    fn quota<'a>(
+        &'a self,
+        resource: &'a Resource,
+        new: &'a Value,
+        old: Option<&'a Value>,
+    ) -> quota::Write<'a> {
+        quota::Write {
+            storage: &self.storage,
+            locks: &self.quota_locks,
+            resource,
+            new,
+            old,
         }
     }
 }

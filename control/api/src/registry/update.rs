@@ -29,6 +29,13 @@ struct Update<'a> {
     preconditions: &'a Preconditions,
 }
 
+/// An admitted update that is ready to be committed.
+struct Planned {
+    old: Arc<Value>,
+    new: Value,
+    warnings: Vec<String>,
+}
+
 impl Registry {
     /// Replaces an object (or one part of it). `object.metadata.resourceVersion`, where given, is a precondition.
     ///
@@ -114,10 +121,18 @@ impl Registry {
         let mut attempts = Attempts::new(self, target);
         loop {
             let plan = self.plan_update(&update, attempts.entry(), &mut change).await;
-            match attempts.commit(plan).await? {
+            let outcome = match plan {
+                Ok(Plan::Write(txn, planned)) => {
+                    let quota = self.quota(target.resource, &planned.new, Some(&planned.old));
+                    let committed = attempts.write(txn, Some(quota)).await?;
+                    committed.map(|committed| Outcome::Written(committed, planned))
+                }
+                no_write => attempts.commit(no_write).await?,
+            };
+            match outcome {
                 None => {}
                 Some(Outcome::Nothing(written)) => return Ok(written),
-                Some(Outcome::Written(committed, (new, warnings))) => {
+                Some(Outcome::Written(committed, Planned { new, warnings, .. })) => {
                     let entry = committed.entries.into_iter().next().flatten();
                     return Written::stored(self, target.resource, entry, new, false, warnings).await;
                 }
@@ -131,7 +146,7 @@ impl Registry {
         update: &Update<'_>,
         entry: Result<Entry, Status>,
         change: &mut impl FnMut(&Arc<Value>) -> Result<Value, Status>,
-    ) -> Result<Plan<Written, (Value, Vec<String>)>, Status> {
+    ) -> Result<Plan<Written, Planned>, Status> {
         let (entry, resource) = (entry?, update.target.resource);
         let stored = self.parse(&entry)?;
         let entry = self.presented(resource, entry).await?;
@@ -169,6 +184,7 @@ impl Registry {
         }
         let value = self.codec().encode(resource, &entry.key, &to_store)?;
         if update.ctx.dry_run {
+            self.quota(resource, &new, Some(&old)).check().await?;
             return Ok(Plan::Nothing(Written::dry(resource, &new, false, warnings)));
         }
         let mut txn = Txn {
@@ -182,7 +198,7 @@ impl Registry {
             txn.ops.push(Op::Put(entry.key, value));
         }
         allocation.into_txn(&mut txn);
-        Ok(Plan::Write(txn, (new, warnings)))
+        Ok(Plan::Write(txn, Planned { old, new, warnings }))
     }
 
     /// Runs defaults, admission, the strategy and field tracking over a changed object. Returns the warnings.

@@ -4,6 +4,7 @@ mod bodies;
 mod canonical;
 mod life;
 mod members;
+mod quota;
 mod rights;
 mod services;
 #[path = "../support/mod.rs"]

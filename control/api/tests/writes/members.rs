@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, path::Path, sync::Arc};
 
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use serde_json::json;
 use skiff_raft::{
@@ -21,19 +22,24 @@ const SLOW: u64 = 2;
 
 /// Members in this process. What the slow one is sent can be held back.
 #[derive(Clone, Default)]
-struct Wires(Arc<Inner>);
+pub(crate) struct Wires(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
     members: Mutex<HashMap<u64, Store>>,
     held: Mutex<Option<Vec<Message>>>,
-    /// The slow one asks what it has missed.
+    /// The slow one asks what it has missed, or proposes a write.
     asks: Notify,
 }
 
 impl Transport for Wires {
     fn send(&mut self, message: Message) {
-        if message.from == SLOW && message.get_msg_type() == MessageType::MsgReadIndex {
+        if message.from == SLOW
+            && matches!(
+                message.get_msg_type(),
+                MessageType::MsgReadIndex | MessageType::MsgPropose
+            )
+        {
             self.0.asks.notify_one();
         }
         if message.to == SLOW
@@ -49,7 +55,7 @@ impl Transport for Wires {
 }
 
 impl Wires {
-    async fn three(&self, dir: &Path) -> anyhow::Result<Vec<Store>> {
+    pub(crate) async fn three(&self, dir: &Path) -> anyhow::Result<Vec<Store>> {
         let mut stores = Vec::new();
         for member in 1..=3 {
             let config = Config {
@@ -73,7 +79,9 @@ impl Wires {
         Ok(stores)
     }
 
-    fn hold(&self) {
+    pub(crate) fn hold(&self) {
+        // Forget what it asked for earlier.
+        self.0.asks.notified().now_or_never();
         *self.0.held.lock() = Some(Vec::new());
     }
 
@@ -87,7 +95,10 @@ impl Wires {
 
     /// What a request comes to that the slow member gets before it has heard the rest: that is told when it has answered, or asks
     /// for it.
-    async fn behind(&self, request: impl Future<Output = anyhow::Result<Answer>>) -> anyhow::Result<Answer> {
+    pub(crate) async fn behind(
+        &self,
+        request: impl Future<Output = anyhow::Result<Answer>>,
+    ) -> anyhow::Result<Answer> {
         let mut request = std::pin::pin!(request);
         tokio::select! {
             answer = &mut request => {

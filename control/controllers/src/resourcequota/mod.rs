@@ -1,17 +1,177 @@
-//! ResourceQuota usage.
+//! ResourceQuota status: recounts a namespace when usage may have dropped. Admission raises `status.used` itself, in the
+//! transaction of the write that it admits.
+//!
+//! A recount never lowers `status.used` below the truth. It takes the quota first, then lists the objects from the API and not
+//! from a cache, and writes on condition of the quota's resourceVersion: an object admitted before that version is in the list,
+//! and one admitted later makes the write fail.
 
-use crate::machinery::{self, Client, Worker};
+#[cfg(test)]
+mod tests;
 
-/// The controller.
-pub struct Controller;
+use std::{sync::Arc, time::Duration};
+
+use futures::StreamExt as _;
+use k8s_openapi::{
+    api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service},
+    apimachinery::pkg::api::resource::Quantity,
+};
+use serde_json::{Value, json};
+use skiff_resources::quota::{self, Amounts, Evaluator};
+use tokio::time::Instant;
+
+use crate::{
+    garbage::Graph,
+    machinery::{self, Cached, Client, Error, Outcome, Queue, ROUND, Worker, client::api_error, pods},
+};
+
+/// After a recount its namespace pauses for this many times as long as the recount took, to bound the CPU that churn costs.
+const PAUSE_FACTOR: u32 = 5;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+/// The controller. Its keys are namespaces, so that the quotas of one share their lists.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<String>>,
+    graph: Arc<Graph>,
+}
+
+/// The result of counting a namespace.
+struct Count {
+    /// One per quota.
+    used: Vec<Amounts>,
+    /// When the next pod that is stuck in deletion stops counting.
+    again: Option<Duration>,
+}
 
 impl machinery::Controller for Controller {
-    async fn run(&self, _worker: &Worker) {}
+    async fn run(&self, worker: &Worker) {
+        // Deletions are reported only for the kinds that the graph has listed.
+        self.graph.synced().await;
+        let all = || -> Vec<String> {
+            let keys = self.client.caches.resource_quotas.keys();
+            keys.into_iter().map(|key| key.namespace).collect()
+        };
+        let mut kind_changes = self.client.api.kind_changes();
+        let follow_kinds = async {
+            while kind_changes.next().await.is_some() {
+                all().into_iter().for_each(|namespace| self.queue.add(namespace));
+            }
+        };
+        let recounts = worker.process(&self.queue, 32, all, |namespace| self.reconcile(namespace));
+        tokio::join!(follow_kinds, recounts);
+    }
 }
 
 impl Controller {
     /// Registers its listeners.
-    pub fn new(_client: Client, _graph: &std::sync::Arc<crate::garbage::Graph>) -> Self {
-        Self
+    pub fn new(client: Client, graph: &Arc<Graph>) -> Self {
+        let controller = Self {
+            client,
+            queue: Arc::default(),
+            graph: graph.clone(),
+        };
+        graph.on_removed(controller.trigger());
+        controller.recount_when::<ResourceQuota>(|_, _| true);
+        controller.recount_when::<PersistentVolumeClaim>(|_, _| true);
+        controller.recount_when::<Service>(|old, new| old.spec != new.spec);
+        controller.recount_when::<Pod>(may_change_usage);
+        controller
     }
+
+    /// Returns a function that queues a namespace if it has a quota.
+    fn trigger(&self) -> impl Fn(&str) + Send + Sync + 'static {
+        let (queue, caches) = (self.queue.clone(), Arc::downgrade(&self.client.caches));
+        move |namespace| {
+            let Some(caches) = caches.upgrade() else { return };
+            if !caches.resource_quotas.in_namespace(namespace).is_empty() {
+                queue.add(namespace.to_owned());
+            }
+        }
+    }
+
+    /// Recounts when an object is created or deleted, and after an update for which `matters` holds.
+    fn recount_when<T: Cached>(&self, matters: fn(&T, &T) -> bool) {
+        let trigger = self.trigger();
+        T::cache(&self.client.caches).listen(move |old, new| {
+            if old.zip(new).is_none_or(|(old, new)| matters(old, new))
+                && let Some(object) = new.or(old)
+            {
+                trigger(object.namespace());
+            }
+        });
+    }
+
+    async fn reconcile(&self, namespace: String) -> Outcome {
+        let started = Instant::now();
+        let quotas = self.client.caches.resource_quotas.in_namespace(&namespace);
+        let count = self.count(&namespace, &quotas).await?;
+        let pause = (started.elapsed() * PAUSE_FACTOR).clamp(ROUND, MAX_PAUSE);
+        let mut outcome = Ok(count.again);
+        for (quota, used) in quotas.iter().zip(count.used) {
+            let mut new = (**quota).clone();
+            new.status = Some(status(quota, used));
+            match self.client.patch(&**quota, &new, "status").await {
+                // A quota that changed meanwhile comes again through its listener.
+                Err(error) if !error.is_conflict() && !error.is_not_found() => outcome = Err(error),
+                _ => {}
+            }
+        }
+        tokio::time::sleep(pause).await;
+        outcome
+    }
+
+    /// Lists the kinds that the quotas limit, and sums their usage.
+    async fn count(&self, namespace: &str, quotas: &[Arc<ResourceQuota>]) -> Result<Count, Error> {
+        let quotas: Vec<Value> = quotas.iter().map(|quota| json!({"spec": quota.spec})).collect();
+        let now = self.client.now().as_second();
+        let mut used = vec![Amounts::new(); quotas.len()];
+        let mut releases = Vec::new();
+        for kind in self.client.api.kinds().into_iter().filter(|kind| kind.namespaced) {
+            let evaluator = Evaluator::new(&kind.group, &kind.plural);
+            let is_limited = |evaluator: &Evaluator<'_>| {
+                quotas
+                    .iter()
+                    .any(|quota| evaluator.limited(quota).next().is_some())
+            };
+            let Some(evaluator) = evaluator.filter(is_limited) else {
+                continue;
+            };
+            let objects = self.client.api.list(kind.name(), namespace).await;
+            let objects = objects.map_err(api_error("list", kind.name(), namespace, ""))?;
+            for (quota, used) in quotas.iter().zip(&mut used) {
+                used.extend(evaluator.total(quota, &objects, now));
+            }
+            releases.extend(objects.iter().filter_map(|object| quota::released_at(object)));
+        }
+        let next = releases.into_iter().filter(|at| *at > now).min();
+        let again = next.map(|at| Duration::from_secs(at.abs_diff(now)));
+        Ok(Count { used, again })
+    }
+}
+
+fn status(quota: &ResourceQuota, used: Amounts) -> ResourceQuotaStatus {
+    let hard = quota.spec.as_ref().and_then(|spec| spec.hard.clone());
+    let has_usage = !used.is_empty();
+    let used = used
+        .into_iter()
+        .map(|(name, amount)| (name, Quantity(amount.to_string())));
+    ResourceQuotaStatus {
+        hard: hard.filter(|hard| !hard.is_empty()),
+        used: has_usage.then(|| used.collect()),
+    }
+}
+
+/// Whether a pod has ended, is being deleted, or has a new spec or newly applied resources.
+fn may_change_usage(old: &Pod, new: &Pod) -> bool {
+    fn applied(pod: &Pod) -> impl Iterator<Item = impl PartialEq> {
+        let lists = pod
+            .status
+            .iter()
+            .flat_map(|s| [&s.container_statuses, &s.init_container_statuses]);
+        lists.flatten().flatten().map(|container| &container.resources)
+    }
+    pods::is_terminal(old) != pods::is_terminal(new)
+        || old.metadata.generation != new.metadata.generation
+        || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp
+        || !applied(old).eq(applied(new))
 }

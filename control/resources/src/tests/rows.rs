@@ -32,6 +32,7 @@ fn every_row_is_a_kind_of_the_published_api() {
         core::v1::PersistentVolume,
         core::v1::PersistentVolumeClaim,
         core::v1::Pod,
+        core::v1::PodTemplate,
         core::v1::ReplicationController,
         core::v1::ResourceQuota,
         core::v1::Secret,

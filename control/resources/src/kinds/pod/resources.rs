@@ -60,20 +60,35 @@ fn total(spec: &Value, field: &str) -> Amounts {
 }
 
 fn of(container: &Value, field: &str) -> Amounts {
-    let path = format!("resources.{field}");
-    entries(container, &path)
+    amounts(container["resources"].get(field))
+}
+
+/// Parses a resource list, and skips entries that are not quantities.
+pub(crate) fn amounts(list: Option<&Value>) -> Amounts {
+    list.into_iter()
+        .flat_map(|l| entries(l, ""))
         .filter_map(|(name, amount)| Some((name.to_owned(), Quantity::from_value(amount).ok()?)))
         .collect()
 }
 
-fn add(to: &mut Amounts, more: &Amounts) {
+/// Formats amounts as a resource list.
+pub fn to_value(amounts: &Amounts) -> Value {
+    let entries = amounts.iter();
+    entries
+        .map(|(name, amount)| (name.as_str(), amount.to_string()))
+        .collect()
+}
+
+/// Adds `more`, name by name.
+pub(crate) fn add(to: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
         let total = to.entry(name.clone()).or_insert(Quantity::ZERO);
         *total = *total + *amount;
     }
 }
 
-fn raise(to: &mut Amounts, at_least: &Amounts) {
+/// Takes the maximum, name by name.
+pub(crate) fn raise(to: &mut Amounts, at_least: &Amounts) {
     for (name, amount) in at_least {
         let current = to.entry(name.clone()).or_insert(*amount);
         *current = (*current).max(*amount);
