@@ -1,1 +1,160 @@
-//! Tests.
+//! The provisioner, with the binder and the other controllers running.
+
+use std::time::Duration;
+
+use k8s_openapi::api::{core::v1::Node, storage::v1::StorageClass};
+use serde_json::{Value, json};
+use skiff_resources::{local_volume::PROVISIONER, value::set};
+
+use super::*;
+use crate::testing::Cluster;
+
+const SETTLE: Duration = Duration::from_secs(3);
+
+fn class(policy: &str) -> Value {
+    json!({"metadata": {"name": "local"}, "provisioner": PROVISIONER, "reclaimPolicy": policy,
+        "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true})
+}
+
+fn claim(node: &str) -> Value {
+    json!({"metadata": {"namespace": "default", "name": "data", "annotations": {SELECTED_NODE: node}},
+        "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
+}
+
+async fn running(policy: &str) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.node("n1", "1");
+    cluster.api.change::<Node>("", "n1", |node| {
+        node["metadata"]["annotations"] = json!({VOLUME_DIR: "/disk"})
+    });
+    cluster.api.put::<StorageClass>(class(policy));
+    cluster.start();
+    cluster.settle(SETTLE).await;
+    cluster
+}
+
+fn stored_claim(cluster: &Cluster) -> PersistentVolumeClaim {
+    cluster.api.one("default", "data").unwrap()
+}
+
+fn only_volume(cluster: &Cluster) -> PersistentVolume {
+    let mut volumes = cluster.api.all::<PersistentVolume>();
+    assert_eq!(volumes.len(), 1);
+    volumes.remove(0)
+}
+
+fn delete_claim(cluster: &Cluster) {
+    cluster
+        .api
+        .remove::<PersistentVolumeClaim>("default", "data", &DeleteOptions::default());
+}
+
+/// Makes a change, lets the controllers die after some writes, and starts them again. Returns whether they had finished.
+async fn killed(cluster: &mut Cluster, writes: i64, change: impl FnOnce(&Cluster)) -> bool {
+    cluster.api.die_after(Some(writes));
+    change(cluster);
+    cluster.settle(SETTLE).await;
+    let survived = !cluster.api.is_dead();
+    cluster.stop().await;
+    cluster.api.die_after(None);
+    cluster.start();
+    cluster.settle(SETTLE).await;
+    survived
+}
+
+#[tokio::test(start_paused = true)]
+async fn killed_at_any_write_a_claim_gets_one_volume_that_grows_and_is_handed_to_its_node() {
+    for writes in 0.. {
+        let mut cluster = running("Delete").await;
+        let create = |cluster: &Cluster| drop(cluster.api.put::<PersistentVolumeClaim>(claim("n1")));
+        let mut survived = killed(&mut cluster, writes, create).await;
+        let volume = only_volume(&cluster);
+        assert_eq!(matching::volume_name(&stored_claim(&cluster)), volume.name());
+        let path = &volume.spec.as_ref().unwrap().local.as_ref().unwrap().path;
+        assert_eq!(*path, format!("/disk/{}/data", volume.name()));
+
+        let grow = |claim: &mut Value| claim["spec"]["resources"]["requests"]["storage"] = json!("2Gi");
+        let grow = |cluster: &Cluster| {
+            cluster
+                .api
+                .change::<PersistentVolumeClaim>("default", "data", grow)
+        };
+        survived &= killed(&mut cluster, writes, grow).await;
+        let shown = matching::storage(stored_claim(&cluster).status.unwrap().capacity.as_ref());
+        let sizes = [shown, matching::capacity(&only_volume(&cluster))];
+        assert_eq!(
+            sizes.map(|size| size.to_units()),
+            [2 << 30; 2],
+            "killed after {writes} writes"
+        );
+
+        survived &= killed(&mut cluster, writes, delete_claim).await;
+        let volume = only_volume(&cluster);
+        assert!(volume.is_terminating(), "killed after {writes} writes");
+        assert_eq!(matching::volume_phase(&volume), "Released");
+        assert_eq!(volume.metadata.finalizers.unwrap(), [FINALIZER]);
+        cluster.stop().await;
+        if survived {
+            break;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_goes_without_its_node_if_it_is_retained_or_the_node_is_gone() {
+    for policy in ["Retain", "Delete"] {
+        let cluster = running(policy).await;
+        cluster.api.put::<PersistentVolumeClaim>(claim("n1"));
+        cluster.settle(SETTLE).await;
+        delete_claim(&cluster);
+        cluster.settle(SETTLE).await;
+        let (volume, options) = (only_volume(&cluster), DeleteOptions::default());
+        assert_eq!(volume.is_terminating(), policy == "Delete");
+        match policy {
+            "Retain" => cluster
+                .api
+                .remove::<PersistentVolume>("", volume.name(), &options),
+            _ => cluster.api.remove::<Node>("", "n1", &options),
+        }
+        cluster.settle(SETTLE).await;
+        assert!(cluster.api.all::<PersistentVolume>().is_empty(), "{policy}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_whose_node_is_gone_goes_back_to_the_scheduler() {
+    let cluster = running("Delete").await;
+    cluster.api.put::<PersistentVolumeClaim>(claim("gone"));
+    cluster.settle(SETTLE).await;
+    assert!(!stored_claim(&cluster).annotations().contains_key(SELECTED_NODE));
+    assert!(cluster.api.all::<PersistentVolume>().is_empty());
+}
+
+#[test]
+fn what_a_directory_cannot_give_is_refused() {
+    for (path, value, expected) in [
+        ("claim.spec.volumeMode", json!("Block"), "Block"),
+        ("claim.spec.selector", json!({}), "selector"),
+        (
+            "claim.spec.dataSource",
+            json!({"kind": "PersistentVolumeClaim", "name": "a"}),
+            "dataSource",
+        ),
+        (
+            "class.volumeBindingMode",
+            json!("Immediate"),
+            "WaitForFirstConsumer",
+        ),
+        ("class.parameters", json!({"type": "ssd"}), "parameters"),
+        ("class.mountOptions", json!(["noatime"]), "mountOptions"),
+        ("node.metadata.annotations", json!({}), "upgrade its agent"),
+    ] {
+        let node = json!({"metadata": {"annotations": {VOLUME_DIR: "/disk"}}});
+        let mut all = json!({"claim": claim("n1"), "class": class("Delete"), "node": node});
+        set(&mut all, path, value);
+        let (claim, class, node) =
+            serde_json::from_value(json!([all["claim"], all["class"], all["node"]])).unwrap();
+        let refusal = plan::volume(&claim, &class, Some(&node)).unwrap_err().to_string();
+        assert!(refusal.contains(expected), "{path}: {refusal}");
+    }
+}
