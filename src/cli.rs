@@ -55,6 +55,8 @@ pub enum Command {
     Snapshot(SnapshotArgs),
     /// Images of this node: import, pull, list, remove
     Image(ImageArgs),
+    /// Persistent volumes of this node: list, export, import
+    Volume(VolumeArgs),
     /// The OCI runtime (the command line of runc)
     #[command(disable_help_flag = true, disable_version_flag = true)]
     Oci {
@@ -110,6 +112,9 @@ pub struct DownArgs {
     /// Remove all data too: objects, images, volumes, keys
     #[arg(long)]
     pub purge: bool,
+    /// With --purge: do not ask before deleting persistent volumes
+    #[arg(long, short, requires = "purge")]
+    pub yes: bool,
 }
 
 #[derive(Args, Clone)]
@@ -440,6 +445,38 @@ pub enum ImageCommand {
     Remove {
         /// As shown by `skiff image list`
         reference: String,
+    },
+}
+
+#[derive(Args, Clone)]
+pub struct VolumeArgs {
+    #[command(subcommand)]
+    pub command: VolumeCommand,
+}
+
+#[derive(Subcommand, Clone)]
+pub enum VolumeCommand {
+    /// List the volumes with their claims and disk usage
+    #[command(alias = "ls")]
+    List(FormatArgs),
+    /// Write a volume's files as a tar archive, with the owners that pods see
+    Export {
+        /// Name of the PersistentVolume, or NAMESPACE/CLAIM
+        volume: String,
+        /// File to write; -: standard output
+        #[arg(default_value = "-")]
+        file: PathBuf,
+    },
+    /// Fill a volume that no pod uses from a tar archive; a failure leaves it unchanged
+    Import {
+        /// Name of the PersistentVolume, or NAMESPACE/CLAIM
+        volume: String,
+        /// File to read; -: standard input
+        #[arg(default_value = "-")]
+        file: PathBuf,
+        /// Discard the files that the volume has
+        #[arg(long)]
+        replace: bool,
     },
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, ErrorKind},
+    io::{self, ErrorKind, IsTerminal as _},
     path::Path,
     time::Duration,
 };
@@ -14,13 +14,16 @@ use crate::{
     cluster::{self, Fixed},
     monitor,
     paths::{IN_DATA, IN_RUN, MARKS, Paths},
-    process,
+    process, volume,
 };
 
 /// Ends the processes, then what they left: pods, mounts, namespaces, cgroups, files.
 pub fn run(paths: &Paths, args: &DownArgs) -> Result<()> {
     is_ours(&paths.run, IN_RUN)?;
     is_ours(&paths.data, IN_DATA)?;
+    if args.purge {
+        confirm_purge(paths, args.yes)?;
+    }
     // The monitor first: it would start the others again. Each in turn is given time to drain.
     for role in ["monitor", "agent", "server"] {
         for process in process::running(&paths.run, role) {
@@ -35,6 +38,9 @@ pub fn run(paths: &Paths, args: &DownArgs) -> Result<()> {
     skiff_node_agent::clean(&config).context("remove what pods left")?;
     remove(&paths.run, IN_RUN)?;
     if args.purge {
+        volume::store(paths)
+            .purge()
+            .context("remove the persistent volumes")?;
         remove(&paths.data, IN_DATA)?;
         crate::output::say!("skiff is down, its data is removed");
     } else {
@@ -44,6 +50,27 @@ pub fn run(paths: &Paths, args: &DownArgs) -> Result<()> {
             paths.command()
         );
     }
+    Ok(())
+}
+
+/// Lists the persistent volumes that a purge deletes, and asks if a user is at the terminal.
+fn confirm_purge(paths: &Paths, yes: bool) -> Result<()> {
+    let volumes = volume::visible(&volume::store(paths))?;
+    if volumes.is_empty() {
+        return Ok(());
+    }
+    crate::output::say!("--purge deletes these persistent volumes:");
+    for volume in &volumes {
+        let info = volume.info().unwrap_or_default();
+        let path = volume.path();
+        crate::output::say!("  {}  {}  {}", info.claim, info.capacity, path.display());
+    }
+    // The question goes to standard error: a script that hides it must not wait for an answer.
+    let asks = !yes && io::stdin().is_terminal() && io::stderr().is_terminal();
+    ensure!(
+        !asks || crate::output::confirm("Delete them and all other data?")?,
+        "nothing was changed"
+    );
     Ok(())
 }
 

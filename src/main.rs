@@ -22,6 +22,7 @@ mod snapshot;
 mod status;
 mod token;
 mod up;
+mod volume;
 
 use std::process::ExitCode;
 
@@ -70,6 +71,7 @@ fn main() -> ExitCode {
         Command::Token(args) => join::print_token(&paths, args.server),
         Command::Snapshot(args) => snapshot::run(&paths, &args),
         Command::Image(args) => image::run(&paths, &args),
+        Command::Volume(args) => volume::run(&paths, &args),
         Command::Oci { .. } => unreachable!("taken before parsing"),
         Command::Completion { shell } => {
             let mut script = Vec::new();

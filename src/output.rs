@@ -2,11 +2,13 @@
 
 use std::{
     fmt::Arguments,
-    io::{self, ErrorKind, Write as _},
+    io::{self, BufRead as _, ErrorKind, IsTerminal as _, Write as _},
+    path::{Path, PathBuf},
     sync::OnceLock,
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
+use tempfile::NamedTempFile;
 
 /// What went wrong first. Whoever prints goes on: half of a change is worse than a line that is missing.
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
@@ -40,4 +42,74 @@ pub fn finish() -> Result<()> {
         }
         None => Ok(()),
     }
+}
+
+/// Formats a number of bytes.
+pub fn amount(bytes: u64) -> String {
+    let units = ["B", "kB", "MB", "GB", "TB"];
+    let mut value = bytes as f64;
+    let mut unit = 0;
+    while value >= 1000.0 && unit + 1 < units.len() {
+        value /= 1000.0;
+        unit += 1;
+    }
+    if unit == 0 {
+        format!("{bytes} B")
+    } else {
+        format!("{value:.1} {}", units[unit])
+    }
+}
+
+/// Lines with their columns below each other.
+pub fn aligned<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .max()
+            .unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..N).map(width).collect();
+    let line = |row: &[String; N]| {
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}"));
+        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+/// Asks a yes-or-no question on the terminal. The default is no.
+pub fn confirm(question: &str) -> Result<bool> {
+    let mut input = io::stdin().lock();
+    if !input.is_terminal() {
+        bail!("nobody can be asked: give --yes to go on");
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    input.read_line(&mut answer)?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}
+
+/// The file that a path leads to, over links, or the one that is to be made.
+/// `hint` ends the error for anything but a regular file.
+pub fn regular_file(file: &Path, hint: &str) -> Result<PathBuf> {
+    match file.metadata() {
+        Ok(known) if !known.is_file() => {
+            bail!("{file:?} is no regular file: {hint}")
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound && !file.is_symlink() => Ok(file.to_owned()),
+        _ => file.canonicalize().with_context(|| format!("write {file:?}")),
+    }
+}
+
+/// Writes a private file that replaces `target` only when `write` has succeeded and the content is on disk.
+pub fn save<T>(target: &Path, write: impl FnOnce(&mut NamedTempFile) -> Result<T>) -> Result<T> {
+    let failed = || format!("write {target:?}");
+    let dir = target.parent().filter(|dir| !dir.as_os_str().is_empty());
+    let mut unfinished = NamedTempFile::new_in(dir.unwrap_or(Path::new("."))).with_context(failed)?;
+    let result = write(&mut unfinished)?;
+    unfinished.as_file().sync_all().with_context(failed)?;
+    skiff_control::snapshot::put_in_place(unfinished.path(), target).with_context(failed)?;
+    Ok(result)
 }

@@ -1,7 +1,5 @@
 //! `skiff server --recover`: going on as the only member when most of the others are lost for good.
 
-use std::io::{BufRead, IsTerminal, Write};
-
 use anyhow::{Context, Result, bail};
 use skiff_control::snapshot::Offline;
 
@@ -44,22 +42,10 @@ pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
         say!("  writes that they acknowledged and that never reached this server");
         say!("Remove the data of the dropped members before they start again.");
     }
-    if !yes && !agreed()? {
+    if !yes && !crate::output::confirm("Go on?")? {
         bail!("nothing was changed");
     }
     offline.go_on_alone()?;
     say!("Member {member} is the only member now.");
     Ok(())
-}
-
-fn agreed() -> Result<bool> {
-    let mut input = std::io::stdin().lock();
-    if !input.is_terminal() {
-        bail!("nobody can be asked: give --yes to go on");
-    }
-    print!("Go on? [y/N] ");
-    std::io::stdout().flush()?;
-    let mut answer = String::new();
-    input.read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

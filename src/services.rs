@@ -9,7 +9,13 @@ use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, api::ListParams};
 use serde::Deserialize;
 
-use crate::{cli::ServicesArgs, kubeconfig, output::say, paths::Paths, server, status};
+use crate::{
+    cli::ServicesArgs,
+    kubeconfig,
+    output::{aligned, amount, say},
+    paths::Paths,
+    server, status,
+};
 
 /// What a node says of itself.
 #[derive(Deserialize)]
@@ -192,40 +198,6 @@ fn time(micros: Option<u64>) -> String {
         Some(micros) if micros < 1_000_000 => format!("{:.1} ms", micros as f64 / 1e3),
         Some(micros) => format!("{:.1} s", micros as f64 / 1e6),
     }
-}
-
-fn amount(bytes: u64) -> String {
-    let units = ["B", "kB", "MB", "GB", "TB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1000.0 && unit + 1 < units.len() {
-        value /= 1000.0;
-        unit += 1;
-    }
-    if unit == 0 {
-        format!("{bytes} B")
-    } else {
-        format!("{value:.1} {}", units[unit])
-    }
-}
-
-/// Lines with their columns below each other.
-fn aligned(rows: &[Row]) -> Vec<String> {
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..Row::default().len()).map(width).collect();
-    let line = |row: &Row| {
-        let cells = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect()
 }
 
 #[cfg(test)]

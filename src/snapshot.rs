@@ -2,8 +2,8 @@
 
 use std::{
     fs::File,
-    io::{BufWriter, ErrorKind, Write as _},
-    path::{Path, PathBuf},
+    io::{BufWriter, Write as _},
+    path::Path,
 };
 
 use anyhow::{Context, Result, bail};
@@ -78,28 +78,12 @@ pub fn print(summary: &Summary) {
 
 /// Has a snapshot written, which is in `file` when it is whole, and before that nowhere: what is there stays until then.
 fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summary> {
-    let failed = || format!("write {file:?}");
-    let target = target(file)?;
-    let dir = target.parent().filter(|dir| !dir.as_os_str().is_empty());
-    let mut unfinished =
-        tempfile::NamedTempFile::new_in(dir.unwrap_or(Path::new("."))).with_context(failed)?;
-    write(unfinished.as_file_mut())?;
-    unfinished.as_file().sync_all().with_context(failed)?;
-    // What can't be read back is no snapshot.
-    let summary = snapshot::inspect(unfinished.path()).context("the snapshot did not arrive whole")?;
-    snapshot::put_in_place(unfinished.path(), &target).with_context(failed)?;
-    Ok(summary)
-}
-
-/// The file that a path leads to, over links, or the one that is to be made.
-fn target(file: &Path) -> Result<PathBuf> {
-    match file.metadata() {
-        Ok(known) if !known.is_file() => {
-            bail!("{file:?} is no regular file: a snapshot is read back before it is called one")
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound && !file.is_symlink() => Ok(file.to_owned()),
-        _ => file.canonicalize().with_context(|| format!("write {file:?}")),
-    }
+    let target = crate::output::regular_file(file, "a snapshot is read back before it is called one")?;
+    crate::output::save(&target, |unfinished| {
+        write(unfinished.as_file_mut())?;
+        // What can't be read back is no snapshot.
+        snapshot::inspect(unfinished.path()).context("the snapshot did not arrive whole")
+    })
 }
 
 /// The store in the data directory, with what is only in the log; `None` while a server has it open.

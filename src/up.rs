@@ -63,6 +63,10 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     if let Some(known) = &known {
         is_heeded(known, args)?;
     }
+    if let Some(dir) = args.node.volume_dir.as_ref().filter(|_| known.is_none()) {
+        // The agent does this too, but its failure would only show in its log.
+        crate::volume::store(paths).use_dir(dir)?;
+    }
     let options = known.unwrap_or_else(|| monitor::arguments(args));
     match monitor {
         Some(monitor) if monitor.is_outdated() => {

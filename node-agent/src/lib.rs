@@ -210,6 +210,15 @@ pub fn open_images(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
     Ok(skiff_image::ImageStore::open(image_config(config, entered))?)
 }
 
+/// Moves an ordinary user's process into a new user namespace with the agent's id mapping, where files have the owners that pods
+/// see. It keeps the caller's view of mounts. Must be called before any thread is started.
+pub fn map_ids() -> anyhow::Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        enter::new_user_namespace()?;
+    }
+    Ok(())
+}
+
 fn image_config(config: &Config, entered: enter::Entered) -> skiff_image::Config {
     skiff_image::Config {
         dir: config.data_dir.join("images"),

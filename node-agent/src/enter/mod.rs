@@ -98,7 +98,7 @@ fn detach_mounts() -> Result<(), Error> {
     .map_err(|source| Error::Propagation { source })
 }
 
-fn new_user_namespace() -> Result<(), Error> {
+pub(crate) fn new_user_namespace() -> Result<(), Error> {
     let (uid, gid) = (geteuid(), getegid());
     // newuidmap has to run outside of the new namespace, where it is set-uid root: a shell is started now and
     // waits for our word.

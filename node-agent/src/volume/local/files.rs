@@ -1,8 +1,9 @@
 //! Reads and writes the store's JSON files, and defines its errors.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Write as _},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -65,6 +66,15 @@ pub enum StoreError {
     /// A pod on this node uses the volume.
     #[error("volume {0} is in use by a pod; stop the pod or run `skiff down` first")]
     InUse(String),
+    /// An import would overwrite files.
+    #[error("volume {0} is not empty; pass --replace to discard its files")]
+    NotEmpty(String),
+    /// Another process imports into the volume.
+    #[error("another import into volume {0} is running")]
+    Importing(String),
+    /// An archive could not be unpacked.
+    #[error("cannot unpack the archive (uncompressed tar is expected); the volume is unchanged")]
+    Archive(#[source] io::Error),
     /// The name is not that of a PersistentVolume.
     #[error("{0:?} is not a valid volume name")]
     Name(String),
@@ -106,4 +116,10 @@ pub(super) fn write(path: &Path, content: &impl Serialize) -> Result<(), StoreEr
 pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(StoreError::io("sync", dir))
+}
+
+/// Creates a directory with exactly this mode, whatever the umask.
+pub(super) fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
+    fs::create_dir(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }

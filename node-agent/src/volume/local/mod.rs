@@ -5,10 +5,14 @@
 //! loses nothing.
 
 mod dirs;
+mod export;
 mod files;
+mod import;
 pub(crate) mod monitor;
 pub(crate) mod stats;
 mod store;
+#[cfg(test)]
+mod tests;
 
 use std::path::{Path, PathBuf};
 

@@ -97,7 +97,7 @@ async fn follow(agent: Arc<Agent>, mut updates: watch::Receiver<PersistentVolume
 }
 
 /// Whether the object says that its data is to go: it is being deleted, its claim is gone, and its policy is `Delete`.
-fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
+pub(super) fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
     let (Some(spec), Some(status)) = (&volume.spec, &volume.status) else {
         return false;
     };

@@ -13,7 +13,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io,
-    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -22,7 +22,7 @@ use skiff_sys::tree;
 
 use super::{
     StoreError,
-    files::{read, sync_dir, write},
+    files::{make_dir, read, sync_dir, write},
 };
 use crate::{
     Config,
@@ -34,6 +34,9 @@ const INFO: &str = "volume.json";
 pub(super) const DATA: &str = "data";
 const NEW: &str = ".new-";
 const DELETED: &str = ".deleted-";
+pub(super) const IMPORTED: &str = ".imported-";
+/// The prefixes of directories that an interrupted operation leaves behind.
+const TEMPORARY: [&str; 3] = [NEW, DELETED, IMPORTED];
 
 /// The volumes of a node. All methods block.
 #[derive(Clone, Debug)]
@@ -161,10 +164,7 @@ impl Store {
     /// Returns a volume, which is created empty in the current directory if it does not exist.
     pub(super) fn create(&self, name: &str, info: &Info) -> Result<Volume, StoreError> {
         let _lock = self.lock()?;
-        self.create_locked(name, info, |data| {
-            fs::create_dir(data)?;
-            fs::set_permissions(data, fs::Permissions::from_mode(0o777))
-        })
+        self.create_locked(name, info, |data| make_dir(data, 0o777))
     }
 
     /// Like [`Store::create`] for a caller that holds the lock. `make_data` creates the data directory at the given path.
@@ -187,6 +187,10 @@ impl Store {
         write(&new.join(INFO), info)?;
         fs::rename(&new, &dir).map_err(StoreError::io("create", &dir))?;
         sync_dir(&parent)?;
+        // The first volume also creates the default directory.
+        if parent.starts_with(&self.data_dir) {
+            sync_dir(&self.data_dir)?;
+        }
         let name = name.to_owned();
         Ok(Volume { name, dir })
     }
@@ -201,7 +205,7 @@ impl Store {
         }
         drop(lock);
         for dir in self.dirs()? {
-            for prefix in [NEW, DELETED] {
+            for prefix in TEMPORARY {
                 tree::remove(dir.join(format!("{prefix}{name}"))).map_err(StoreError::Remove)?;
             }
         }
@@ -218,7 +222,8 @@ impl Store {
         for dir in self.dirs()? {
             for path in entries(&dir) {
                 let name = path.file_name().unwrap_or_default().to_string_lossy();
-                if [NEW, DELETED].iter().any(|prefix| name.starts_with(prefix)) {
+                let mut names = TEMPORARY.iter().filter_map(|prefix| name.strip_prefix(prefix));
+                if names.any(|name| check_name(name).is_ok()) {
                     tree::remove(&path).map_err(StoreError::Remove)?;
                 }
             }

@@ -1,0 +1,262 @@
+//! The store on a real file system.
+
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink},
+    path::{Path, PathBuf},
+};
+
+use serde_json::json;
+use tar::{Builder, EntryType, Header};
+use tempfile::TempDir;
+
+use super::{Info, Store, StoreError, Volume, is_stored_on, monitor::is_to_be_deleted};
+use crate::{causes::chain, pod::cleanup::entries, volume::holds::Hold};
+
+const NAME: &str = "pvc-1";
+
+fn store_in(dir: &Path) -> Store {
+    fs::create_dir_all(dir.join("data")).unwrap();
+    Store {
+        data_dir: dir.join("data"),
+        run_dir: dir.join("run"),
+    }
+}
+
+/// A store with one volume that holds `file`.
+fn filled() -> (TempDir, Store, Volume) {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store_in(dir.path());
+    let volume = store.create(NAME, &Info::default()).unwrap();
+    fs::write(volume.path().join("file"), "old").unwrap();
+    (dir, store, volume)
+}
+
+fn assert_unchanged(volume: &Volume) {
+    assert_eq!(entries(&volume.path()), [volume.path().join("file")]);
+    assert_eq!(fs::read_to_string(volume.path().join("file")).unwrap(), "old");
+    assert_eq!(
+        entries(volume.dir.parent().unwrap()).len(),
+        1,
+        "staged files are left"
+    );
+}
+
+/// An archive of entries (kind, path, link target) whose paths are not checked.
+fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
+    let mut builder = Builder::new(Vec::new());
+    for (kind, path, target) in entries {
+        let mut header = Header::new_gnu();
+        header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
+        header.set_link_name_literal(target).unwrap();
+        header.set_entry_type(*kind);
+        header.set_uid(nix::unistd::geteuid().as_raw().into());
+        header.set_gid(nix::unistd::getegid().as_raw().into());
+        header.set_mode(0o777);
+        header.set_size(0);
+        header.set_cksum();
+        builder.append(&header, &b""[..]).unwrap();
+    }
+    builder.into_inner().unwrap()
+}
+
+#[test]
+fn a_held_volume_is_neither_deleted_nor_replaced() {
+    let (dir, store, volume) = filled();
+    let pod = dir.path().join("run/pods/uid");
+    Hold::new(&pod, NAME).take().unwrap();
+    assert!(matches!(
+        store.delete(NAME, dir.path()),
+        Err(StoreError::InUse(_))
+    ));
+    assert!(matches!(
+        store.import(NAME, &archive(&[])[..], true),
+        Err(StoreError::InUse(_))
+    ));
+    assert_unchanged(&volume);
+    crate::volume::holds::release(&pod).unwrap();
+    for _ in 0..2 {
+        store.delete(NAME, dir.path()).unwrap();
+        assert!(entries(volume.dir.parent().unwrap()).is_empty());
+    }
+}
+
+#[test]
+fn an_unmounted_disk_is_neither_written_to_nor_taken_for_empty() {
+    let (dir, store, first) = filled();
+    let (disk, away) = (dir.path().join("disk"), dir.path().join("away"));
+    store.use_dir(&disk).unwrap();
+    assert!(
+        store
+            .create("pvc-2", &Info::default())
+            .unwrap()
+            .path()
+            .starts_with(&disk)
+    );
+    fs::rename(&disk, &away).unwrap();
+    fs::create_dir(&disk).unwrap();
+    store.use_dir(&disk).unwrap();
+    let unavailable = |error| matches!(error, StoreError::Unavailable { .. });
+    assert!(unavailable(store.create("pvc-3", &Info::default()).unwrap_err()));
+    assert!(unavailable(store.delete("pvc-2", &disk).unwrap_err()));
+    assert!(unavailable(
+        store.import("pvc-2", &archive(&[])[..], true).unwrap_err()
+    ));
+    assert!(entries(&disk).is_empty());
+    assert_eq!(store.find(NAME).unwrap().unwrap().path(), first.path());
+    fs::rename(&away, &disk).unwrap();
+    assert_eq!(store.list().unwrap().len(), 2);
+}
+
+#[test]
+fn a_volume_directory_is_not_shared_nested_or_emptied_of_other_files() {
+    let (dir, store, _) = filled();
+    let disk = dir.path().join("disk");
+    store.use_dir(&dir.path().join("data/../disk")).unwrap();
+    assert_eq!(store.current_dir().unwrap(), disk);
+    let other = store_in(&dir.path().join("other"));
+    assert!(matches!(other.use_dir(&disk), Err(StoreError::Shared { .. })));
+    assert!(matches!(
+        store.use_dir(&dir.path().join("data/pods/x")),
+        Err(StoreError::Nested { .. })
+    ));
+    store.create("pvc-2", &Info::default()).unwrap();
+    fs::create_dir_all(disk.join("pvc-foreign/data")).unwrap();
+    for name in ["..", "pvc-foreign/data", "pvc-2/../pvc-foreign", ""] {
+        assert!(
+            matches!(store.delete(name, &disk), Err(StoreError::Name(_))),
+            "{name}"
+        );
+    }
+    store.delete("pvc-foreign", &disk).unwrap();
+    store.purge().unwrap();
+    assert!(store.list().unwrap().is_empty());
+    assert_eq!(entries(&disk), [disk.join("pvc-foreign")]);
+}
+
+#[test]
+fn a_volume_of_a_newer_format_is_refused() {
+    let (dir, store, volume) = filled();
+    fs::write(volume.dir.join("volume.json"), r#"{"version": 2}"#).unwrap();
+    let error = store.delete(NAME, dir.path()).unwrap_err();
+    assert!(error.to_string().contains("format version 2"), "{error}");
+    assert_unchanged(&volume);
+}
+
+#[test]
+fn only_a_released_and_deleted_volume_of_the_provisioner_loses_its_data() {
+    let object = json!({
+        "metadata": {"name": NAME, "labels": {"skiff.dev/node": "n1"}, "finalizers": ["skiff.dev/local-volume"],
+            "deletionTimestamp": "2026-01-01T00:00:00Z"},
+        "spec": {"local": {"path": "/disk/pvc-1/data"}, "claimRef": {"uid": "1"}, "persistentVolumeReclaimPolicy": "Delete"},
+        "status": {"phase": "Released"}});
+    let is_deleted = |object| {
+        let volume = serde_json::from_value(object).unwrap();
+        is_stored_on(&volume, "n1") && is_to_be_deleted(&volume)
+    };
+    assert!(is_deleted(object.clone()));
+    for (pointer, value) in [
+        ("/metadata/deletionTimestamp", json!(null)),
+        ("/metadata/finalizers", json!([])),
+        ("/metadata/labels", json!({"skiff.dev/node": "n2"})),
+        ("/spec/local/path", json!("/home")),
+        ("/spec/claimRef", json!(null)),
+        ("/spec/persistentVolumeReclaimPolicy", json!("Retain")),
+        ("/status/phase", json!("Bound")),
+    ] {
+        let mut changed = object.clone();
+        *changed.pointer_mut(pointer).unwrap() = value;
+        assert!(!is_deleted(changed), "{pointer}");
+    }
+}
+
+#[test]
+fn an_export_is_imported_with_its_modes_times_and_links() {
+    let (_dir, store, volume) = filled();
+    let long: PathBuf = ["d".repeat(120), "f".repeat(120)].iter().collect();
+    let path = |name: &Path| volume.path().join(name);
+    fs::create_dir(path(long.parent().unwrap())).unwrap();
+    fs::write(path(&long), vec![7; 70_000]).unwrap();
+    fs::set_permissions(path(&long), fs::Permissions::from_mode(0o4750)).unwrap();
+    fs::File::open(path(&long))
+        .unwrap()
+        .set_modified(std::time::UNIX_EPOCH)
+        .unwrap();
+    fs::hard_link(path(&long), path("hard".as_ref())).unwrap();
+    symlink("/etc/../x", path("soft".as_ref())).unwrap();
+    symlink(&long, path("long".as_ref())).unwrap();
+    let _socket = std::os::unix::net::UnixListener::bind(path("socket".as_ref())).unwrap();
+    let mut bytes = Vec::new();
+    let warnings = volume.export(&mut bytes).unwrap();
+    assert_eq!(warnings, ["\"./socket\" is a socket or device and was left out"]);
+    assert!(matches!(
+        store.import(NAME, &bytes[..], false),
+        Err(StoreError::NotEmpty(_))
+    ));
+
+    fs::write(path("later".as_ref()), "").unwrap();
+    for name in [NAME, "pvc-2"] {
+        let root = store.import(name, &bytes[..], true).unwrap().path();
+        let file = fs::metadata(root.join("hard")).unwrap();
+        assert_eq!((file.mode() & 0o7777, file.mtime(), file.nlink()), (0o4750, 0, 2));
+        assert_eq!(fs::read(root.join("long")).unwrap(), vec![7; 70_000]);
+        assert_eq!(fs::read_link(root.join("soft")).unwrap().as_os_str(), "/etc/../x");
+        assert_eq!(fs::metadata(&root).unwrap().mode() & 0o7777, 0o777);
+        assert!(!root.join("later").exists());
+    }
+    let usage = volume.usage().unwrap();
+    assert!(usage.inodes == 5 && usage.bytes < 140_000, "{usage:?}");
+}
+
+#[test]
+fn an_archive_that_is_cut_anywhere_changes_nothing() {
+    let (_dir, store, volume) = filled();
+    let mut bytes = Vec::new();
+    volume.export(&mut bytes).unwrap();
+    for length in (0..bytes.len()).step_by(128) {
+        let error = store.import(NAME, &bytes[..length], true).unwrap_err();
+        assert!(matches!(error, StoreError::Archive(_)), "{length}: {error}");
+        assert_unchanged(&volume);
+    }
+}
+
+#[test]
+fn no_entry_reaches_outside_the_volume() {
+    use EntryType::{Char, Directory, Link, Regular, Symlink};
+    let (dir, store, volume) = filled();
+    let outside = dir.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    fs::write(outside.join("file"), "kept").unwrap();
+    let mode = || [&outside, &outside.join("file")].map(|path| fs::metadata(path).unwrap().mode());
+    let before = mode();
+    let (out, file) = (outside.to_str().unwrap(), outside.join("file"));
+    let file = file.to_str().unwrap();
+    let refused: [(&[_], _); 8] = [
+        (&[(Regular, "../../../../outside/file", "")], "contains `..`"),
+        (&[(Regular, file, "")], "absolute"),
+        (
+            &[(Symlink, "a", out), (Regular, "a/file", "")],
+            "through a symlink",
+        ),
+        (&[(Link, "a", file)], "absolute"),
+        (&[(Symlink, "a", out), (Link, "b", "a/file")], "through a symlink"),
+        (&[(Directory, "a", ""), (Symlink, "a", out)], "directory"),
+        (&[(Symlink, ".", out)], "directory"),
+        (&[(Char, "null", "")], "devices"),
+    ];
+    for (entries, expected) in refused {
+        let error = chain(&store.import(NAME, &archive(entries)[..], true).unwrap_err());
+        assert!(error.contains(expected), "{entries:?}: {error}");
+        assert_unchanged(&volume);
+    }
+    let harmless = [
+        (Symlink, "a", file),
+        (Link, "b", "a"),
+        (Regular, "a", ""),
+        (Symlink, "c", out),
+        (Directory, "c", ""),
+    ];
+    store.import(NAME, &archive(&harmless)[..], true).unwrap();
+    assert_eq!(fs::read_to_string(file).unwrap(), "kept");
+    assert_eq!((mode(), entries(&outside).len()), (before, 1));
+}

@@ -1,0 +1,174 @@
+//! `skiff volume`: the persistent volumes of this node. Works on the files, so neither server nor agent has to run.
+
+use std::{
+    fs::File,
+    io::{self, BufReader, BufWriter, IsTerminal as _, Read, Write},
+    path::Path,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::json;
+use skiff_node_agent::volumes::{Store, Volume};
+
+use crate::{
+    cli::{Format, NodeArgs, VolumeArgs, VolumeCommand},
+    cluster::{self, Fixed},
+    output::{self, say},
+    paths::Paths,
+};
+
+/// Buffer size for archives.
+const BUFFER: usize = 128 << 10;
+
+/// Runs a subcommand in a user namespace like the agent's, where files have the owners that pods see.
+pub fn run(paths: &Paths, args: &VolumeArgs) -> Result<()> {
+    skiff_node_agent::map_ids()?;
+    let store = store(paths);
+    match &args.command {
+        VolumeCommand::List(format) => list(&store, format.output),
+        VolumeCommand::Export { volume, file } => export(&store, volume, file),
+        VolumeCommand::Import {
+            volume,
+            file,
+            replace,
+        } => {
+            ensure!(
+                paths.data.join("agent").exists(),
+                "{:?} holds no node: start one first",
+                paths.data
+            );
+            import(&store, volume, file, *replace)
+        }
+    }
+}
+
+/// Returns the volume store of this machine's node.
+pub fn store(paths: &Paths) -> Store {
+    Store::new(&cluster::agent_config(
+        paths,
+        &NodeArgs::default(),
+        &Fixed::default(),
+    ))
+}
+
+/// Lists the volumes, and warns about directories whose disk is not mounted.
+pub fn visible(store: &Store) -> Result<Vec<Volume>> {
+    for error in store.unavailable()? {
+        eprintln!("skiff: warning: {error}");
+    }
+    Ok(store.list()?)
+}
+
+/// Returns a result's value, or prints its error as a warning.
+fn or_warn<T>(result: Result<T, impl Into<anyhow::Error>>) -> Option<T> {
+    result
+        .map_err(|error| eprintln!("skiff: warning: {:#}", error.into()))
+        .ok()
+}
+
+fn list(store: &Store, format: Option<Format>) -> Result<()> {
+    let mut rows = vec![["NAME", "CLAIM", "CAPACITY", "USED", "IN USE", "PATH"].map(String::from)];
+    let mut items = Vec::new();
+    for volume in visible(store)? {
+        let (info, path) = (
+            or_warn(volume.info()).unwrap_or_default(),
+            volume.path().display().to_string(),
+        );
+        let used = or_warn(volume.usage()).map(|usage| usage.bytes);
+        let in_use = store.is_in_use(&volume.name);
+        items.push(
+            json!({"name": volume.name, "claim": info.claim, "capacity": info.capacity,
+            "usedBytes": used, "inUse": in_use, "path": path}),
+        );
+        let used = used.map(output::amount).unwrap_or_default();
+        let in_use = if in_use { "yes" } else { "no" }.to_owned();
+        let row = [volume.name, info.claim, info.capacity, used, in_use, path];
+        rows.push(row.map(|cell| if cell.is_empty() { "-".into() } else { cell }));
+    }
+    match format {
+        Some(Format::Json) => say!("{:#}", json!(items)),
+        None => output::aligned(&rows).iter().for_each(|line| say!("{line}")),
+    }
+    Ok(())
+}
+
+/// Returns the volume name for a volume name or a `NAMESPACE/CLAIM`.
+fn resolve(store: &Store, given: &str) -> Result<String> {
+    if given.starts_with("pvc-") && !given.contains('/') {
+        return Ok(given.to_owned());
+    }
+    let mut volumes = visible(store)?;
+    volumes.retain(|volume| volume.info().is_ok_and(|info| info.claim == given));
+    let names: Vec<_> = volumes.into_iter().map(|volume| volume.name).collect();
+    match &names[..] {
+        [name] => Ok(name.clone()),
+        [] => bail!("this node has no volume for {given:?}; give a NAME or CLAIM from `skiff volume list`"),
+        _ => bail!(
+            "several volumes have had the claim {given}; give one of {}",
+            names.join(", ")
+        ),
+    }
+}
+
+fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
+    let name = resolve(store, given)?;
+    let Some(volume) = store.find(&name)? else {
+        visible(store)?;
+        bail!("this node has no volume {name}; see `skiff volume list`");
+    };
+    if store.is_in_use(&name) {
+        eprintln!("skiff: warning: a pod uses {name}, so the archive may be inconsistent");
+    }
+    let write = |out: &mut dyn Write| -> Result<()> {
+        let warnings = volume.export(BufWriter::with_capacity(BUFFER, out))?;
+        warnings
+            .iter()
+            .for_each(|warning| eprintln!("skiff: warning: {warning}"));
+        Ok(())
+    };
+    if file == "-" {
+        ensure!(
+            !io::stdout().is_terminal(),
+            "refusing to write an archive to a terminal; give a file or redirect the output"
+        );
+        return write(&mut io::stdout().lock());
+    }
+    let target = output::regular_file(file, "use - to write to standard output")?;
+    let parent = target
+        .parent()
+        .and_then(|dir| Path::new(".").join(dir).canonicalize().ok());
+    ensure!(
+        parent.is_none_or(|dir| volume
+            .path()
+            .canonicalize()
+            .is_ok_and(|root| !dir.starts_with(root))),
+        "{file:?} is inside the volume"
+    );
+    output::save(&target, |unfinished| write(unfinished.as_file_mut()))?;
+    say!("exported {name} to {}", file.display());
+    Ok(())
+}
+
+fn import(store: &Store, given: &str, file: &Path, replace: bool) -> Result<()> {
+    let name = resolve(store, given)?;
+    let input: Box<dyn Read> = if file == "-" {
+        ensure!(
+            !io::stdin().is_terminal(),
+            "refusing to read an archive from a terminal; give a file or redirect the input"
+        );
+        Box::new(io::stdin().lock())
+    } else {
+        Box::new(File::open(file).with_context(|| format!("open {file:?}"))?)
+    };
+    let is_new = store.find(&name)?.is_none();
+    store.import(&name, BufReader::with_capacity(BUFFER, input), replace)?;
+    say!(
+        "imported {name}{}",
+        if is_new {
+            " as a new volume on this node"
+        } else {
+            ""
+        }
+    );
+    Ok(())
+}
