@@ -53,8 +53,14 @@ class Cluster:
         self.env["KUBECONFIG"] = str(self.dir / "data/kubeconfig")
         self.port = free_port()
 
+    def command(self, words, **kwargs):
+        done = subprocess.run(words, env=self.env, check=False, capture_output=True, text=True, **kwargs)
+        if done.returncode != 0:
+            raise RuntimeError(f"{' '.join(words)} exited with {done.returncode}: {done.stderr.strip()}")
+        return done
+
     def run(self, *args, **kwargs):
-        return subprocess.run([self.skiff, *args], env=self.env, check=True, capture_output=True, text=True, **kwargs)
+        return self.command([self.skiff, *args], **kwargs)
 
     def up(self):
         begin = time.monotonic()
@@ -62,7 +68,7 @@ class Cluster:
         return time.monotonic() - begin
 
     def kubectl(self, *args, **kwargs):
-        return subprocess.run(["kubectl", *args], env=self.env, check=True, capture_output=True, text=True, **kwargs)
+        return self.command(["kubectl", *args], **kwargs)
 
     def connect(self):
         """Opens a connection to the API server as the administrator."""
