@@ -218,7 +218,7 @@ impl Api for ControllerApi {
                 node: b.node.clone(),
             })
             .collect();
-        let results = self.registry.bind_many(&bindings).await;
+        let results = self.registry.bind_many(&self.ctx, &bindings).await;
         results.into_iter().map(|result| result.map_err(error)).collect()
     }
 }

@@ -7,6 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Join, Members, audit,
+    dialer::Dialer,
     discovery::Discovery,
     filters::authn::TokenCache,
     listener::{shards::Shards, timeouts::Timeouts},
@@ -14,7 +15,6 @@ use crate::{
     openapi::OpenApi,
     registry::Registry,
     storage::Catalog,
-    tunnels::Tunnels,
     watch,
 };
 
@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct App {
     pub(crate) registry: Registry,
     pub(crate) tokens: TokenCache,
-    pub(crate) tunnels: Tunnels,
+    pub(crate) dialer: Arc<Dialer>,
     pub(crate) watches: Arc<watch::Shared>,
     pub(crate) discovery: PerCatalog<Discovery>,
     pub(crate) openapi: PerCatalog<OpenApi>,

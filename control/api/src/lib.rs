@@ -6,7 +6,7 @@
 //! 2. `filters`: audit, authentication, authorization.
 //! 3. `router`: path to handler.
 //! 4. `handlers`: request to registry call, and result to response.
-//! 5. [`registry`]: writes, with `admission`.
+//! 5. [`registry`]: writes, with `admission`, which calls webhooks through the `dialer`.
 //! 6. [`storage`]: the catalog of resources, and reads.
 //!
 //! [`server`] starts and stops it all. Errors are [`status::Status`] everywhere.
@@ -14,6 +14,8 @@
 mod admission;
 mod app;
 pub mod audit;
+mod conversion;
+mod dialer;
 mod discovery;
 mod filters;
 mod handlers;

@@ -15,11 +15,12 @@ use crate::{
     Config,
     app::{App, PerCatalog},
     audit,
+    conversion::WebhookConverter,
+    dialer::Dialer,
     filters::authn::TokenCache,
     listener::{self, shards::Shards},
     registry::{self, Registry},
     storage::{Codec, KeyError, Storage},
-    tunnels::Tunnels,
 };
 
 /// How long open requests may take to end at a shutdown.
@@ -66,8 +67,10 @@ impl Server {
         let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;
         let codec = Codec::open(&config.secrets_key, config.store.clone())?;
         let storage = Storage::new(config.store, codec, tokens);
-        let registry = Registry::new(storage, config.service_cidr, config.node_ports);
         let stop = CancellationToken::new();
+        let dialer = Arc::new(Dialer::new(config.members.as_ref(), stop.clone()));
+        storage.set_converter(Arc::new(WebhookConverter(dialer.clone())));
+        let registry = Registry::new(storage, dialer.clone(), config.service_cidr, config.node_ports);
         let tasks = TaskTracker::new();
         let dropped = CancellationToken::new();
         let _shards = dropped.clone().drop_guard();
@@ -80,7 +83,7 @@ impl Server {
         let app = Arc::new(App {
             registry: registry.clone(),
             tokens: TokenCache::default(),
-            tunnels: Tunnels::default(),
+            dialer: dialer.clone(),
             watches: Arc::default(),
             discovery: PerCatalog::default(),
             openapi: PerCatalog::default(),
@@ -123,7 +126,11 @@ impl Server {
                 }
                 background.load_definitions();
                 is_ready.send_replace(true);
-                tokio::join!(background.follow_policy(), background.follow_definitions());
+                tokio::join!(
+                    background.follow_policy(),
+                    background.follow_definitions(),
+                    dialer.reap()
+                );
             };
             ending.run_until_cancelled(work).await;
         });

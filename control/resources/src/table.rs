@@ -31,6 +31,7 @@ const CORE: (&str, &str) = ("", "v1");
 const APPS: (&str, &str) = ("apps", "v1");
 const BATCH: (&str, &str) = ("batch", "v1");
 const RBAC: (&str, &str) = ("rbac.authorization.k8s.io", "v1");
+const ADMISSION: (&str, &str) = ("admissionregistration.k8s.io", "v1");
 const AUTHENTICATION: (&str, &str) = ("authentication.k8s.io", "v1");
 const AUTHORIZATION: (&str, &str) = ("authorization.k8s.io", "v1");
 
@@ -265,6 +266,24 @@ fn rows() -> Vec<Resource> {
             .short(&["svc"])
             .all()
             .subs(const { &[core("proxy", "ServiceProxyOptions", PROXY), STATUS] }),
+        row(
+            ADMISSION,
+            "MutatingWebhookConfiguration",
+            "mutatingwebhookconfigurations",
+            kinds::webhook_configuration::WebhookConfiguration { mutating: true },
+        )
+        .update_needs_version()
+        .cluster()
+        .category("api-extensions"),
+        row(
+            ADMISSION,
+            "ValidatingWebhookConfiguration",
+            "validatingwebhookconfigurations",
+            kinds::webhook_configuration::WebhookConfiguration { mutating: false },
+        )
+        .update_needs_version()
+        .cluster()
+        .category("api-extensions"),
         row(
             ("apiextensions.k8s.io", "v1"),
             "CustomResourceDefinition",

@@ -15,6 +15,30 @@ pub(crate) enum Operation {
     /// An update or patch of this part.
     Update(Part),
     Delete,
+    /// A stream or a proxied request.
+    Connect,
+}
+
+impl Operation {
+    /// The name in rules and reviews.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Create => "CREATE",
+            Self::Update(_) => "UPDATE",
+            Self::Delete => "DELETE",
+            Self::Connect => "CONNECT",
+        }
+    }
+}
+
+/// The body of a subresource that has a kind of its own, such as Scale.
+#[derive(Clone, Copy)]
+pub(crate) struct Payload<'a> {
+    pub(crate) subresource: &'a str,
+    /// The name of the object that it is about.
+    pub(crate) name: &'a str,
+    /// Its group, version and kind.
+    pub(crate) kind: (&'a str, &'a str, &'a str),
 }
 
 /// Everything about a write but its new object.
@@ -26,16 +50,30 @@ pub(crate) struct Attributes<'a> {
     pub(crate) operation: Operation,
     /// The stored object; `None` on create.
     pub(crate) old: Option<&'a Value>,
+    /// Empty for cluster scope.
+    pub(crate) namespace: &'a str,
+    /// Set if the objects are the body of a subresource, and not of `resource`.
+    pub(crate) payload: Option<Payload<'a>>,
+    /// The options of a delete.
+    pub(crate) options: Option<&'a Value>,
 }
 
 impl<'a> Attributes<'a> {
-    pub(crate) fn create(storage: &'a Storage, ctx: &'a RequestContext, resource: &'a Resource) -> Self {
+    pub(crate) fn create(
+        storage: &'a Storage,
+        ctx: &'a RequestContext,
+        resource: &'a Resource,
+        namespace: &'a str,
+    ) -> Self {
         Self {
             storage,
             ctx,
             resource,
             operation: Operation::Create,
             old: None,
+            namespace,
+            payload: None,
+            options: None,
         }
     }
 
@@ -47,11 +85,9 @@ impl<'a> Attributes<'a> {
         old: &'a Value,
     ) -> Self {
         Self {
-            storage,
-            ctx,
-            resource,
             operation: Operation::Update(part),
             old: Some(old),
+            ..Self::create(storage, ctx, resource, meta::namespace(old))
         }
     }
 
@@ -60,14 +96,29 @@ impl<'a> Attributes<'a> {
         ctx: &'a RequestContext,
         resource: &'a Resource,
         old: &'a Value,
+        options: &'a Value,
     ) -> Self {
         Self {
-            storage,
-            ctx,
-            resource,
             operation: Operation::Delete,
-            old: Some(old),
+            options: Some(options),
+            ..Self::update(storage, ctx, resource, Part::Main, old)
         }
+    }
+
+    /// The name of the subresource; empty for the object itself.
+    pub(super) fn subresource(&self) -> &'a str {
+        match (self.payload, self.operation) {
+            (Some(payload), _) => payload.subresource,
+            (None, Operation::Update(part)) => part.name(),
+            (None, _) => "",
+        }
+    }
+
+    /// Whether webhooks and policies see this request. They never see their own configuration, so a broken one can be deleted.
+    pub(super) fn is_extensible(&self) -> bool {
+        let is_configuration =
+            self.resource.group == "admissionregistration.k8s.io" && self.resource.custom.is_none();
+        !self.ctx.is_nested && !is_configuration
     }
 
     /// Whether this creates an object of a core resource.

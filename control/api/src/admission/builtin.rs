@@ -18,6 +18,7 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<
         resource,
         operation,
         old,
+        ..
     } = *attributes;
     if operation == Operation::Create {
         // First, so that a create in a terminating namespace is told that and nothing else.
@@ -56,12 +57,14 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
         resource,
         operation,
         old,
+        ..
     } = *attributes;
     match operation {
         Operation::Create => node::check_create(ctx, resource, object)?,
         Operation::Update(part) => {
             node::check_update(ctx, resource, part, object, old.unwrap_or(&Value::Null))?
         }
+        Operation::Connect => return Ok(Vec::new()),
         Operation::Delete => {
             namespace::check_delete(resource, object)?;
             node::check_delete(ctx, resource, object)?;

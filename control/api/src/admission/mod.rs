@@ -1,41 +1,90 @@
-//! The admission chain: [`mutate`] completes an object, the strategy validates it, and [`validate`] judges the final result.
-//! `builtin.rs` lists the plugins.
+//! The admission chain: [`Chain::mutate`] completes an object, the strategy validates it, and [`Chain::validate`] judges the final
+//! result. In each phase the plugins of `builtin.rs` run first, and then the webhooks.
 
 mod account_token;
 mod attributes;
 mod builtin;
 mod escalation;
 mod limits;
+mod matching;
 pub(crate) mod namespace;
 mod node;
 mod node_volume;
 mod pod;
 pub(crate) mod quota;
+mod review;
 mod runtime_class;
 mod security;
 mod service_account;
 mod volumes;
+mod webhook;
+
+use std::sync::Arc;
 
 use serde_json::Value;
 use skiff_resources::Resource;
 
-pub(crate) use attributes::Attributes;
+pub(crate) use attributes::{Attributes, Operation, Payload};
+use webhook::{Passes, Webhooks};
 
-use crate::{request::RequestContext, status::Status};
+use crate::{dialer::Dialer, request::RequestContext, status::Status};
 
-/// Runs the mutating phase of a create or update.
-pub(crate) async fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
+/// The plugins that have state.
+pub(crate) struct Chain {
+    webhooks: Webhooks,
+}
+
+impl Chain {
+    pub(crate) fn new(dialer: Arc<Dialer>) -> Self {
+        Self {
+            webhooks: Webhooks::new(dialer),
+        }
+    }
+
+    /// Runs the mutating phase. If a webhook changes the object, the built-in plugins and the webhooks that ask for it run once more.
+    pub(crate) async fn mutate(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
+        mutate_built_in(attributes, object).await?;
+        let mut passes = Passes::default();
+        if attributes.is_extensible() && self.webhooks.mutate(attributes, object, &mut passes).await? {
+            mutate_built_in(attributes, object).await?;
+            self.webhooks.reinvoke(attributes, object, passes).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the validating phase over the object that would be stored. Returns the warnings of the built-in plugins.
+    pub(crate) async fn validate(
+        &self,
+        attributes: &Attributes<'_>,
+        object: &Value,
+    ) -> Result<Vec<String>, Status> {
+        let mut warnings = Vec::new();
+        if attributes.payload.is_none() {
+            let check = || builtin::validate(attributes, object);
+            warnings = attributes.storage.retry_if_stale(check).await?;
+        }
+        if attributes.is_extensible() {
+            self.webhooks.validate(attributes, object).await?;
+        }
+        Ok(warnings)
+    }
+
+    /// Runs both phases for the deletion of an object. Mutating webhooks are called too, but can only refuse.
+    pub(crate) async fn delete(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+        if attributes.is_extensible() {
+            self.webhooks.notify_mutating(attributes, object).await?;
+        }
+        self.validate(attributes, object).await.map(drop)
+    }
+}
+
+async fn mutate_built_in(attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
+    if attributes.payload.is_some() {
+        return Ok(());
+    }
     attributes
         .storage
         .retry_if_stale(|| builtin::mutate(attributes, object))
-        .await
-}
-
-/// Runs the validating phase over the object that would be stored or, for a delete, removed. Returns the warnings.
-pub(crate) async fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<String>, Status> {
-    attributes
-        .storage
-        .retry_if_stale(|| builtin::validate(attributes, object))
         .await
 }
 

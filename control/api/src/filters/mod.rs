@@ -19,7 +19,7 @@ use crate::{
     listener::timeouts::Hold,
     members::Certificate,
     request::{
-        Call, RequestInfo,
+        Call, RequestInfo, Warnings,
         body::{self, RequestBody},
         query::Query,
     },
@@ -58,8 +58,10 @@ pub(crate) async fn handle(
         peer,
         trail.as_ref(),
     );
+    let warnings = Warnings::collecting();
     let answered = async {
-        let (call, member) = admitted.await?;
+        let (mut call, member) = admitted.await?;
+        call.warnings = warnings.clone();
         // Anonymous users reach resources only through a role that an administrator has bound to them.
         if call.info.is_resource || !call.user.is_in("system:unauthenticated") {
             hold.engage();
@@ -73,6 +75,7 @@ pub(crate) async fn handle(
             response::failure(&status, &headers.collect())
         }
     };
+    response = response::warned(response, &warnings.take());
     let code = response.status().as_u16();
     if let Some(trail) = trail {
         if let Ok(id) = HeaderValue::from_str(trail.id()) {
@@ -154,6 +157,7 @@ async fn admit(
         user,
         certificate,
         request,
+        warnings: Warnings::default(),
     };
     Ok((call, member))
 }

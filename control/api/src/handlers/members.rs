@@ -46,7 +46,7 @@ pub(crate) async fn answer(
     let members = app.members.clone().ok_or_else(Status::no_such_path)?;
     if let Some(node) = call.info.path.strip_prefix(NODE_PATH) {
         require_upgrade(call.request.headers(), NODE_PROTOCOL)?;
-        let stream = app.tunnels.open(node).await?;
+        let stream = app.dialer.tunnels.open(node).await?;
         let upgraded = hyper::upgrade::on(&mut call.request);
         let stop = app.stop.clone();
         tokio::spawn(async move {

@@ -6,7 +6,7 @@ use skiff_resources::Part;
 use skiff_store::{Compare, Op, Txn};
 
 use super::{Preconditions, Registry, RequestContext, Target, identity::check_uid, managed::Tracking, meta};
-use crate::status::Status;
+use crate::{admission::Operation, status::Status};
 
 /// A scheduling decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +29,32 @@ impl Registry {
         self.resource("", "v1", "pods").ok_or_else(Status::no_such_path)
     }
 
+    /// Passes a Binding through webhooks and policies, which may choose another node.
+    async fn admit_binding(
+        &self,
+        ctx: &RequestContext,
+        binding: &Binding,
+        mut object: Value,
+    ) -> Result<(Binding, Value, RequestContext), Status> {
+        let target = Target {
+            resource: self.pods()?,
+            namespace: &binding.namespace,
+            name: &binding.name,
+        };
+        let ctx = self
+            .admit_payload(ctx, &target, (Operation::Create, "binding"), &mut object, None)
+            .await?;
+        let node = meta::text(&object, &["target", "name"]).to_owned();
+        Ok((
+            Binding {
+                node,
+                ..binding.clone()
+            },
+            object,
+            ctx,
+        ))
+    }
+
     /// Binds one pod. `annotations` and `labels` of the Binding object are copied to the pod.
     ///
     /// # Errors
@@ -40,6 +66,7 @@ impl Registry {
             namespace: &binding.namespace,
             name: &binding.name,
         };
+        let (binding, object, ctx) = &self.admit_binding(ctx, binding, object.clone()).await?;
         self.modify(
             ctx,
             &target,
@@ -61,13 +88,31 @@ impl Registry {
     }
 
     /// Binds many pods, as many as possible in one transaction. One result per binding, in order.
-    pub async fn bind_many(&self, bindings: &[Binding]) -> Vec<Result<(), Status>> {
+    pub async fn bind_many(&self, ctx: &RequestContext, bindings: &[Binding]) -> Vec<Result<(), Status>> {
         let mut results: Vec<Option<Result<(), Status>>> = vec![None; bindings.len()];
         let resource = match self.pods() {
             Ok(resource) => resource,
             Err(status) => return vec![Err(status); bindings.len()],
         };
-        let mut open: Vec<usize> = (0..bindings.len()).collect();
+        let admit = |binding: &Binding| {
+            let metadata = json!({"name": binding.name, "namespace": binding.namespace, "uid": binding.uid});
+            let (binding, object) = (
+                binding.clone(),
+                json!({"metadata": metadata, "target": {"kind": "Node", "name": binding.node}}),
+            );
+            async move { self.admit_binding(ctx, &binding, object).await }
+        };
+        let admitted: Vec<_> = bindings.iter().map(admit).collect();
+        let (mut bindings, mut open) = (bindings.to_vec(), Vec::new());
+        for (index, verdict) in futures::future::join_all(admitted).await.into_iter().enumerate() {
+            match verdict {
+                Ok((binding, ..)) => {
+                    bindings[index] = binding;
+                    open.push(index);
+                }
+                Err(status) => results[index] = Some(Err(status)),
+            }
+        }
         while !open.is_empty() {
             let batch: Vec<usize> = open.iter().copied().take(BATCH).collect();
             let mut txn = Txn::default();

@@ -53,8 +53,8 @@ impl Registry {
         let strategy = &resource.strategy;
         canonical::normalize(&mut object);
         strategy.default(&mut object);
-        let attributes = Attributes::create(self, ctx, resource);
-        admission::mutate(&attributes, &mut object).await?;
+        let attributes = Attributes::create(self, ctx, resource, namespace);
+        self.admission.mutate(&attributes, &mut object).await?;
         // The name is generated only now, as in Kubernetes: mutating admission sees the prefix alone.
         let prefix = meta::name(&object)
             .is_empty()
@@ -70,7 +70,7 @@ impl Registry {
                 return Err(Status::invalid(resource, meta::name(&object), &errors));
             }
             let mut warnings = strategy.warnings(&object);
-            warnings.extend(admission::validate(&attributes, &object).await?);
+            warnings.extend(self.admission.validate(&attributes, &object).await?);
             if tracking == Tracking::Needed {
                 track(ctx, resource, "", None, &mut object)?;
             }

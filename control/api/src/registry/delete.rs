@@ -15,7 +15,7 @@ use super::{
     meta,
 };
 use crate::{
-    admission::{self, Attributes},
+    admission::Attributes,
     request::query::ListOptions,
     selector::Selector,
     status::{Status, success},
@@ -55,6 +55,18 @@ impl DeleteOptions {
         let text = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove \
                     them or set propagationPolicy=Orphan to suppress this warning";
         (self.propagation.is_none() && resource.is("batch", "jobs")).then(|| text.to_owned())
+    }
+
+    /// The options as webhooks and policies see them.
+    fn to_value(&self) -> Value {
+        let mut value = json!({});
+        if let Some(seconds) = self.grace_seconds {
+            value["gracePeriodSeconds"] = json!(seconds);
+        }
+        if let Some(policy) = self.propagation {
+            value["propagationPolicy"] = json!(format!("{policy:?}"));
+        }
+        value
     }
 
     /// From the body of a request.
@@ -189,7 +201,12 @@ impl Registry {
         } else {
             old.clone()
         };
-        admission::validate(&Attributes::delete(self, ctx, resource, &shown), &shown).await?;
+        self.admission
+            .delete(
+                &Attributes::delete(self, ctx, resource, &shown, &options.to_value()),
+                &shown,
+            )
+            .await?;
         let mut new = (*old).clone();
         mark(resource, &mut new, options);
         let gone = is_to_be_removed(resource, &new);

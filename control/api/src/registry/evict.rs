@@ -234,7 +234,12 @@ mod tests {
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
         let codec = Codec::open(&dir.path().join("secrets.key"), store.clone()).unwrap();
         let storage = Storage::new(store, codec, Tokens::new(&[key], "https://issuer").unwrap());
-        let registry = Registry::new(storage, "10.96.0.0/24".parse().unwrap(), 30000..=32767);
+        let registry = Registry::new(
+            storage,
+            crate::dialer::Dialer::new(None, Default::default()).into(),
+            "10.96.0.0/24".parse().unwrap(),
+            30000..=32767,
+        );
         let target = Target {
             resource: registry.resource("", "v1", "pods").unwrap(),
             namespace: "default",

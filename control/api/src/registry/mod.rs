@@ -15,6 +15,7 @@ mod evict;
 mod identity;
 mod managed;
 mod patch;
+mod payload;
 mod scale;
 mod unreadable;
 mod update;
@@ -35,7 +36,7 @@ pub use identity::Preconditions;
 pub use patch::{Patch, PatchFormat};
 
 pub(crate) use crate::storage::{api_version_of, key, meta};
-use crate::{DualRange, admission::quota, storage::Storage};
+use crate::{DualRange, admission::{Chain, quota}, dialer::Dialer, storage::Storage};
 pub use crate::{
     request::RequestContext,
     storage::{Change, Follower, List, Object, Target},
@@ -45,6 +46,7 @@ pub use crate::{
 #[derive(Clone)]
 pub struct Registry {
     storage: Storage,
+    admission: Arc<Chain>,
     ranges: Arc<Ranges>,
     quota_locks: Arc<quota::Locks>,
 }
@@ -56,9 +58,15 @@ struct Ranges {
 }
 
 impl Registry {
-    pub(crate) fn new(storage: Storage, service_cidr: DualRange, node_ports: RangeInclusive<u16>) -> Self {
+    pub(crate) fn new(
+        storage: Storage,
+        dialer: Arc<Dialer>,
+        service_cidr: DualRange,
+        node_ports: RangeInclusive<u16>,
+    ) -> Self {
         Self {
             storage,
+            admission: Arc::new(Chain::new(dialer)),
             ranges: Arc::new(Ranges {
                 service_cidr,
                 node_ports,

@@ -331,7 +331,7 @@ impl Registry {
             };
             match result {
                 // Created or deleted by somebody else in between: what is to be done has changed.
-                Err(status) if status.reason == "AlreadyExists" => continue,
+                Err(status) if status.reason == "AlreadyExists" && exists() => continue,
                 Err(status)
                     if status.code == 404
                         && creates

@@ -4,13 +4,15 @@ use serde_json::{Value, json};
 use skiff_resources::{FieldError, Part, ScalePaths, selector::LabelSelector};
 
 use super::{
-    Patch, PatchFormat, Preconditions, Registry, RequestContext, Target, Written, managed::Tracking, meta,
-    patch::check_fields,
+    Patch, PatchFormat, Preconditions, Registry, RequestContext, Target, Written, commit::RETRIES,
+    managed::Tracking, meta, patch::check_fields,
 };
-use crate::{request::body, status::Status};
+use crate::{admission::Operation, request::body, status::Status};
 
 /// The sub-resource's name in managed fields.
 const SCALE: &str = "scale";
+/// A change of it, as admission sees it.
+const UPDATE: (Operation, &str) = (Operation::Update(Part::Other(SCALE)), SCALE);
 
 /// The Scale of an object.
 pub(crate) fn of(object: &Value, paths: &ScalePaths) -> Value {
@@ -138,7 +140,15 @@ impl Registry {
             "kind": target.resource.kind,
             "metadata": {"name": target.name, "namespace": target.namespace},
         });
-        if let Some(replicas) = applied.pointer("/spec/replicas").filter(|r| !r.is_null()) {
+        let old = self.get_scale(target).await?;
+        let mut merged = skiff_schema::merge_patch(&old, &applied);
+        let ctx = &self
+            .admit_payload(ctx, target, UPDATE, &mut merged, Some(&old))
+            .await?;
+        if let Some(replicas) = applied
+            .pointer("/spec/replicas")
+            .and(merged.pointer("/spec/replicas"))
+        {
             check(target, replicas.as_i64())?;
             set(&mut own, paths.spec_replicas, replicas.clone());
         }
@@ -148,11 +158,37 @@ impl Registry {
         Ok(of(&written.value, &paths))
     }
 
+    /// Changes the Scale and passes it through admission, again if the object changes meanwhile.
     async fn change_scale(
         &self,
         ctx: &RequestContext,
         target: &Target<'_>,
         change: impl Fn(&Value) -> Result<Value, Status>,
+    ) -> Result<Value, Status> {
+        for _ in 0..RETRIES {
+            let old = self.get_scale(target).await?;
+            let mut new = change(&old)?;
+            let seen = meta::text(&old, &["metadata", "resourceVersion"]);
+            if ![seen, "", "0"].contains(&meta::text(&new, &["metadata", "resourceVersion"])) {
+                break;
+            }
+            let ctx = self
+                .admit_payload(ctx, target, UPDATE, &mut new, Some(&old))
+                .await?;
+            meta::metadata(&mut new).insert("resourceVersion".into(), seen.into());
+            match self.write_scale(&ctx, target, &new).await {
+                Err(status) if status.reason == "Conflict" => {}
+                done => return done,
+            }
+        }
+        Err(Status::modified(target.resource, target.name))
+    }
+
+    async fn write_scale(
+        &self,
+        ctx: &RequestContext,
+        target: &Target<'_>,
+        scale: &Value,
     ) -> Result<Value, Status> {
         let paths = Self::scale_paths(target)?;
         let written: Written = self
@@ -163,16 +199,15 @@ impl Registry {
                 Tracking::Under(SCALE),
                 &Preconditions::default(),
                 |old| {
-                    let scale = change(&of(old, &paths))?;
                     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
                     check(target, Some(replicas))?;
                     let mut new = (**old).clone();
                     set(&mut new, paths.spec_replicas, json!(replicas));
-                    let version = meta::text(&scale, &["metadata", "resourceVersion"]);
+                    let version = meta::text(scale, &["metadata", "resourceVersion"]);
                     if !version.is_empty() {
                         new["metadata"]["resourceVersion"] = json!(version);
                     }
-                    let uid = meta::uid(&scale);
+                    let uid = meta::uid(scale);
                     if !uid.is_empty() {
                         new["metadata"]["uid"] = json!(uid);
                     }

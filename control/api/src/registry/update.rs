@@ -15,10 +15,7 @@ use super::{
     managed::{Tracking, is_same, track},
     meta,
 };
-use crate::{
-    admission::{self, Attributes},
-    status::Status,
-};
+use crate::{admission::Attributes, status::Status};
 
 /// The fixed parameters of one update, across its attempts.
 struct Update<'a> {
@@ -216,7 +213,7 @@ impl Registry {
         canonical::normalize(new);
         strategy.default(new);
         let attributes = Attributes::update(self, ctx, resource, part, old);
-        admission::mutate(&attributes, new).await?;
+        self.admission.mutate(&attributes, new).await?;
         strategy.prepare_update(part, new, old);
         canonical::normalize(new);
         let errors = strategy.validate_update(part, new, old);
@@ -224,7 +221,7 @@ impl Registry {
             return Err(Status::invalid(resource, target.name, &errors));
         }
         let mut warnings = strategy.warnings(new);
-        warnings.extend(admission::validate(&attributes, new).await?);
+        warnings.extend(self.admission.validate(&attributes, new).await?);
         match update.tracking {
             Tracking::Needed => track(ctx, resource, part.name(), Some(old), new)?,
             Tracking::Under(subresource) => track(ctx, resource, subresource, Some(old), new)?,

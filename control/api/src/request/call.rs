@@ -6,7 +6,7 @@ use http::Request;
 use skiff_auth::User;
 use skiff_resources::Resource;
 
-use super::{RequestInfo, body::RequestBody, query::Query};
+use super::{RequestContext, RequestInfo, Warnings, body::RequestBody, query::Query};
 use crate::members::Certificate;
 
 /// A request with everything that was found out about it.
@@ -19,4 +19,21 @@ pub(crate) struct Call {
     /// What the user's certificate is known by.
     pub(crate) certificate: Certificate,
     pub(crate) request: Request<RequestBody>,
+    pub(crate) warnings: Warnings,
+}
+
+impl Call {
+    /// The context of a write by this caller, without the options of the query.
+    pub(crate) fn context(&self) -> RequestContext {
+        RequestContext {
+            user: self.user.clone(),
+            key: self.certificate.key.clone(),
+            warnings: self.warnings.clone(),
+            field_manager: String::new(),
+            dry_run: false,
+            field_validation: Default::default(),
+            user_agent: String::new(),
+            is_nested: false,
+        }
+    }
 }

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use skiff_auth::User;
 
 use super::query::FieldValidation;
+
+const MAX_WARNINGS: usize = 100;
 
 /// Who writes, and how.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +24,38 @@ pub struct RequestContext {
     pub user_agent: String,
     /// What names the key of the user's certificate; empty without one.
     pub key: String,
+    /// This write follows from a request that webhooks and policies have already seen, such as an eviction.
+    pub is_nested: bool,
+    /// Warnings that go to the client whether the request succeeds or not.
+    pub warnings: Warnings,
+}
+
+/// Collects the warnings of one request. The default one discards them.
+#[derive(Clone, Debug, Default)]
+pub struct Warnings(Option<Arc<Mutex<Vec<String>>>>);
+
+impl Warnings {
+    pub(crate) fn collecting() -> Self {
+        Self(Some(Arc::default()))
+    }
+
+    /// Adds those that are new.
+    pub(crate) fn extend<'a>(&self, warnings: impl IntoIterator<Item = &'a str>) {
+        let Some(known) = &self.0 else { return };
+        let mut known = known.lock();
+        for warning in warnings {
+            if known.len() < MAX_WARNINGS && !known.iter().any(|known| known == warning) {
+                known.push(warning.to_owned());
+            }
+        }
+    }
+
+    pub(crate) fn take(&self) -> Vec<String> {
+        self.0
+            .as_ref()
+            .map(|known| std::mem::take(&mut *known.lock()))
+            .unwrap_or_default()
+    }
 }
 
 impl RequestContext {

@@ -8,7 +8,7 @@ pub(crate) mod protobuf;
 pub mod query;
 
 pub(crate) use call::Call;
-pub use context::RequestContext;
+pub use context::{RequestContext, Warnings};
 
 use http::Method;
 

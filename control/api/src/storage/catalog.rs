@@ -59,6 +59,12 @@ impl Catalog {
         )
     }
 
+    /// The served versions of a resource, itself included. `events` has versions in two groups.
+    pub fn versions_of<'a>(&'a self, resource: &'a Resource) -> impl Iterator<Item = &'a Arc<Resource>> {
+        let candidates = self.by_plural.get(&*resource.plural).into_iter().flatten();
+        candidates.filter(|candidate| candidate.storage_group == resource.storage_group)
+    }
+
     /// The resource with this group, version and plural. A built-in one hides a custom one.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
         let mut candidates = self.by_plural.get(plural)?.iter();

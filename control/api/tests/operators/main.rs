@@ -5,6 +5,8 @@ mod custom;
 mod in_process;
 #[path = "../support/mod.rs"]
 mod support;
+mod webhook_server;
+mod webhooks;
 
 use serde_json::{Value, json};
 use support::{Client, Cluster, eventually};

@@ -32,3 +32,4 @@ pub(crate) mod service;
 pub(crate) mod service_account;
 pub(crate) mod stateful_set;
 pub mod storage_class;
+pub(crate) mod webhook_configuration;

@@ -51,12 +51,11 @@ pub(super) fn context(call: &Call) -> Result<RequestContext, Status> {
         .get(header::USER_AGENT)
         .and_then(|v| v.to_str().ok());
     Ok(RequestContext {
-        user: call.user.clone(),
         field_manager: manager.to_owned(),
         dry_run: dry_run(&call.query, options)?,
         field_validation: FieldValidation::from_query(&call.query)?,
         user_agent: agent.unwrap_or_default().to_owned(),
-        key: call.certificate.key.clone(),
+        ..call.context()
     })
 }
 

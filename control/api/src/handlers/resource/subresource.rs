@@ -11,6 +11,7 @@ use super::{
     write::{patch, update},
 };
 use crate::{
+    admission::Operation,
     app::App,
     handlers::{review, stream},
     registry::{self, Binding, DeleteOptions, Target},
@@ -118,7 +119,7 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
     let mut ctx = context(&call)?;
     let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
     let (parts, bytes) = split(call, resource).await?;
-    let object = parse_as("policy/v1", "Eviction", &parts.headers, &bytes)?;
+    let mut object = parse_as("policy/v1", "Eviction", &parts.headers, &bytes)?;
     let given = registry::meta::name(&object);
     if !given.is_empty() && given != name {
         return Err(Status::bad_request(
@@ -135,21 +136,30 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
         namespace: &namespace,
         name: &name,
     };
+    let operation = (Operation::Create, "eviction");
+    let ctx = app
+        .registry
+        .admit_payload(&ctx, &target, operation, &mut object, None)
+        .await?;
     app.registry.evict(&ctx, &target, &options).await?;
     Ok(Answer::new(201, success(201, None).to_string(), parts.accepted)
         .into_response(&parts.headers, &parts.query))
 }
 
 async fn token(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
-    let user = call.user.clone();
+    let ctx = call.context();
     let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
     let (parts, bytes) = split(call, resource).await?;
-    let object = parse_as("authentication.k8s.io/v1", "TokenRequest", &parts.headers, &bytes)?;
+    let mut object = parse_as("authentication.k8s.io/v1", "TokenRequest", &parts.headers, &bytes)?;
     let target = Target {
         resource,
         namespace: &namespace,
         name: &name,
     };
-    let value = review::token::request(&app.registry, &user, &target, object)?;
+    let operation = (Operation::Create, "token");
+    app.registry
+        .admit_payload(&ctx, &target, operation, &mut object, None)
+        .await?;
+    let value = review::token::request(&app.registry, &ctx.user, &target, object)?;
     Ok(Answer::new(201, value.to_string(), parts.accepted).into_response(&parts.headers, &parts.query))
 }

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, he
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
-use crate::{app::App, request::body::RequestBody, response::Body, status::Status};
+use crate::{app::App, dialer::unreachable, request::body::RequestBody, response::Body, status::Status};
 
 /// How long a node may take to answer the head of a response.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -35,11 +35,6 @@ fn without_hops(headers: &HeaderMap) -> HeaderMap {
     out
 }
 
-/// 502 for a peer that can't be talked to.
-pub(super) fn unreachable(peer: &str, why: &dyn std::fmt::Display) -> Status {
-    Status::new(502, "InternalError", format!("error dialing {peer}: {why}"))
-}
-
 /// Sends a request to a node under another path and gives its response back.
 pub(super) async fn send(
     app: &Arc<App>,
@@ -47,7 +42,7 @@ pub(super) async fn send(
     request: Request<RequestBody>,
     path: &str,
 ) -> Result<Response<Body>, Status> {
-    let stream = super::open(app, node).await?;
+    let stream = app.dialer.node(node).await?;
     let peer = format!("node \"{node}\"");
     exchange(
         app,

@@ -1,7 +1,6 @@
 //! The way to the nodes: logs, exec, attach, port-forward and the proxies of nodes, pods and services, through the connection each agent
 //! keeps open (see [`crate::tunnels`]).
 
-mod dial;
 mod forward;
 mod packets;
 mod proxy;
@@ -10,7 +9,7 @@ mod tunnel;
 use std::sync::Arc;
 
 use http::{Method, Response};
-use serde_json::Value;
+use serde_json::{Value, json};
 use skiff_auth::{Attributes, Decision};
 use skiff_resources::{FieldError, Resource};
 
@@ -18,21 +17,9 @@ pub(crate) use forward::relay;
 pub(crate) use packets::{answer as carry_packets, packets_node};
 pub(crate) use tunnel::{accept_tunnel, tunnel_node};
 
-/// A stream to a node, whichever member it is connected to.
-///
-/// # Errors
-/// 503 when the node is connected to none.
-async fn open(app: &App, node: &str) -> Result<BoxStream, Status> {
-    match (app.tunnels.open(node).await, &app.members) {
-        (Ok(stream), _) => Ok(Box::new(stream)),
-        (Err(status), Some(members)) => members.open(node).await.ok_or(status),
-        (Err(status), None) => Err(status),
-    }
-}
-
 use crate::{
+    admission::Operation,
     app::App,
-    members::BoxStream,
     registry::{Target, meta},
     request::Call,
     request::query::{Query, percent_decode},
@@ -76,6 +63,9 @@ pub(crate) async fn answer(
     call: Call,
     resource: &Resource,
 ) -> Result<Response<Body>, Status> {
+    if call.info.subresource != "log" {
+        admit(app, &call, resource).await?;
+    }
     let info = &call.info;
     let method = call.request.method();
     if resource.plural == "nodes" {
@@ -133,6 +123,43 @@ pub(crate) async fn answer(
         )));
     }
     forward::send(app, &node, call.request, &path).await
+}
+
+/// Lets webhooks and policies refuse a connection.
+async fn admit(app: &App, call: &Call, resource: &Resource) -> Result<(), Status> {
+    let (info, query) = (&call.info, &call.query);
+    let mut options = json!({});
+    match info.subresource.as_str() {
+        "proxy" => options["path"] = json!(format!("/{}", info.rest)),
+        "portforward" => {
+            let ports = query.all("ports").flat_map(|ports| ports.split(','));
+            options["ports"] = ports.filter_map(|port| port.parse::<u16>().ok()).collect();
+        }
+        subresource => {
+            for stream in ["stdin", "stdout", "stderr", "tty"]
+                .into_iter()
+                .filter(|stream| query.flag(stream))
+            {
+                options[stream] = json!(true);
+            }
+            if let Some(container) = query.get("container") {
+                options["container"] = json!(container);
+            }
+            if subresource == "exec" {
+                options["command"] = query.all("command").collect();
+            }
+        }
+    }
+    let target = Target {
+        resource,
+        namespace: &info.namespace,
+        name: &info.name,
+    };
+    let (ctx, operation) = (call.context(), (Operation::Connect, info.subresource.as_str()));
+    app.registry
+        .admit_payload(&ctx, &target, operation, &mut options, None)
+        .await
+        .map(drop)
 }
 
 /// Refuses who may not do by a POST what is asked for.
@@ -314,8 +341,6 @@ impl Parameters {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn path_of(subresource: &str, pod: &Value, query: &str) -> Result<String, Status> {

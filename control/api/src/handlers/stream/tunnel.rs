@@ -42,13 +42,13 @@ pub(crate) fn accept_tunnel(app: &Arc<App>, mut call: Call) -> Result<Response<B
             }
         };
         let connection = yamux::Connection::new(io.compat(), yamux::Config::default(), yamux::Mode::Client);
-        let (id, requests) = app.tunnels.add(&node);
+        let (id, requests) = app.dialer.tunnels.add(&node);
         tracing::info!(node, "node connected");
         tokio::select! {
             () = drive(connection, requests, &app.stop) => {}
             () = app.revoked(&call.certificate) => tracing::info!(node, "the node's certificate is refused"),
         }
-        app.tunnels.remove(&node, id);
+        app.dialer.tunnels.remove(&node, id);
         tracing::info!(node, "node disconnected");
     });
     Ok(switching(PROTOCOL))

@@ -21,6 +21,7 @@ pub(crate) trait Converter: Send + Sync + 'static {
     /// Converts objects to `api_version` with the webhook of their definition. Returns as many, in the same order.
     async fn convert(
         &self,
+        storage: &Storage,
         definition: &Definition,
         objects: Vec<Value>,
         api_version: &str,
@@ -70,6 +71,20 @@ impl Storage {
         Ok(entry)
     }
 
+    /// An object that a strategy works on, as a client of `resource` sees it. That is any version of the object's resource.
+    pub(crate) async fn in_version(&self, resource: &Resource, mut object: Value) -> Result<Value, Status> {
+        let api_version = api_version_of(resource);
+        let Some(custom) = resource
+            .custom
+            .as_ref()
+            .filter(|_| object["apiVersion"] != *api_version)
+        else {
+            resource.strategy.from_storage(&mut object);
+            return Ok(object);
+        };
+        self.convert_one(&custom.definition, object, &api_version).await
+    }
+
     /// An object in the version in which it is to be stored.
     pub(crate) async fn in_storage_version<'a>(
         &self,
@@ -84,11 +99,20 @@ impl Storage {
         else {
             return Ok(Cow::Borrowed(object));
         };
-        let converted = self.convert(definition, vec![object.clone()], &definition.storage_api_version);
-        let object = Box::pin(converted).await?.pop();
-        object
-            .map(Cow::Owned)
-            .ok_or_else(|| Status::internal("the conversion returned no object"))
+        let converted = self.convert_one(definition, object.clone(), &definition.storage_api_version);
+        converted.await.map(Cow::Owned)
+    }
+
+    async fn convert_one(
+        &self,
+        definition: &Definition,
+        object: Value,
+        api_version: &str,
+    ) -> Result<Value, Status> {
+        let converted = Box::pin(self.convert(definition, vec![object], api_version))
+            .await?
+            .pop();
+        converted.ok_or_else(|| Status::internal("the conversion returned no object"))
     }
 
     async fn convert(
@@ -103,7 +127,7 @@ impl Storage {
                 .converter
                 .get()
                 .ok_or_else(|| Status::unavailable("the server is starting"))?;
-            objects = converter.convert(definition, objects, api_version).await?;
+            objects = converter.convert(self, definition, objects, api_version).await?;
         }
         for object in &mut objects {
             object["apiVersion"] = api_version.into();

@@ -12,7 +12,8 @@ use tokio_tungstenite::{
     tungstenite::{Message, client::IntoClientRequest},
 };
 
-use crate::{app::App, members::BoxStream, status::Status};
+use super::Dialer;
+use crate::{members::BoxStream, status::Status};
 
 /// Binary messages, whose first byte is the channel.
 const PROTOCOL: &str = "v4.channel.k8s.io";
@@ -21,20 +22,28 @@ const DATA: u8 = 0;
 const CHUNK: usize = 32 << 10;
 
 /// Why the node could not connect, once it has said so: the stream then just ends.
-pub(super) type Refusal = Arc<Mutex<Option<String>>>;
+#[derive(Clone, Default)]
+pub(crate) struct Refusal(Arc<Mutex<Option<String>>>);
+
+impl Refusal {
+    /// The node's reason if it has given one, which explains more than `error`.
+    pub(crate) fn or(&self, error: Status) -> Status {
+        self.0.lock().take().map_or(error, Status::unavailable)
+    }
+}
 
 /// Connects. That the pod takes the connection is only known from the stream: it ends, and the refusal has the reason.
 ///
 /// # Errors
 /// 503 when the node is not connected, 502 when it does not take the port-forward.
 pub(super) async fn dial(
-    app: &App,
+    dialer: &Dialer,
     node: &str,
     (namespace, pod): (&str, &str),
     port: u16,
 ) -> Result<(DuplexStream, Refusal), Status> {
-    let failed = |why: &dyn std::fmt::Display| super::forward::unreachable(&format!("node \"{node}\""), why);
-    let stream = super::open(app, node).await?;
+    let failed = |why: &dyn std::fmt::Display| super::unreachable(&format!("node \"{node}\""), why);
+    let stream = dialer.node(node).await?;
     let url = format!("ws://node/portForward/{namespace}/{pod}?ports={port}");
     let mut request = url.into_client_request().map_err(|e| failed(&e))?;
     request
@@ -44,7 +53,7 @@ pub(super) async fn dial(
     let (near, far) = tokio::io::duplex(CHUNK);
     let refusal = Refusal::default();
     tokio::spawn({
-        let (stop, refusal) = (app.stop.clone(), refusal.clone());
+        let (stop, refusal) = (dialer.stop.clone(), refusal.clone());
         async move { stop.run_until_cancelled(pump(socket, far, refusal)).await }
     });
     Ok((near, refusal))
@@ -80,7 +89,7 @@ async fn pump(socket: WebSocketStream<BoxStream>, far: DuplexStream, refusal: Re
                 continue;
             }
             if *channel != DATA {
-                *refusal.lock() = Some(String::from_utf8_lossy(bytes).into_owned());
+                *refusal.0.lock() = Some(String::from_utf8_lossy(bytes).into_owned());
                 return;
             }
             if write.write_all(bytes).await.is_err() {

@@ -1,0 +1,153 @@
+//! A request as webhooks and policies see it: the `AdmissionRequest`, in the version that their rule has matched.
+
+use serde_json::{Value, json};
+use skiff_resources::Resource;
+
+use super::attributes::{Attributes, Operation};
+use crate::{status::Status, storage::meta};
+
+/// Metadata that the server owns. A mutation of it is undone.
+const SERVER_METADATA: [&str; 5] = [
+    "uid",
+    "resourceVersion",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+];
+
+/// Builds the `AdmissionRequest`. `object` is the new object, or the stored one for a delete.
+pub(super) async fn request(
+    attributes: &Attributes<'_>,
+    matched: &Resource,
+    object: &Value,
+) -> Result<Value, Status> {
+    let Attributes {
+        storage,
+        ctx,
+        resource,
+        operation,
+        ..
+    } = *attributes;
+    let kind = |resource: &Resource| {
+        let (group, version, kind) = attributes.payload.map_or(
+            (&*resource.group, &*resource.version, &*resource.kind),
+            |payload| payload.kind,
+        );
+        json!({"group": group, "version": version, "kind": kind})
+    };
+    let plural = |resource: &Resource| json!({"group": resource.group, "version": resource.version, "resource": resource.plural});
+    let mut objects = [
+        Some(object).filter(|_| operation != Operation::Delete),
+        attributes.old,
+    ]
+    .map(|object| object.cloned());
+    if attributes.payload.is_none() {
+        for object in objects.iter_mut().flatten() {
+            *object = storage.in_version(matched, object.take()).await?;
+        }
+    }
+    let [new, old] = objects;
+    let mut request = json!({
+        "uid": meta::new_uid(),
+        "kind": kind(matched),
+        "resource": plural(matched),
+        "requestKind": kind(resource),
+        "requestResource": plural(resource),
+        "operation": operation.name(),
+        "userInfo": *ctx.user,
+        "dryRun": ctx.dry_run,
+        "options": options(attributes),
+    });
+    request["object"] = new.unwrap_or_default();
+    request["oldObject"] = old.unwrap_or_default();
+    let name = attributes
+        .payload
+        .map_or_else(|| meta::name(object), |payload| payload.name);
+    let namespace = if resource.is("", "namespaces") {
+        name
+    } else {
+        attributes.namespace
+    };
+    let subresource = attributes.subresource();
+    for (field, text) in [
+        ("name", name),
+        ("namespace", namespace),
+        ("subResource", subresource),
+        ("requestSubResource", subresource),
+    ] {
+        if !text.is_empty() {
+            request[field] = text.into();
+        }
+    }
+    Ok(request)
+}
+
+fn options(attributes: &Attributes<'_>) -> Value {
+    let kind = match attributes.operation {
+        Operation::Create => "CreateOptions",
+        Operation::Update(_) => "UpdateOptions",
+        Operation::Delete => "DeleteOptions",
+        Operation::Connect => return Value::Null,
+    };
+    let mut options = attributes.options.cloned().unwrap_or_else(|| json!({}));
+    options["apiVersion"] = json!("meta.k8s.io/v1");
+    options["kind"] = json!(kind);
+    if attributes.ctx.dry_run {
+        options["dryRun"] = json!(["All"]);
+    }
+    if !attributes.ctx.field_manager.is_empty() && attributes.operation != Operation::Delete {
+        options["fieldManager"] = json!(attributes.ctx.field_manager);
+    }
+    options
+}
+
+/// Turns the mutated `object` of an `AdmissionRequest` into the next state of `before`: pruned, in the shape of the request, and
+/// defaulted. The error says why the mutation is not acceptable.
+pub(super) async fn accept_mutation(
+    attributes: &Attributes<'_>,
+    matched: &Resource,
+    before: &Value,
+    mut mutated: Value,
+) -> Result<Value, String> {
+    let layout = match attributes.payload {
+        Some(_) => skiff_schema::lookup(meta::text(before, &["apiVersion"]), meta::text(before, &["kind"]))
+            .map(Into::into),
+        None => matched.schema.layout(),
+    };
+    if let Some(layout) = layout {
+        layout.prune(&mut mutated).map_err(|error| error.to_string())?;
+    }
+    if !mutated.is_object() || mutated["kind"] != before["kind"] {
+        return Err("the kind of the object cannot be changed".to_owned());
+    }
+    if attributes.payload.is_some() {
+        return Ok(mutated);
+    }
+    let is_renamed = attributes.operation != Operation::Create && meta::name(&mutated) != meta::name(before);
+    if is_renamed
+        || meta::namespace(&mutated) != meta::namespace(before)
+        || mutated["apiVersion"] != *crate::storage::api_version_of(matched)
+    {
+        return Err("the apiVersion, namespace and name of the object cannot be changed".to_owned());
+    }
+    let metadata = meta::metadata(&mut mutated);
+    for field in SERVER_METADATA {
+        match before["metadata"].get(field) {
+            Some(value) => metadata.insert(field.to_owned(), value.clone()),
+            None => metadata.remove(field),
+        };
+    }
+    matched.strategy.to_storage(&mut mutated);
+    let resource = attributes.resource;
+    if resource.custom.is_some() {
+        mutated = attributes
+            .storage
+            .in_version(resource, mutated)
+            .await
+            .map_err(|status| status.message)?;
+    } else if let Some(ty) = skiff_schema::lookup(meta::text(&mutated, &["apiVersion"]), &resource.kind) {
+        skiff_schema::canonicalize(&mut mutated, ty);
+    }
+    resource.strategy.default(&mut mutated);
+    Ok(mutated)
+}

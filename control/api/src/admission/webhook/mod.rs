@@ -1,0 +1,177 @@
+//! Admission webhooks: mutating ones in turn, validating ones side by side.
+
+mod call;
+
+use std::{sync::Arc, time::Duration};
+
+use serde_json::Value;
+use skiff_resources::value::{int, list, text};
+
+use super::{attributes::Attributes, matching::Matcher, review};
+use crate::{
+    dialer::{Dialer, Remote},
+    status::Status,
+    storage::Derived,
+};
+use call::Failure;
+
+const GROUP: &str = "admissionregistration.k8s.io";
+
+/// One item of a configuration's `webhooks`.
+pub(super) struct Webhook {
+    name: String,
+    remote: Remote,
+    matcher: Matcher,
+    timeout: Duration,
+    /// `failurePolicy: Ignore`.
+    fails_open: bool,
+    /// `reinvocationPolicy: IfNeeded`.
+    reinvoke: bool,
+    /// The `apiVersion` of the AdmissionReview.
+    review_version: String,
+}
+
+impl Webhook {
+    fn all(configurations: &[Arc<Value>]) -> Vec<Self> {
+        let webhooks = configurations
+            .iter()
+            .flat_map(|configuration| list(configuration, "webhooks"));
+        webhooks.map(Self::new).collect()
+    }
+
+    fn new(config: &Value) -> Self {
+        let mut versions = list(config, "admissionReviewVersions")
+            .iter()
+            .filter_map(Value::as_str);
+        let version = versions.find(|version| matches!(*version, "v1" | "v1beta1"));
+        Self {
+            name: text(config, "name").to_owned(),
+            remote: Remote::of(&config["clientConfig"]),
+            matcher: Matcher::new(config, "rules"),
+            timeout: Duration::from_secs(int(config, "timeoutSeconds").unwrap_or(10).unsigned_abs()),
+            fails_open: config["failurePolicy"] == "Ignore",
+            reinvoke: config["reinvocationPolicy"] == "IfNeeded",
+            review_version: format!("admission.k8s.io/{}", version.unwrap_or("v1")),
+        }
+    }
+
+    /// Calls the webhook if it matches. Returns the mutated object if it is `mutating` and has changed anything.
+    async fn admit(
+        &self,
+        dialer: &Dialer,
+        attributes: &Attributes<'_>,
+        object: &Value,
+        mutating: bool,
+    ) -> Result<Option<Value>, Status> {
+        let Some(matched) = self.matcher.matched(attributes, object)? else {
+            return Ok(None);
+        };
+        let request = review::request(attributes, &matched, object).await?;
+        match call::call(self, dialer, attributes, request, mutating).await {
+            Ok(None) => Ok(None),
+            Ok(Some(patched)) => match review::accept_mutation(attributes, &matched, object, patched).await {
+                Ok(mutated) => Ok(Some(mutated).filter(|mutated| mutated != object)),
+                Err(why) => Err(call::bad_patch(self, &why)),
+            },
+            Err(Failure::Refused(status)) => Err(status),
+            Err(Failure::Unanswered(why)) if self.fails_open => {
+                tracing::warn!(webhook = self.name, why, "webhook failed and is ignored");
+                Ok(None)
+            }
+            Err(Failure::Unanswered(why)) => Err(Status::internal(format!(
+                "failed calling webhook {:?}: {why}",
+                self.name
+            ))),
+        }
+    }
+}
+
+/// The configured webhooks.
+pub(super) struct Webhooks {
+    mutating: Derived<Vec<Webhook>>,
+    validating: Derived<Vec<Webhook>>,
+    dialer: Arc<Dialer>,
+}
+
+/// The state of the mutating webhooks across the two passes of one request.
+#[derive(Default)]
+pub(super) struct Passes {
+    /// The webhooks of the first pass; the second one must not see newer ones.
+    webhooks: Option<Arc<Vec<Webhook>>>,
+    /// For each webhook that asks for reinvocation, the object as it has left it.
+    left: Vec<(usize, Value)>,
+}
+
+impl Webhooks {
+    pub(super) fn new(dialer: Arc<Dialer>) -> Self {
+        Self {
+            mutating: Derived::new(GROUP, "mutatingwebhookconfigurations", Webhook::all),
+            validating: Derived::new(GROUP, "validatingwebhookconfigurations", Webhook::all),
+            dialer,
+        }
+    }
+
+    /// Runs the first pass of mutating webhooks. Returns whether they have changed the object.
+    pub(super) async fn mutate(
+        &self,
+        attributes: &Attributes<'_>,
+        object: &mut Value,
+        passes: &mut Passes,
+    ) -> Result<bool, Status> {
+        let webhooks = passes.webhooks.insert(self.mutating.get(attributes.storage)?);
+        let mut changed = false;
+        for (index, webhook) in webhooks.iter().enumerate() {
+            let is_reinvoked = webhook.reinvoke && webhook.matcher.matched(attributes, object)?.is_some();
+            if let Some(mutated) = Box::pin(webhook.admit(&self.dialer, attributes, object, true)).await? {
+                (*object, changed) = (mutated, true);
+            }
+            if is_reinvoked {
+                passes.left.push((index, object.clone()));
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Calls once more the webhooks that ask for it, if the object has changed since their first call.
+    pub(super) async fn reinvoke(
+        &self,
+        attributes: &Attributes<'_>,
+        object: &mut Value,
+        passes: Passes,
+    ) -> Result<(), Status> {
+        let webhooks = passes.webhooks.unwrap_or_default();
+        for (index, left) in passes.left {
+            if left != *object
+                && let Some(mutated) =
+                    Box::pin(webhooks[index].admit(&self.dialer, attributes, object, true)).await?
+            {
+                *object = mutated;
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls the mutating webhooks for a delete, which has no object to mutate.
+    pub(super) async fn notify_mutating(
+        &self,
+        attributes: &Attributes<'_>,
+        object: &Value,
+    ) -> Result<(), Status> {
+        let webhooks = self.mutating.get(attributes.storage)?;
+        for webhook in webhooks.iter() {
+            Box::pin(webhook.admit(&self.dialer, attributes, object, true)).await?;
+        }
+        Ok(())
+    }
+
+    /// Calls the validating webhooks, and returns the first refusal in the order of their configurations.
+    pub(super) async fn validate(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+        let webhooks = self.validating.get(attributes.storage)?;
+        let calls: Vec<_> = webhooks
+            .iter()
+            .map(|webhook| webhook.admit(&self.dialer, attributes, object, false))
+            .collect();
+        let verdicts = futures::future::join_all(calls).await;
+        verdicts.into_iter().try_for_each(|verdict| verdict.map(drop))
+    }
+}

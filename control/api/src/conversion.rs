@@ -1,0 +1,110 @@
+//! Calls the conversion webhook of a CustomResourceDefinition.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use serde_json::{Value, json};
+use skiff_resources::{
+    custom::Definition,
+    validate::{Errors, Path, meta::labels_and_annotations},
+    value::{carry, list, text},
+};
+
+use crate::{
+    dialer::{Dialer, Remote},
+    status::Status,
+    storage::{Converter, Storage, meta},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Converts by ConversionReview.
+pub(crate) struct WebhookConverter(pub(crate) Arc<Dialer>);
+
+#[async_trait]
+impl Converter for WebhookConverter {
+    async fn convert(
+        &self,
+        storage: &Storage,
+        definition: &Definition,
+        objects: Vec<Value>,
+        api_version: &str,
+    ) -> Result<Vec<Value>, Status> {
+        let webhook = definition.webhook.as_ref().unwrap_or(&Value::Null);
+        let mut versions = list(webhook, "conversionReviewVersions")
+            .iter()
+            .filter_map(Value::as_str);
+        let version = versions
+            .find(|version| matches!(*version, "v1" | "v1beta1"))
+            .unwrap_or("v1");
+        let mut review = json!({
+            "apiVersion": format!("apiextensions.k8s.io/{version}"),
+            "kind": "ConversionReview",
+            "request": {"uid": meta::new_uid(), "desiredAPIVersion": api_version},
+        });
+        review["request"]["objects"] = objects.into();
+        let answer = self
+            .0
+            .post_json(storage, &Remote::of(&webhook["clientConfig"]), &review, TIMEOUT)
+            .await;
+        answer
+            .and_then(|answer| converted(&review["request"], answer))
+            .map_err(|why| {
+                let first = &review["request"]["objects"][0];
+                let (from, kind) = (text(first, "apiVersion"), text(first, "kind"));
+                Status::new(
+                    500,
+                    "InternalError",
+                    format!("conversion webhook for {from}, Kind={kind} failed: {why}"),
+                )
+            })
+    }
+}
+
+/// The objects of a response. Of their metadata the webhook may change only labels and annotations.
+fn converted(request: &Value, mut answer: Value) -> Result<Vec<Value>, String> {
+    let response = &answer["response"];
+    if response["uid"] != request["uid"] {
+        return Err(format!(
+            "expected response.uid={}, got {}",
+            request["uid"], response["uid"]
+        ));
+    }
+    if response["result"]["status"] != "Success" {
+        return Err(format!(
+            "response.result.status is not Success: {}",
+            text(response, "result.message")
+        ));
+    }
+    let (originals, count) = (list(request, "objects"), list(response, "convertedObjects").len());
+    let mut objects = match answer["response"]["convertedObjects"].take() {
+        Value::Array(objects) if count == originals.len() => objects,
+        _ => return Err(format!("returned {count} objects, expected {}", originals.len())),
+    };
+    for (index, (object, original)) in objects.iter_mut().zip(originals).enumerate() {
+        let fixed = ["kind", "metadata.name", "metadata.namespace", "metadata.uid"]
+            .map(|field| (field, text(original, field)));
+        for (field, expected) in fixed
+            .into_iter()
+            .chain([("apiVersion", text(request, "desiredAPIVersion"))])
+        {
+            if text(object, field) != expected {
+                return Err(format!(
+                    "returned invalid object at index {index}: {field} must be {expected:?}"
+                ));
+            }
+        }
+        let mut errors = Errors::new();
+        labels_and_annotations(&mut errors, &Path::root("metadata"), object.get("metadata"));
+        if let Some(error) = errors.into_vec().first() {
+            return Err(format!(
+                "returned invalid object at index {index}: {}: {}",
+                error.field, error.message
+            ));
+        }
+        let returned = std::mem::replace(&mut object["metadata"], original["metadata"].clone());
+        carry("labels", &returned, &mut object["metadata"]);
+        carry("annotations", &returned, &mut object["metadata"]);
+    }
+    Ok(objects)
+}

@@ -1,0 +1,239 @@
+//! Connections from the API server to Services and URLs, for webhooks, conversion, aggregated APIs and the proxy subresources.
+//!
+//! A rootless server has no route to pods. `resolve` picks a ready pod of a Service, and `port_forward` reaches it through the tunnel
+//! of its node. `tls` runs over that stream, and `pool` keeps connections for the next request.
+
+mod pool;
+mod port_forward;
+pub(crate) mod resolve;
+mod tls;
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use http::{HeaderValue, Request, Response, Uri, header};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
+
+use pool::Pool;
+pub(crate) use port_forward::Refusal;
+pub(crate) use resolve::Backend;
+pub(crate) use tls::Trust;
+
+use crate::{
+    Members,
+    members::BoxStream,
+    response::Body,
+    status::Status,
+    storage::{Storage, meta},
+    tunnels::Tunnels,
+};
+
+/// The largest response that [`Dialer::post_json`] reads. A conversion answers with a whole page of objects.
+const MAX_RESPONSE: usize = 256 << 20;
+
+/// A TLS server that the API server calls: a `clientConfig`, or the target of an APIService.
+#[derive(Clone, Debug)]
+pub(crate) struct Remote {
+    /// Namespace and name, if it is a Service.
+    pub(crate) service: Option<(String, String)>,
+    /// The name that its certificate must have.
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// The path of a webhook.
+    pub(crate) path: String,
+    pub(crate) trust: Trust,
+}
+
+impl Remote {
+    /// Reads an object with `url` or `service`, and `caBundle`.
+    pub(crate) fn of(config: &Value) -> Self {
+        let trust = Trust::of(meta::text(config, &["caBundle"]));
+        if let Some(service) = config.get("service") {
+            let [namespace, name, path] =
+                ["namespace", "name", "path"].map(|field| meta::text(service, &[field]));
+            return Self {
+                service: Some((namespace.to_owned(), name.to_owned())),
+                host: format!("{name}.{namespace}.svc"),
+                port: service["port"]
+                    .as_u64()
+                    .and_then(|port| port.try_into().ok())
+                    .unwrap_or(443),
+                path: if path.is_empty() { "/" } else { path }.to_owned(),
+                trust,
+            };
+        }
+        let url: Uri = meta::text(config, &["url"]).parse().unwrap_or_default();
+        Self {
+            service: None,
+            host: url.host().unwrap_or_default().to_owned(),
+            port: url.port_u16().unwrap_or(443),
+            path: url.path().to_owned(),
+            trust,
+        }
+    }
+
+    fn authority(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+}
+
+/// Dials nodes, pods and hosts.
+pub(crate) struct Dialer {
+    pub(crate) tunnels: Tunnels,
+    /// Weak, because the members hold the registry, which holds this.
+    members: Option<Weak<dyn Members>>,
+    pool: Pool,
+    stop: CancellationToken,
+}
+
+impl Dialer {
+    pub(crate) fn new(members: Option<&Arc<dyn Members>>, stop: CancellationToken) -> Self {
+        Self {
+            tunnels: Tunnels::default(),
+            members: members.map(Arc::downgrade),
+            pool: Pool::default(),
+            stop,
+        }
+    }
+
+    /// Closes idle connections, until the future is dropped.
+    pub(crate) async fn reap(&self) {
+        self.pool.reap().await;
+    }
+
+    /// Opens a stream to a node, whichever member it is connected to.
+    ///
+    /// # Errors
+    /// 503 when the node is connected to none.
+    pub(crate) async fn node(&self, node: &str) -> Result<BoxStream, Status> {
+        match (
+            self.tunnels.open(node).await,
+            self.members.as_ref().and_then(Weak::upgrade),
+        ) {
+            (Ok(stream), _) => Ok(Box::new(stream)),
+            (Err(status), Some(members)) => members.open(node).await.ok_or(status),
+            (Err(status), None) => Err(status),
+        }
+    }
+
+    /// Opens a stream to a backend, with TLS if `tls` has the expected name and whom to trust. A pod that refuses the connection
+    /// may show only later: the stream ends, and the [`Refusal`] has the reason.
+    pub(crate) async fn connect(
+        &self,
+        backend: &Backend,
+        tls: Option<(&str, &Trust)>,
+    ) -> Result<(BoxStream, Refusal), Status> {
+        let (stream, refusal): (BoxStream, _) = match backend {
+            Backend::Pod {
+                namespace,
+                name,
+                node,
+                port,
+            } => {
+                let (stream, refusal) = port_forward::dial(self, node, (namespace, name), *port).await?;
+                (Box::new(stream), refusal)
+            }
+            Backend::Host { host, port } => {
+                let stream = TcpStream::connect((host.trim_matches(['[', ']']), *port)).await;
+                let stream = stream.map_err(|error| unreachable(&backend.to_string(), &error))?;
+                let _ = stream.set_nodelay(true);
+                (Box::new(stream), Refusal::default())
+            }
+        };
+        let Some((name, trust)) = tls else {
+            return Ok((stream, refusal));
+        };
+        match trust.handshake(name, stream).await {
+            Ok(stream) => Ok((Box::new(stream), refusal)),
+            Err(error) => Err(refusal.or(unreachable(
+                &backend.to_string(),
+                &format_args!("TLS handshake: {error}"),
+            ))),
+        }
+    }
+
+    /// Sends a request, whose URI is only a path and query, over a pooled connection.
+    pub(crate) async fn send(
+        &self,
+        storage: &Storage,
+        remote: &Remote,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, Status> {
+        let backend = resolve::remote(storage, remote)?;
+        let failed = |error: &dyn std::fmt::Display| unreachable(&backend.to_string(), error);
+        let host = HeaderValue::from_str(&remote.authority()).map_err(|error| failed(&error))?;
+        request.headers_mut().insert(header::HOST, host);
+        let key = (backend.clone(), remote.host.clone(), remote.trust.clone());
+        while let Some(mut sender) = self.pool.take(&key) {
+            match sender.try_send_request(request).await {
+                Ok(response) => {
+                    self.pool.keep(key, sender);
+                    return Ok(response);
+                }
+                // The request comes back if the connection had closed before any of it was sent.
+                Err(mut error) => {
+                    request = error.take_message().ok_or_else(|| failed(&error.into_error()))?
+                }
+            }
+        }
+        let (stream, refusal) = self
+            .connect(&backend, Some((&remote.host, &remote.trust)))
+            .await?;
+        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+        let (mut sender, connection) = handshake.map_err(|error| failed(&error))?;
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(connection));
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(|error| refusal.or(failed(&error)))?;
+        self.pool.keep(key, sender);
+        Ok(response)
+    }
+
+    /// Posts a review to a webhook and parses its answer. The error is a sentence that names the URL.
+    pub(crate) async fn post_json(
+        &self,
+        storage: &Storage,
+        remote: &Remote,
+        body: &Value,
+        timeout: Duration,
+    ) -> Result<Value, String> {
+        let path = format!("{}?timeout={}s", remote.path, timeout.as_secs());
+        let exchange = async {
+            let request = Request::post(&path)
+                .header(header::CONTENT_TYPE, "application/json")
+                .header(header::ACCEPT, "application/json")
+                .body(Body::full(body.to_string()));
+            let request = request.map_err(|error| error.to_string())?;
+            let response = self
+                .send(storage, remote, request)
+                .await
+                .map_err(|status| status.message)?;
+            let (head, body) = response.into_parts();
+            let body = Limited::new(body, MAX_RESPONSE).collect().await;
+            let body = body
+                .map_err(|error| format!("read the response: {error}"))?
+                .to_bytes();
+            if !head.status.is_success() {
+                let text = String::from_utf8_lossy(&body[..body.len().min(512)]);
+                return Err(format!("the server answered {}: {}", head.status, text.trim()));
+            }
+            skiff_schema::parse_json(&body).map_err(|error| format!("the response is not JSON: {error}"))
+        };
+        let answer = tokio::time::timeout(timeout, exchange).await;
+        let answer = answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
+        answer.map_err(|why| format!("Post \"https://{}{path}\": {why}", remote.authority()))
+    }
+}
+
+/// 502 for a peer that cannot be reached.
+pub(crate) fn unreachable(peer: &str, why: &dyn std::fmt::Display) -> Status {
+    Status::new(502, "InternalError", format!("error dialing {peer}: {why}"))
+}

@@ -1,0 +1,55 @@
+//! A value computed from all objects of a small resource, such as the webhook configurations.
+
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use serde_json::Value;
+use skiff_store::{Range, Revision};
+
+use super::Storage;
+use crate::status::Status;
+
+/// Caches the value, and computes it again when any object has changed. It is as current as this member's store.
+pub(crate) struct Derived<T> {
+    group: &'static str,
+    plural: &'static str,
+    compute: fn(&[Arc<Value>]) -> T,
+    /// With the revisions of the objects.
+    cached: RwLock<Option<(Vec<Revision>, Arc<T>)>>,
+}
+
+impl<T> Derived<T> {
+    /// `compute` gets the readable objects of a built-in resource, sorted by name.
+    pub(crate) fn new(group: &'static str, plural: &'static str, compute: fn(&[Arc<Value>]) -> T) -> Self {
+        Self {
+            group,
+            plural,
+            compute,
+            cached: RwLock::default(),
+        }
+    }
+
+    pub(crate) fn get(&self, storage: &Storage) -> Result<Arc<T>, Status> {
+        let prefix = skiff_store::key::prefix(self.group, self.plural, None);
+        let entries = storage
+            .store()
+            .range(&Range {
+                prefix,
+                ..Range::default()
+            })?
+            .entries;
+        let revisions = || entries.iter().map(|entry| entry.mod_revision);
+        if let Some((known, value)) = &*self.cached.read()
+            && known.iter().copied().eq(revisions())
+        {
+            return Ok(value.clone());
+        }
+        let objects: Vec<_> = entries
+            .iter()
+            .filter_map(|entry| storage.parse(entry).ok())
+            .collect();
+        let value = Arc::new((self.compute)(&objects));
+        *self.cached.write() = Some((revisions().collect(), value.clone()));
+        Ok(value)
+    }
+}
