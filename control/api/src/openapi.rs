@@ -1,17 +1,22 @@
 //! `/openapi/v2` and `/openapi/v3`: documents of `skiff-schema`, built when first asked for and kept.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
-use skiff_schema::openapi::{self, Row, Subresource};
+use serde_json::Value;
+use skiff_resources::{Resource, value::list};
+use skiff_schema::openapi::{self, CustomRow, Row, Subresource};
 
 use crate::{
     request::{accept, query::Query},
     response,
     response::Body,
     status::Status,
-    storage::Catalog,
+    storage::{Catalog, Storage},
 };
 
 /// A document and the hash clients cache it under.
@@ -28,107 +33,177 @@ impl Document {
     }
 }
 
-/// The documents.
+/// The version 3 documents of the built-in groups, which no catalog changes.
+static BUILT_IN: OnceLock<Vec<Document>> = OnceLock::new();
+
+/// The documents of one catalog. Those of custom groups are large and seldom read, so they are built for each request.
 pub(crate) struct OpenApi {
     catalog: Arc<Catalog>,
-    v3: OnceLock<Vec<Document>>,
     v2: OnceLock<Document>,
     v2_protobuf: OnceLock<Document>,
 }
 
-fn rows<'a>(catalog: &'a Catalog) -> Vec<Row<'a>> {
-    let row = |r: &'a Arc<skiff_resources::Resource>| Row {
-        group: &r.group,
-        version: &r.version,
-        kind: &r.kind,
-        plural: &r.plural,
-        namespaced: r.namespaced,
-        verbs: r.verbs,
-        subresources: r
-            .subresources
-            .iter()
-            .map(|s| Subresource {
-                name: s.name,
-                gvk: r.kind_of(s),
-                verbs: s.verbs,
-            })
-            .collect(),
+/// Passes the rows of some resources to `build`. Custom ones get their schemas from the stored definitions.
+fn with_rows<T>(storage: &Storage, resources: &[&Resource], build: impl FnOnce(&[Row<'_>]) -> T) -> T {
+    let definition = |resource: &&Resource| {
+        let name = &resource.custom.as_ref()?.definition.name;
+        storage.peek("apiextensions.k8s.io", "customresourcedefinitions", "", name)
     };
-    catalog.resources().iter().map(row).collect()
+    let definitions: Vec<_> = resources.iter().map(definition).collect();
+    let rows = resources
+        .iter()
+        .zip(&definitions)
+        .map(|(resource, definition)| row(resource, definition.as_deref()));
+    build(&rows.collect::<Vec<_>>())
 }
 
-fn v3_documents(catalog: &Catalog) -> Vec<Document> {
-    let rows = rows(catalog);
-    let mut done: Vec<Document> = Vec::new();
-    for row in &rows {
-        let path = openapi::group_path(row.group, row.version);
-        if !done.iter().any(|d| d.path == path) {
-            let bytes = openapi::v3(row.group, row.version, &rows);
-            done.push(Document::new(path, bytes));
-        }
+fn row<'a>(resource: &'a Resource, definition: Option<&'a Value>) -> Row<'a> {
+    let mut versions = definition
+        .into_iter()
+        .flat_map(|definition| list(definition, "spec.versions"));
+    let version = versions.find(|version| version["name"] == *resource.version);
+    let subresources = resource.subresources.iter();
+    Row {
+        group: &resource.group,
+        version: &resource.version,
+        kind: &resource.kind,
+        plural: &resource.plural,
+        namespaced: resource.namespaced,
+        verbs: resource.verbs,
+        subresources: subresources
+            .map(|sub| Subresource {
+                name: sub.name,
+                gvk: resource.kind_of(sub),
+                verbs: sub.verbs,
+            })
+            .collect(),
+        custom: version.map(|version| CustomRow {
+            schema: &version["schema"]["openAPIV3Schema"],
+            list_kind: &resource.list_kind,
+        }),
     }
-    done
 }
 
 impl OpenApi {
     pub(crate) fn new(catalog: Arc<Catalog>) -> Self {
         Self {
             catalog,
-            v3: OnceLock::new(),
             v2: OnceLock::new(),
             v2_protobuf: OnceLock::new(),
         }
     }
 
-    /// Answers a path under `/openapi/`. Building a document takes a while: once per catalog, off the event loop.
+    /// Answers a path under `/openapi/`. Building a document takes a while, so it is done off the event loop.
     pub(crate) fn answer(
         &self,
+        storage: &Storage,
         path: &str,
         headers: &HeaderMap,
         query: &Query,
     ) -> Result<Response<Body>, Status> {
-        match path {
-            "/openapi/v2" => {
-                let accepted = accept::header(headers);
-                let protobuf = accepted.split(',').next().is_some_and(|first| {
-                    first.contains(openapi::V2_PROTOBUF_ACCEPTED) || first.contains(openapi::V2_PROTOBUF)
-                });
-                let (document, kind) = if protobuf {
-                    let build = || Document::new(String::new(), openapi::v2_protobuf(&rows(&self.catalog)));
-                    (
-                        self.v2_protobuf.get_or_init(|| off_loop(build)),
-                        openapi::V2_PROTOBUF,
-                    )
-                } else {
-                    let build = || Document::new(String::new(), openapi::v2(&rows(&self.catalog)));
-                    (self.v2.get_or_init(|| off_loop(build)), "application/json")
-                };
-                Ok(cached(document, kind, headers))
-            }
-            "/openapi/v3" => {
-                let documents = self.v3.get_or_init(|| off_loop(|| v3_documents(&self.catalog)));
-                let index = openapi::v3_index(documents.iter().map(|d| (&*d.path, &*d.hash)));
-                let document = Document::new(String::new(), Bytes::from(index.to_string()));
-                Ok(cached(&document, "application/json", headers))
-            }
-            _ => {
-                let name = path
-                    .strip_prefix("/openapi/v3/")
-                    .ok_or_else(Status::no_such_path)?;
-                let documents = self.v3.get_or_init(|| off_loop(|| v3_documents(&self.catalog)));
-                let document = documents
-                    .iter()
-                    .find(|d| d.path == name)
-                    .ok_or_else(Status::no_such_path)?;
-                let mut response = cached(document, "application/json", headers);
-                if query.get("hash") == Some(&document.hash) {
-                    let forever = HeaderValue::from_static("public, immutable");
-                    response.headers_mut().insert(header::CACHE_CONTROL, forever);
-                }
-                Ok(response)
-            }
+        if path == "/openapi/v2" {
+            return Ok(self.v2(storage, headers));
         }
+        let groups = self.groups();
+        if path == "/openapi/v3" {
+            let hashes: Vec<_> = groups
+                .iter()
+                .map(|(path, resources)| (path, v3_hash(storage, path, resources)))
+                .collect();
+            let index = openapi::v3_index(hashes.iter().map(|(path, hash)| (path.as_str(), hash.as_str())));
+            return Ok(cached(
+                &Document::new(String::new(), index.to_string().into()),
+                "application/json",
+                headers,
+            ));
+        }
+        let name = path
+            .strip_prefix("/openapi/v3/")
+            .ok_or_else(Status::no_such_path)?;
+        let resources = groups.get(name).ok_or_else(Status::no_such_path)?;
+        let bytes = match built_in(storage, name, resources) {
+            Some(document) => document.bytes.clone(),
+            None => off_loop(|| v3(storage, resources)),
+        };
+        let document = Document {
+            path: name.to_owned(),
+            bytes,
+            hash: v3_hash(storage, name, resources),
+        };
+        let mut response = cached(&document, "application/json", headers);
+        if query.get("hash") == Some(&document.hash) {
+            let forever = HeaderValue::from_static("public, immutable");
+            response.headers_mut().insert(header::CACHE_CONTROL, forever);
+        }
+        Ok(response)
     }
+
+    fn v2(&self, storage: &Storage, headers: &HeaderMap) -> Response<Body> {
+        let first = accept::header(headers).split(',').next().unwrap_or_default();
+        let (cell, build, kind): (_, fn(&[Row<'_>]) -> Bytes, _) =
+            if first.contains(openapi::V2_PROTOBUF_ACCEPTED) || first.contains(openapi::V2_PROTOBUF) {
+                (&self.v2_protobuf, openapi::v2_protobuf, openapi::V2_PROTOBUF)
+            } else {
+                (&self.v2, openapi::v2, "application/json")
+            };
+        let resources: Vec<_> = self.catalog.resources().iter().map(Arc::as_ref).collect();
+        let document = cell
+            .get_or_init(|| off_loop(|| Document::new(String::new(), with_rows(storage, &resources, build))));
+        cached(document, kind, headers)
+    }
+
+    fn groups(&self) -> BTreeMap<String, Vec<&Resource>> {
+        by_group(self.catalog.resources())
+    }
+}
+
+/// Resources by the path of their group version.
+fn by_group(resources: &[Arc<Resource>]) -> BTreeMap<String, Vec<&Resource>> {
+    let mut groups: BTreeMap<_, Vec<&Resource>> = BTreeMap::new();
+    for resource in resources {
+        groups
+            .entry(openapi::group_path(&resource.group, &resource.version))
+            .or_default()
+            .push(resource);
+    }
+    groups
+}
+
+/// The version 3 document of the resources of one group version.
+fn v3(storage: &Storage, resources: &[&Resource]) -> Bytes {
+    with_rows(storage, resources, |rows| {
+        openapi::v3(rows[0].group, rows[0].version, rows)
+    })
+}
+
+/// The kept document of a group version, if that has only built-in resources.
+fn built_in(storage: &Storage, path: &str, resources: &[&Resource]) -> Option<&'static Document> {
+    if resources.iter().any(|resource| resource.custom.is_some()) {
+        return None;
+    }
+    let build = || {
+        let groups = by_group(skiff_resources::table()).into_iter();
+        groups
+            .map(|(path, resources)| Document::new(path, v3(storage, &resources)))
+            .collect()
+    };
+    let documents = BUILT_IN.get_or_init(|| off_loop(build));
+    documents.iter().find(|document| document.path == path)
+}
+
+/// The hash of a version 3 document. That of a custom group is made from the identity of its definitions, without building it.
+fn v3_hash(storage: &Storage, path: &str, resources: &[&Resource]) -> String {
+    if let Some(document) = built_in(storage, path, resources) {
+        return document.hash.clone();
+    }
+    let mut identity = env!("CARGO_PKG_VERSION").to_owned();
+    for custom in resources.iter().filter_map(|resource| resource.custom.as_ref()) {
+        identity.push_str(&format!(
+            " {} {}",
+            custom.definition.uid, custom.definition.generation
+        ));
+    }
+    openapi::hash(identity.as_bytes())
 }
 
 fn off_loop<T>(build: impl FnOnce() -> T) -> T {

@@ -89,7 +89,7 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
         _ => {
             app.registry.refresh_catalog().await;
             if path.starts_with("/openapi/") {
-                return app.openapi().answer(&path, headers, &call.query);
+                return app.openapi().answer(&app.registry, &path, headers, &call.query);
             }
             app.discovery()
                 .answer(&path, headers, &call.query)?

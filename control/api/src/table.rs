@@ -72,8 +72,16 @@ fn partial(bytes: &[u8], beta: bool) -> String {
 
 /// The column definitions of a kind.
 fn columns(resource: &Resource) -> Vec<Value> {
-    let column = |c: &skiff_resources::Column| json!({"name": c.name, "type": c.kind, "format": c.format, "description": c.description, "priority": c.priority});
-    resource.strategy.columns().iter().map(column).collect()
+    fn column<Text: serde::Serialize>(c: &skiff_resources::Column<Text>) -> Value {
+        json!({"name": c.name, "type": c.kind, "format": c.format, "description": c.description, "priority": c.priority})
+    }
+    let strategy = &resource.strategy;
+    strategy
+        .columns()
+        .iter()
+        .map(column)
+        .chain(strategy.additional_columns().iter().map(column))
+        .collect()
 }
 
 fn row(resource: &Resource, bytes: &[u8], value: &Value, include: Include, beta: bool, now: i64) -> String {

@@ -68,17 +68,17 @@ pub struct FieldError {
 
 /// A printer column.
 #[derive(Clone, Copy, Debug)]
-pub struct Column {
+pub struct Column<Text = &'static str> {
     /// Header as kubectl prints it in upper case, e.g. `Ready`.
-    pub name: &'static str,
+    pub name: Text,
     /// `string`, `integer`, `date` …
-    pub kind: &'static str,
+    pub kind: Text,
     /// `name` for the first column, else empty.
-    pub format: &'static str,
+    pub format: Text,
     /// 0 shown always, 1 only with `-o wide`.
     pub priority: i32,
     /// One sentence for people.
-    pub description: &'static str,
+    pub description: Text,
 }
 
 /// Behaviour of a kind. Default methods suit a kind without status and without special rules.
@@ -138,6 +138,11 @@ pub trait Strategy: Send + Sync + 'static {
 
     /// Printer columns; the first is the name, but for events.
     fn columns(&self) -> &'static [Column];
+
+    /// The columns that follow [`columns`](Self::columns), from the definition of a custom resource.
+    fn additional_columns(&self) -> &[Column<String>] {
+        &[]
+    }
 
     /// The cells of one row, one per column. `now` in seconds since the epoch.
     fn cells(&self, object: &Value, now: i64) -> Vec<Value>;

@@ -1,6 +1,9 @@
 //! Custom resources: the [`Resource`]s that a CustomResourceDefinition serves, one per version.
 
+mod columns;
+mod json_path;
 mod strategy;
+pub(crate) mod validate;
 mod version;
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
@@ -24,6 +27,8 @@ pub struct Definition {
     pub name: String,
     /// Its uid.
     pub uid: String,
+    /// Its generation.
+    pub generation: i64,
     /// The `apiVersion` in which objects are written to the store.
     pub storage_api_version: String,
     /// The schema of each version, served or not, by `apiVersion`.
@@ -63,6 +68,7 @@ pub fn resources(crd: &Value) -> Vec<Arc<Resource>> {
     let definition = Arc::new(Definition {
         name: text(crd, "metadata.name").to_owned(),
         uid: text(crd, "metadata.uid").to_owned(),
+        generation: crd["metadata"]["generation"].as_i64().unwrap_or_default(),
         storage_api_version: storage.map(api_version).unwrap_or_default(),
         schemas: versions
             .iter()

@@ -1,15 +1,16 @@
 //! The [`Strategy`] of one version of a custom resource.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
 use skiff_schema::structural::Structural;
 
+use super::{columns::Columns, validate::Validator};
 use crate::{
     Column, FieldError, Part, ScalePaths, Strategy, meta,
-    print::{self, AGE, NAME},
+    print::{self, NAME},
     validate::{
-        Errors,
+        Errors, Path,
         meta::{self as metadata, Scope},
         names,
     },
@@ -18,6 +19,9 @@ use crate::{
 
 pub(super) struct CustomStrategy {
     schema: Arc<Structural>,
+    /// Compiled at the first write: most versions of most definitions never get one.
+    validator: OnceLock<Validator>,
+    columns: Columns,
     scope: Scope,
     /// JSON pointers of the desired replicas, the observed replicas and the selector.
     scale: Option<[String; 3]>,
@@ -39,6 +43,8 @@ impl CustomStrategy {
         let selectable = list(version, "selectableFields").iter();
         Self {
             schema,
+            validator: OnceLock::new(),
+            columns: Columns::new(version),
             scope: if namespaced {
                 Scope::Namespaced
             } else {
@@ -48,6 +54,22 @@ impl CustomStrategy {
             selectable: selectable
                 .map(|field| text(field, "jsonPath").trim_start_matches('.').to_owned())
                 .collect(),
+        }
+    }
+
+    fn check(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
+        metadata::object(errors, object, self.scope, names::dns1123_subdomain);
+        let validator = self.validator.get_or_init(|| Validator::new(&self.schema.root));
+        validator.validate(errors, &Path::root(""), object, old);
+        for pointer in self.scale.iter().flat_map(|pointers| &pointers[..2]) {
+            let is_count = |value: &Value| value.as_u64().is_some_and(|count| i32::try_from(count).is_ok());
+            if let Some(value) = object.pointer(pointer).filter(|value| !is_count(value)) {
+                errors.invalid(
+                    &Path::root(&pointer.replace('/', ".")),
+                    value.clone(),
+                    "should be a non-negative integer",
+                );
+            }
         }
     }
 }
@@ -86,7 +108,14 @@ impl Strategy for CustomStrategy {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::object(&mut errors, object, self.scope, names::dns1123_subdomain);
+        self.check(&mut errors, object, None);
+        errors.into_vec()
+    }
+
+    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        metadata::update(&mut errors, new, old);
+        self.check(&mut errors, new, Some(old));
         errors.into_vec()
     }
 
@@ -102,11 +131,17 @@ impl Strategy for CustomStrategy {
     }
 
     fn columns(&self) -> &'static [Column] {
-        &[NAME, AGE]
+        &[NAME]
+    }
+
+    fn additional_columns(&self) -> &[Column<String>] {
+        &self.columns.definitions
     }
 
     fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        vec![print::name(object), print::age(object, now)]
+        std::iter::once(print::name(object))
+            .chain(self.columns.cells(object, now))
+            .collect()
     }
 
     fn scale(&self) -> Option<ScalePaths<'_>> {

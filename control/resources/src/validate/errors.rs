@@ -23,14 +23,29 @@ impl Errors {
         self.0
     }
 
+    /// Whether further errors would be dropped.
+    pub fn is_full(&self) -> bool {
+        self.0.len() > MAX_ERRORS
+    }
+
+    /// Adds errors that were collected apart.
+    pub fn extend(&mut self, errors: impl IntoIterator<Item = FieldError>) {
+        let room = (MAX_ERRORS + 1).saturating_sub(self.0.len());
+        self.0.extend(errors.into_iter().take(room));
+    }
+
     fn push(&mut self, reason: &'static str, path: &Path<'_>, title: &str, detail: &str) {
-        if self.0.len() > MAX_ERRORS {
+        if self.is_full() {
             return;
         }
         let colon = if detail.is_empty() { "" } else { ": " };
         self.0.push(FieldError {
             reason,
-            field: path.to_string(),
+            field: if path.is_empty() {
+                "<nil>".to_owned()
+            } else {
+                path.to_string()
+            },
             message: format!("{title}{colon}{detail}"),
         });
     }
@@ -49,6 +64,16 @@ impl Errors {
     /// Like [`invalid`](Self::invalid), for a value that is too large to show.
     pub fn invalid_without_value(&mut self, path: &Path<'_>, detail: &str) {
         self.push("FieldValueInvalid", path, "Invalid value", detail);
+    }
+
+    /// Has the wrong type or format.
+    pub fn type_invalid(&mut self, path: &Path<'_>, value: &str, detail: &str) {
+        self.push(
+            "FieldValueTypeInvalid",
+            path,
+            &format!("Invalid value: {value:?}"),
+            detail,
+        );
     }
 
     /// An [`invalid`](Self::invalid) for each message.

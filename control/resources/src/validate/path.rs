@@ -25,6 +25,11 @@ impl<'a> Path<'a> {
         }
     }
 
+    /// Whether this is `root("")`, the whole object.
+    pub fn is_empty(&self) -> bool {
+        self.parent.is_none() && matches!(self.step, Step::Field(""))
+    }
+
     /// A field of this object.
     pub const fn field(&'a self, name: &'a str) -> Self {
         Self {
@@ -56,7 +61,7 @@ impl fmt::Display for Path<'_> {
             parent.fmt(f)?;
         }
         match self.step {
-            Step::Field(name) if self.parent.is_some() => write!(f, ".{name}"),
+            Step::Field(name) if self.parent.is_some_and(|parent| !parent.is_empty()) => write!(f, ".{name}"),
             Step::Field(name) => f.write_str(name),
             Step::Index(index) => write!(f, "[{index}]"),
             Step::Key(key) => write!(f, "[{key}]"),

@@ -195,7 +195,10 @@ fn schema(value: &Value) -> Message {
         message.message(5, any(default));
     }
     message.texts(19, &value["required"]);
-    if let Some(values) = value.get("additionalProperties") {
+    if let Some(values) = value
+        .get("additionalProperties")
+        .filter(|values| values.is_object())
+    {
         message.message(21, wrapped(1, schema(values)));
     }
     if let Some(kind) = value["type"].as_str() {

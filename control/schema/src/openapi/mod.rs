@@ -5,6 +5,7 @@
 //! from them the schemas for `kubectl explain` and for patches, and which query parameters a verb takes (`kubectl`
 //! leaves validation to the server when the PATCH of a kind has `fieldValidation`).
 
+mod custom;
 mod gnostic;
 mod paths;
 mod queries;
@@ -17,6 +18,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha512};
 
 use crate::{KUBERNETES_MAJOR, KUBERNETES_MINOR};
+pub use custom::CustomRow;
 use paths::Paths;
 use schemas::{Format, Schemas};
 
@@ -42,6 +44,8 @@ pub struct Row<'a> {
     pub verbs: &'a [&'a str],
     /// Sub-resources.
     pub subresources: Vec<Subresource<'a>>,
+    /// `None` for a built-in kind.
+    pub custom: Option<CustomRow<'a>>,
 }
 
 /// A sub-resource of a [`Row`].

@@ -8,7 +8,7 @@ use super::queries::{
     ATTACH, CHANGE, CREATE, DELETE, DELETE_COLLECTION, EXEC, LIST, LOG, PORT_FORWARD, PRETTY, PROXY, Query,
 };
 use super::schemas::{Format, PATCH, Schemas};
-use super::{Row, Subresource, group_path};
+use super::{Row, Subresource, custom, group_path};
 use crate::facts;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
@@ -21,6 +21,11 @@ const PATCH_TYPES: &[&str] = &[
     "application/json-patch+json",
     "application/merge-patch+json",
     "application/strategic-merge-patch+json",
+    "application/apply-patch+yaml",
+];
+const CUSTOM_PATCH_TYPES: &[&str] = &[
+    "application/json-patch+json",
+    "application/merge-patch+json",
     "application/apply-patch+yaml",
 ];
 const OBJECT_TYPES: &[&str] = &[
@@ -43,7 +48,7 @@ struct Target<'a> {
     /// Part of the operation's name: `NamespacedPodStatus`.
     subject: String,
     /// Published name of the type, when it is known.
-    type_name: Option<&'static str>,
+    type_name: Option<String>,
 }
 
 /// Writes paths and collects the schemas they need.
@@ -100,12 +105,18 @@ impl<'s> Paths<'s> {
         };
         let scope = if row.namespaced { "Namespaced" } else { "" };
         let gvk = (row.group, row.version, row.kind);
-        let type_name = type_name(gvk);
+        if let Some(schema) = &row.custom {
+            self.schemas.add_custom(row, schema);
+        }
+        let name_of = |of: (&str, &str, &str)| match row.custom {
+            Some(_) if of == gvk => Some(custom::type_name(row, row.kind)),
+            _ => type_name(of).map(str::to_owned),
+        };
         let target = |subject: String| Target {
             row,
             gvk,
             subject,
-            type_name,
+            type_name: name_of(gvk),
         };
         let has = |verb: &str| row.verbs.contains(&verb);
 
@@ -141,7 +152,7 @@ impl<'s> Paths<'s> {
                 row,
                 gvk: sub.gvk,
                 subject: format!("{scope}{}{}", row.kind, capital_words(sub.name)),
-                type_name: self::type_name(sub.gvk),
+                type_name: name_of(sub.gvk),
             };
             self.subresource(paths, &format!("{path}/{}", sub.name), sub, &target);
         }
@@ -213,11 +224,23 @@ impl<'s> Paths<'s> {
     }
 
     fn operation(&mut self, verb: &str, target: &Target<'_>) -> Value {
-        let object = target.type_name;
+        let object = target.type_name.as_deref();
+        let custom = target.row.custom.as_ref();
+        let list = custom.map(|custom| custom::type_name(target.row, custom.list_kind));
+        let patch_types = if custom.is_some() {
+            CUSTOM_PATCH_TYPES
+        } else {
+            PATCH_TYPES
+        };
         let ok: &[(&str, &str)] = &[("200", "OK")];
         let stored: &[(&str, &str)] = &[("200", "OK"), ("201", "Created")];
         let (query, body, codes, answer): (&[Query], _, _, _) = match verb {
-            "list" => (LIST, None, ok, object.and_then(list_of)),
+            "list" => (
+                LIST,
+                None,
+                ok,
+                list.as_deref().or_else(|| object.and_then(list_of)),
+            ),
             "create" => (
                 CREATE,
                 object,
@@ -254,7 +277,7 @@ impl<'s> Paths<'s> {
             "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
         });
-        let takes = if verb == "patch" { PATCH_TYPES } else { &["*/*"] };
+        let takes = if verb == "patch" { patch_types } else { &["*/*"] };
         let required = !verb.starts_with("delete");
         self.media(&mut operation, body.map(|body| (body, takes, required)), answers);
         operation
@@ -303,14 +326,9 @@ impl<'s> Paths<'s> {
     }
 
     /// What the operation takes, and in version 2 the media types, which version 3 has elsewhere.
-    fn media(
-        &mut self,
-        operation: &mut Value,
-        body: Option<(&'static str, &[&str], bool)>,
-        produces: &[&str],
-    ) {
+    fn media(&mut self, operation: &mut Value, body: Option<(&str, &[&str], bool)>, produces: &[&str]) {
         if let Some((name, takes, required)) = body {
-            self.schemas.add(name);
+            self.schemas.add_named(name);
             let schema = self.format.reference(name);
             match self.format {
                 Format::V3 => {
@@ -341,12 +359,12 @@ impl<'s> Paths<'s> {
         }
     }
 
-    fn responses(&mut self, codes: &[(&str, &str)], answer: Option<&'static str>, types: &[&str]) -> Value {
+    fn responses(&mut self, codes: &[(&str, &str)], answer: Option<&str>, types: &[&str]) -> Value {
         let mut responses = json!({"401": {"description": "Unauthorized"}});
         for (code, text) in codes {
             let mut response = json!({"description": text});
             if let Some(name) = answer {
-                self.schemas.add(name);
+                self.schemas.add_named(name);
                 let schema = self.format.reference(name);
                 match self.format {
                     Format::V2 => response["schema"] = schema,
@@ -422,7 +440,7 @@ fn type_name((group, version, kind): (&str, &str, &str)) -> Option<&'static str>
 }
 
 /// The published name of the list of a type.
-fn list_of(name: &'static str) -> Option<&'static str> {
+fn list_of(name: &str) -> Option<&'static str> {
     if name.starts_with(META) {
         return None;
     }

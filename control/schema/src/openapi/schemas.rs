@@ -6,7 +6,7 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use super::roots::ROOTS;
+use super::{CustomRow, Row, custom, roots::ROOTS};
 use crate::facts::{self, Field, ListKind, MERGE, REPLACE, REQUIRED, RETAIN, Shape, Struct};
 
 /// Version of the OpenAPI format: they differ in how they refer and in which forms of a value they can say.
@@ -36,6 +36,7 @@ impl Format {
 pub(super) struct Schemas {
     format: Format,
     wanted: BTreeSet<&'static str>,
+    custom: Map<String, Value>,
 }
 
 impl Schemas {
@@ -43,6 +44,7 @@ impl Schemas {
         Schemas {
             format,
             wanted: BTreeSet::new(),
+            custom: Map::new(),
         }
     }
 
@@ -54,6 +56,23 @@ impl Schemas {
         for field in facts::named(name).map_or(&[][..], |of| of.fields) {
             self.add_shape(field.shape);
         }
+    }
+
+    /// Adds a type by a name that may be that of a custom kind, which [`add_custom`](Self::add_custom) has added.
+    pub(super) fn add_named(&mut self, name: &str) {
+        if let Some(published) = facts::named(name)
+            .map(|of| of.name)
+            .or((name == PATCH).then_some(PATCH))
+        {
+            self.add(published);
+        }
+    }
+
+    /// Adds a custom kind and its list.
+    pub(super) fn add_custom(&mut self, row: &Row<'_>, schema: &CustomRow<'_>) {
+        self.add(custom::OBJECT_META);
+        self.add(custom::LIST_META);
+        self.custom.extend(custom::schemas(row, schema, self.format));
     }
 
     fn add_shape(&mut self, shape: Shape) {
@@ -72,7 +91,7 @@ impl Schemas {
     /// All schemas added, by name.
     pub(super) fn build(self) -> Map<String, Value> {
         let texts = Texts::of(&self.wanted);
-        let mut schemas = Map::new();
+        let mut schemas = self.custom;
         for name in &self.wanted {
             let schema = match facts::named(name) {
                 Some(of) => object(of, self.format, &texts),

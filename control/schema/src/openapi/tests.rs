@@ -23,6 +23,7 @@ fn rows() -> Vec<Row<'static>> {
         namespaced,
         verbs: ALL,
         subresources,
+        custom: None,
     };
     let sub = |name, gvk, verbs| Subresource { name, gvk, verbs };
     vec![

@@ -1,5 +1,6 @@
 //! CustomResourceDefinition. [`crate::custom`] makes resources of it.
 
+mod schema;
 mod validate;
 
 use serde_json::{Value, json};
@@ -44,7 +45,7 @@ impl Strategy for CustomResourceDefinition {
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
         meta::separate_status(part, new, old);
-        meta::count_changes(new, old, &[]);
+        meta::keep_generation(new, old);
         // Exactly: in a schema, `default: false` differs from no default.
         if new["spec"] != old["spec"] {
             set(
@@ -60,7 +61,7 @@ impl Strategy for CustomResourceDefinition {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        validate::definition(&mut errors, object);
+        validate::definition(&mut errors, object, None);
         errors.into_vec()
     }
 

@@ -1,25 +1,79 @@
-//! Validation of a CustomResourceDefinition.
+//! Validation of a CustomResourceDefinition, apart from its schemas.
+
+use std::collections::HashSet;
 
 use serde_json::Value;
 
+use super::schema;
 use crate::{
     Part,
     custom::is_established,
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
-        names,
+        names, webhook,
     },
     value::{flag, get, has, list, text},
 };
 
-pub(super) fn definition(errors: &mut Errors, crd: &Value) {
+const APPROVAL: &str = "api-approved.kubernetes.io";
+const MAX_SELECTABLE_FIELDS: usize = 8;
+
+/// Validates a new definition, or a changed one. Schemas that `old` has too are not checked again.
+pub(super) fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
     metadata::object(errors, crd, Scope::Cluster, names::dns1123_subdomain);
-    let (name, group, plural) = (
-        text(crd, "metadata.name"),
-        text(crd, "spec.group"),
-        text(crd, "spec.names.plural"),
+    group_and_name(errors, crd);
+    errors.one_of(
+        &Path::root("spec.scope"),
+        text(crd, "spec.scope"),
+        &["Cluster", "Namespaced"],
+        true,
     );
+    resource_names(errors, &Path::root("spec.names"), &crd["spec"]["names"]);
+    if flag(crd, "spec.preserveUnknownFields") {
+        let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
+        errors.invalid(&Path::root("spec.preserveUnknownFields"), true, why);
+    }
+    let (path, versions) = (Path::root("spec.versions"), list(crd, "spec.versions"));
+    let names: Vec<&str> = versions.iter().map(|version| text(version, "name")).collect();
+    if names.iter().collect::<HashSet<_>>().len() < names.len() {
+        errors.invalid(&path, names.clone(), "must contain unique version names");
+    }
+    if versions.iter().filter(|version| flag(version, "storage")).count() != 1 {
+        errors.invalid(
+            &path,
+            names,
+            "must have exactly one version marked as storage version",
+        );
+    }
+    let known = old.map_or(&[][..], |old| list(old, "spec.versions"));
+    for (index, item) in versions
+        .iter()
+        .enumerate()
+        .filter(|(_, item)| !known.contains(item))
+    {
+        version(errors, &path.index(index), item);
+    }
+    conversion(errors, &crd["spec"]["conversion"]);
+    stored_versions(errors, crd);
+}
+
+pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+    metadata::update(errors, new, old);
+    if part == Part::Status {
+        return stored_versions(errors, new);
+    }
+    definition(errors, new, Some(old));
+    if is_established(old) {
+        for field in ["spec.scope", "spec.names.kind"] {
+            errors.immutable(&Path::root(field), get(new, field), get(old, field));
+        }
+    }
+}
+
+fn group_and_name(errors: &mut Errors, crd: &Value) {
+    let [name, group, plural] =
+        ["metadata.name", "spec.group", "spec.names.plural"].map(|field| text(crd, field));
     if name != format!("{plural}.{group}") {
         errors.invalid(
             &Path::root("metadata.name"),
@@ -35,53 +89,249 @@ pub(super) fn definition(errors: &mut Errors, crd: &Value) {
             "is the name of a built-in resource",
         );
     }
-    if !group.contains('.') {
+    if group.is_empty() {
+        errors.required(&Path::root("spec.group"), "");
+    } else if !group.contains('.') {
         errors.invalid(
             &Path::root("spec.group"),
             group,
             "should be a domain with at least one dot",
         );
     }
-    errors.one_of(
-        &Path::root("spec.scope"),
-        text(crd, "spec.scope"),
-        &["Cluster", "Namespaced"],
-        true,
-    );
-    for field in ["plural", "singular", "kind", "listKind"] {
-        let value = text(&crd["spec"]["names"], field);
-        errors.invalid_each(
-            &Path::root("spec.names").field(field),
-            value,
-            names::dns1035_label(&value.to_lowercase()),
-        );
-    }
-    let (path, versions) = (Path::root("spec.versions"), list(crd, "spec.versions"));
-    if versions.iter().filter(|version| flag(version, "storage")).count() != 1 {
-        errors.invalid(
-            &path,
-            versions.len(),
-            "must have exactly one version marked as storage version",
-        );
-    }
-    for (index, version) in versions.iter().enumerate() {
-        let (path, name) = (path.index(index), text(version, "name"));
-        errors.invalid_each(&path.field("name"), name, names::dns1035_label(name));
-        if !has(version, "schema.openAPIV3Schema") {
-            errors.required(&path.field("schema.openAPIV3Schema"), "");
+    if [".k8s.io", ".kubernetes.io"]
+        .iter()
+        .any(|protected| format!(".{group}").ends_with(protected))
+    {
+        let annotations = Path::root("metadata.annotations");
+        let why = format!("protected groups must have approval annotation \"{APPROVAL}\"");
+        match crd["metadata"]["annotations"][APPROVAL]
+            .as_str()
+            .unwrap_or_default()
+        {
+            "" => errors.required(&annotations.key(APPROVAL), &why),
+            note if note.starts_with("unapproved") || note.contains("://") => {}
+            note => errors.invalid(
+                &annotations.key(APPROVAL),
+                note,
+                &format!("{why} with either a URL or a reason starting with \"unapproved\""),
+            ),
         }
     }
 }
 
-pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) {
-    metadata::update(errors, new, old);
-    if part == Part::Status {
-        return;
+fn resource_names(errors: &mut Errors, path: &Path<'_>, all: &Value) {
+    for (field, may_be_mixed) in [
+        ("plural", false),
+        ("singular", false),
+        ("kind", true),
+        ("listKind", true),
+    ] {
+        match text(all, field) {
+            "" => errors.required(&path.field(field), ""),
+            name if may_be_mixed => {
+                for message in names::dns1035_label(&name.to_ascii_lowercase()) {
+                    errors.invalid(
+                        &path.field(field),
+                        name,
+                        &format!("may have mixed case, but should otherwise match: {message}"),
+                    );
+                }
+            }
+            name => errors.invalid_each(&path.field(field), name, names::dns1035_label(name)),
+        }
     }
-    definition(errors, new);
-    if is_established(old) {
-        for field in ["spec.scope", "spec.names.kind"] {
-            errors.immutable(&Path::root(field), get(new, field), get(old, field));
+    if has(all, "kind") && all["kind"] == all["listKind"] {
+        errors.invalid(
+            &path.field("listKind"),
+            text(all, "listKind"),
+            "kind and listKind may not be the same",
+        );
+    }
+    for field in ["shortNames", "categories"] {
+        for (index, name) in list(all, field).iter().filter_map(Value::as_str).enumerate() {
+            errors.invalid_each(&path.field(field).index(index), name, names::dns1035_label(name));
+        }
+    }
+}
+
+fn version(errors: &mut Errors, path: &Path<'_>, version: &Value) {
+    let name = text(version, "name");
+    errors.invalid_each(&path.field("name"), name, names::dns1035_label(name));
+    if let Some(warning) = version["deprecationWarning"].as_str() {
+        let at = path.field("deprecationWarning");
+        if !flag(version, "deprecated") {
+            errors.invalid(&at, warning, "can only be set for deprecated versions");
+        } else if warning.len() > 256 || warning.contains(char::is_control) {
+            errors.invalid(&at, warning, "must be at most 256 printable characters");
+        }
+    }
+    let (at, root) = (
+        path.field("schema.openAPIV3Schema"),
+        &version["schema"]["openAPIV3Schema"],
+    );
+    if root.is_object() {
+        schema::root(errors, &at, root);
+    } else {
+        errors.required(&at, "");
+    }
+    if let Some(scale) = get(version, "subresources.scale") {
+        scale_paths(errors, &path.field("subresources.scale"), scale);
+    }
+    for (index, column) in list(version, "additionalPrinterColumns").iter().enumerate() {
+        printer_column(
+            errors,
+            &path.field("additionalPrinterColumns").index(index),
+            column,
+        );
+    }
+    selectable_fields(
+        errors,
+        &path.field("selectableFields"),
+        list(version, "selectableFields"),
+        root,
+    );
+}
+
+fn scale_paths(errors: &mut Errors, path: &Path<'_>, scale: &Value) {
+    for (field, parents) in [
+        ("specReplicasPath", &[".spec"][..]),
+        ("statusReplicasPath", &[".status"]),
+        ("labelSelectorPath", &[".spec", ".status"]),
+    ] {
+        match text(scale, field) {
+            "" if parents.len() > 1 => {}
+            "" => errors.required(&path.field(field), ""),
+            value
+                if parents
+                    .iter()
+                    .any(|parent| value.starts_with(&format!("{parent}."))) => {}
+            value => errors.invalid(
+                &path.field(field),
+                value,
+                &format!("should be a json path under {}", parents.join(" or ")),
+            ),
+        }
+    }
+}
+
+fn printer_column(errors: &mut Errors, path: &Path<'_>, column: &Value) {
+    if text(column, "name").is_empty() {
+        errors.required(&path.field("name"), "");
+    }
+    errors.one_of(
+        &path.field("type"),
+        text(column, "type"),
+        &["boolean", "date", "integer", "number", "string"],
+        true,
+    );
+    let formats = [
+        "byte",
+        "date",
+        "date-time",
+        "double",
+        "float",
+        "int32",
+        "int64",
+        "password",
+    ];
+    errors.one_of(&path.field("format"), text(column, "format"), &formats, false);
+    match text(column, "jsonPath") {
+        "" => errors.required(&path.field("jsonPath"), ""),
+        value if !value.starts_with('.') => errors.invalid(
+            &path.field("jsonPath"),
+            value,
+            "must be a simple json path starting with .",
+        ),
+        _ => {}
+    }
+}
+
+fn selectable_fields(errors: &mut Errors, path: &Path<'_>, fields: &[Value], root: &Value) {
+    for (index, field) in fields.iter().enumerate() {
+        let (item, value) = (path.index(index), text(field, "jsonPath"));
+        let (at, mut steps) = (item.field("jsonPath"), value.split('.').skip(1));
+        let found = steps.try_fold(root, |schema, name| {
+            schema["properties"]
+                .get(name)
+                .or(schema.get("additionalProperties"))
+        });
+        match found
+            .filter(|_| value.starts_with('.'))
+            .map(|schema| text(schema, "type"))
+        {
+            _ if value.starts_with(".metadata") => {
+                errors.invalid(&at, value, "must not point to fields in metadata")
+            }
+            None => errors.invalid(&at, value, "is an invalid path: does not refer to a valid field"),
+            Some("string" | "boolean" | "integer") if fields[..index].contains(field) => {
+                errors.duplicate(&at, value)
+            }
+            Some("string" | "boolean" | "integer") => {}
+            Some(_) => errors.invalid(
+                &at,
+                value,
+                "must point to a field of type string, boolean or integer",
+            ),
+        }
+    }
+    if fields.len() > MAX_SELECTABLE_FIELDS {
+        errors.too_many(path, fields.len(), MAX_SELECTABLE_FIELDS);
+    }
+}
+
+fn conversion(errors: &mut Errors, conversion: &Value) {
+    let path = Path::root("spec.conversion");
+    errors.one_of(
+        &path.field("strategy"),
+        text(conversion, "strategy"),
+        &["None", "Webhook"],
+        true,
+    );
+    match (
+        conversion["strategy"] == "Webhook",
+        get(conversion, "webhook.clientConfig"),
+    ) {
+        (true, Some(config)) => {
+            webhook::client_config(errors, &path.field("webhookClientConfig"), config);
+            webhook::review_versions(
+                errors,
+                &path.field("conversionReviewVersions"),
+                list(conversion, "webhook.conversionReviewVersions"),
+            );
+        }
+        (true, None) => errors.required(
+            &path.field("webhookClientConfig"),
+            "required when strategy is set to Webhook",
+        ),
+        (false, Some(_)) => errors.forbidden(
+            &path.field("webhookClientConfig"),
+            "should not be set when strategy is not set to Webhook",
+        ),
+        (false, None) => {}
+    }
+}
+
+/// A version in which objects may be stored cannot be removed: they could not be read any more.
+fn stored_versions(errors: &mut Errors, crd: &Value) {
+    let (path, stored, versions) = (
+        Path::root("status.storedVersions"),
+        list(crd, "status.storedVersions"),
+        list(crd, "spec.versions"),
+    );
+    if let Some(storage) = versions
+        .iter()
+        .find(|version| flag(version, "storage") && !stored.contains(&version["name"]))
+    {
+        errors.invalid(
+            &path,
+            stored,
+            &format!("must have the storage version {}", text(storage, "name")),
+        );
+    }
+    for (index, name) in stored.iter().enumerate() {
+        if versions.iter().all(|version| version["name"] != *name) {
+            let why = "missing from spec.versions; migrate the objects that are stored in this version, then remove it from status.storedVersions";
+            errors.invalid(&path.index(index), name.clone(), why);
         }
     }
 }

@@ -1,0 +1,329 @@
+//! Checks that an `openAPIV3Schema` is structural, and that its extensions, patterns and defaults are valid.
+
+use serde_json::Value;
+use skiff_schema::structural::Node;
+
+use crate::{
+    custom::validate::{Validator, pattern},
+    validate::{Errors, Path},
+    value::{entries, flag, has, list, text},
+};
+
+const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
+const LIST_TYPE: &str = "x-kubernetes-list-type";
+const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
+const MAP_TYPE: &str = "x-kubernetes-map-type";
+const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
+const UNSUPPORTED: [&str; 6] = [
+    "$ref",
+    "additionalItems",
+    "definitions",
+    "dependencies",
+    "id",
+    "patternProperties",
+];
+/// Keywords that shape a value, and so may not appear in `allOf`, `anyOf`, `oneOf` or `not`.
+const STRUCTURAL: [&str; 12] = [
+    "additionalProperties",
+    "default",
+    "description",
+    "nullable",
+    "title",
+    "type",
+    PRESERVE,
+    EMBEDDED,
+    INT_OR_STRING,
+    LIST_TYPE,
+    LIST_KEYS,
+    MAP_TYPE,
+];
+
+/// Validates the schema of a version.
+pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
+    if !matches!(text(schema, "type"), "" | "object") {
+        errors.invalid(
+            &path.field("type"),
+            text(schema, "type"),
+            "must be object at the root",
+        );
+    }
+    if flag(schema, "nullable") {
+        errors.forbidden(&path.field("nullable"), "nullable cannot be true at the root");
+    }
+    if has(schema, "additionalProperties") {
+        errors.forbidden(
+            &path.field("additionalProperties"),
+            "must not be used at the root",
+        );
+    }
+    let metadata = &schema["properties"]["metadata"];
+    let is_other_keyword = |(keyword, _): (&str, _)| !["type", "properties", "default"].contains(&keyword);
+    let keywords = metadata
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(keyword, value)| (keyword.as_str(), value));
+    if keywords.into_iter().any(is_other_keyword)
+        || entries(metadata, "properties").any(|(name, _)| name != "name" && name != "generateName")
+    {
+        let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
+        errors.forbidden(&path.field("properties").key("metadata"), why);
+    }
+    node(errors, path, schema, "at the root");
+}
+
+/// Validates a schema and all below it. `place` completes the message about a missing type.
+fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str) {
+    let kind = text(schema, "type");
+    if kind.is_empty() && !flag(schema, INT_OR_STRING) && !flag(schema, PRESERVE) {
+        errors.required(&path.field("type"), &format!("must not be empty {place}"));
+    }
+    errors.one_of(&path.field("type"), kind, &TYPES, false);
+    extensions(errors, path, schema);
+    constraints(errors, path, schema, flag(schema, INT_OR_STRING));
+    for (name, property) in entries(schema, "properties") {
+        node(
+            errors,
+            &path.field("properties").key(name),
+            property,
+            "for specified object fields",
+        );
+    }
+    if let Some(additional) = schema
+        .get("additionalProperties")
+        .filter(|additional| **additional != true)
+    {
+        if entries(schema, "properties").next().is_some() {
+            errors.forbidden(
+                &path.field("additionalProperties"),
+                "additionalProperties and properties are mutual exclusive",
+            );
+        } else if additional.is_object() {
+            node(
+                errors,
+                &path.field("additionalProperties"),
+                additional,
+                "for specified object fields",
+            );
+        }
+    }
+    match schema.get("items") {
+        Some(items @ Value::Object(_)) => {
+            node(errors, &path.field("items"), items, "for specified array items")
+        }
+        Some(_) => errors.forbidden(
+            &path.field("items"),
+            "items must be a schema object and not an array",
+        ),
+        None if kind == "array" => errors.required(&path.field("items"), "must be specified"),
+        None => {}
+    }
+    if let Some(value) = schema.get("default").filter(|value| !value.is_null()) {
+        default(errors, &path.field("default"), schema, value);
+    }
+}
+
+/// The keywords that only validate. With `int_or_string` its alternatives may name those two types.
+fn constraints(errors: &mut Errors, path: &Path<'_>, schema: &Value, int_or_string: bool) {
+    for keyword in UNSUPPORTED.into_iter().filter(|keyword| has(schema, keyword)) {
+        errors.forbidden(&path.field(keyword), &format!("{keyword} is not supported"));
+    }
+    if flag(schema, "uniqueItems") {
+        errors.forbidden(
+            &path.field("uniqueItems"),
+            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
+        );
+    }
+    if let Some(source) = schema["pattern"].as_str()
+        && let Err(why) = pattern::check(source)
+    {
+        errors.invalid(
+            &path.field("pattern"),
+            source,
+            &format!("must be a valid regular expression, but isn't: {why}"),
+        );
+    }
+    for keyword in ["allOf", "anyOf", "oneOf"] {
+        for (index, alternative) in list(schema, keyword).iter().enumerate() {
+            nested(
+                errors,
+                &path.field(keyword).index(index),
+                alternative,
+                int_or_string,
+            );
+        }
+    }
+    if let Some(negated) = schema.get("not") {
+        nested(errors, &path.field("not"), negated, false);
+    }
+}
+
+/// A schema inside `allOf`, `anyOf`, `oneOf` or `not`.
+fn nested(errors: &mut Errors, path: &Path<'_>, schema: &Value, int_or_string: bool) {
+    let is_exempt = |keyword: &str| {
+        int_or_string && keyword == "type" && matches!(text(schema, "type"), "integer" | "string")
+    };
+    for keyword in STRUCTURAL
+        .into_iter()
+        .filter(|keyword| has(schema, keyword) && schema[keyword] != false && !is_exempt(keyword))
+    {
+        errors.forbidden(&path.field(keyword), "must be empty to be structural");
+    }
+    constraints(errors, path, schema, int_or_string);
+    for (name, property) in entries(schema, "properties") {
+        nested(errors, &path.field("properties").key(name), property, false);
+    }
+    if let Some(items) = schema.get("items") {
+        nested(errors, &path.field("items"), items, false);
+    }
+}
+
+fn extensions(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
+    let kind = text(schema, "type");
+    if schema[PRESERVE] == false {
+        errors.invalid(&path.field(PRESERVE), false, "must be true or undefined");
+    }
+    for (extension, expected) in [(EMBEDDED, "object"), (MAP_TYPE, "object"), (LIST_TYPE, "array")] {
+        if has(schema, extension) && schema[extension] != false && kind != expected {
+            errors.invalid(
+                &path.field("type"),
+                kind,
+                &format!("must be {expected} if {extension} is specified"),
+            );
+        }
+    }
+    if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && entries(schema, "properties").next().is_none() {
+        errors.required(
+            &path.field("properties"),
+            &format!("must not be empty if {EMBEDDED} is true without {PRESERVE}"),
+        );
+    }
+    errors.one_of(
+        &path.field(MAP_TYPE),
+        text(schema, MAP_TYPE),
+        &["atomic", "granular"],
+        false,
+    );
+    errors.one_of(
+        &path.field(LIST_TYPE),
+        text(schema, LIST_TYPE),
+        &["atomic", "set", "map"],
+        false,
+    );
+    let items = &schema["items"];
+    match text(schema, LIST_TYPE) {
+        "map" => list_map(errors, path, schema),
+        other if !list(schema, LIST_KEYS).is_empty() => errors.invalid(
+            &path.field(LIST_TYPE),
+            other,
+            &format!("must be map if {LIST_KEYS} is non-empty"),
+        ),
+        "set" if items["type"] == "object" && items[MAP_TYPE] != "atomic" => {
+            let why = format!("must be atomic as item of a list with {LIST_TYPE}=set");
+            errors.invalid(
+                &path.field("items").field(MAP_TYPE),
+                items[MAP_TYPE].clone(),
+                &why,
+            );
+        }
+        _ => {}
+    }
+}
+
+fn list_map(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
+    let (keys, items) = (list(schema, LIST_KEYS), &schema["items"]);
+    if keys.is_empty() {
+        errors.required(
+            &path.field(LIST_KEYS),
+            &format!("must not be empty if {LIST_TYPE} is map"),
+        );
+    }
+    if items["type"] != "object" {
+        return errors.invalid(
+            &path.field("items.type"),
+            text(items, "type"),
+            &format!("must be object if parent array's {LIST_TYPE} is map"),
+        );
+    }
+    let properties = path.field("items.properties");
+    for key in keys.iter().filter_map(Value::as_str) {
+        let Some(property) = items["properties"].get(key) else {
+            return errors.invalid(
+                &path.field(LIST_KEYS),
+                keys,
+                "entries must all be names of item properties",
+            );
+        };
+        if matches!(text(property, "type"), "array" | "object") {
+            errors.invalid(
+                &properties.key(key).field("type"),
+                text(property, "type"),
+                &format!("must be a scalar type if parent array's {LIST_TYPE} is map"),
+            );
+        }
+        if !has(property, "default") && !list(items, "required").iter().any(|name| name == key) {
+            let why = format!(
+                "this property is in {LIST_KEYS}, so it must have a default or be a required property"
+            );
+            errors.required(&properties.key(key).field("default"), &why);
+        }
+    }
+}
+
+fn default(errors: &mut Errors, path: &Path<'_>, schema: &Value, value: &Value) {
+    let (node, mut pruned) = (Node::new(schema), value.clone());
+    if node.prune(&mut pruned).is_ok_and(|unknown| unknown.is_empty()) {
+        Validator::new(&node).validate(errors, path, &pruned, None);
+    } else {
+        errors.invalid(path, value.clone(), "must not have unknown fields");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn faulty_fields(property: Value) -> Vec<String> {
+        let mut errors = Errors::new();
+        root(
+            &mut errors,
+            &Path::root("s"),
+            &json!({"type": "object", "properties": {"p": property}}),
+        );
+        errors
+            .into_vec()
+            .into_iter()
+            .map(|error| error.field.replace("s.properties[p].", ""))
+            .collect()
+    }
+
+    #[test]
+    fn a_schema_that_is_not_structural_is_refused_at_its_fault() {
+        let keyed = json!({"type": "object", "properties": {"k": {"type": "string"}}});
+        for (property, field) in [
+            (json!({}), "type"),
+            (json!({"type": "array"}), "items"),
+            (json!({"type": "string", "$ref": "x"}), "$ref"),
+            (json!({"type": "string", "pattern": "("}), "pattern"),
+            (
+                json!({"type": "string", "anyOf": [{"type": "string"}]}),
+                "anyOf[0].type",
+            ),
+            (json!({"type": "integer", "minimum": 1, "default": 0}), "default"),
+            (json!({"type": "object", "default": {"unknown": 1}}), "default"),
+            (json!({"type": "object", EMBEDDED: true}), "properties"),
+            (
+                json!({"type": "array", LIST_TYPE: "map", LIST_KEYS: ["k"], "items": keyed}),
+                "items.properties[k].default",
+            ),
+        ] {
+            assert_eq!(faulty_fields(property), [field]);
+        }
+        let quantity = json!({INT_OR_STRING: true, "anyOf": [{"type": "integer"}, {"type": "string"}], "default": "1Gi"});
+        assert_eq!(faulty_fields(quantity), [""; 0]);
+    }
+}
