@@ -69,6 +69,7 @@ impl Strategy for Job {
 
     fn prepare_create(&self, object: &mut Value) {
         if !flag(object, "spec.manualSelector") {
+            drop_earlier_name(object);
             generate_selector(object);
         }
         inherit_labels(object);
@@ -165,6 +166,20 @@ fn inherit_labels(job: &mut Value) {
     if is_empty("metadata.labels") && !is_empty("spec.template.metadata.labels") {
         let labels = job["spec"]["template"]["metadata"]["labels"].clone();
         set(job, "metadata.labels", labels);
+    }
+}
+
+/// Removes the labels of an earlier `prepare_create`. It runs again when a generated name is taken.
+fn drop_earlier_name(job: &mut Value) {
+    const LABELS: &str = "spec.template.metadata.labels";
+    if !entries(job, LABELS).any(|(label, value)| label == UID_LABEL && *value == job["metadata"]["uid"]) {
+        return;
+    }
+    if get(job, "metadata.labels") == get(job, LABELS) {
+        remove(job, "metadata.labels");
+    }
+    if let Some(labels) = make_object(job, LABELS) {
+        labels.retain(|label, _| GENERATED_LABELS.iter().all(|(generated, _)| generated != label));
     }
 }
 

@@ -51,6 +51,15 @@ fn a_new_job_gets_a_selector_and_labels() {
 }
 
 #[test]
+fn the_labels_follow_a_second_generated_name() {
+    let (mut job, _) = job(json!({}));
+    job["metadata"]["name"] = json!("second");
+    Job.prepare_create(&mut job);
+    assert_eq!(Job.validate(&job), []);
+    assert_eq!(job["metadata"]["labels"]["job-name"], "second");
+}
+
+#[test]
 fn contradictory_specs_are_refused() {
     let rule = |rule| json!({"podFailurePolicy": {"rules": [rule]}});
     let indexed =
