@@ -1,0 +1,147 @@
+//! The functions of Kubernetes' CEL environment.
+//!
+//! Those defined here are registered first and accept any argument types, so they take precedence over the `cel`
+//! crate's. That replaces the few of its functions whose work the size of their arguments does not bound.
+
+pub(crate) mod authorizer;
+pub(crate) mod formats;
+mod intrinsics;
+mod lists;
+mod network;
+pub(crate) mod opaque;
+mod quantities;
+pub(crate) mod regex;
+mod strings;
+
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+
+use cel::common::functions::Function;
+use cel::common::types::DYN_TYPE;
+use cel::{DeclarationError, Env};
+
+/// A function or method with a given number of arguments, not counting a method's target.
+struct Overload {
+    name: &'static str,
+    is_method: bool,
+    arity: usize,
+    function: Function,
+}
+
+const fn global(name: &'static str, arity: usize, function: Function) -> Overload {
+    Overload {
+        name,
+        is_method: false,
+        arity,
+        function,
+    }
+}
+
+const fn method(name: &'static str, arity: usize, function: Function) -> Overload {
+    Overload {
+        name,
+        is_method: true,
+        arity,
+        function,
+    }
+}
+
+fn overloads() -> impl Iterator<Item = &'static Overload> {
+    let tables = [
+        authorizer::FUNCTIONS,
+        formats::FUNCTIONS,
+        intrinsics::FUNCTIONS,
+        lists::FUNCTIONS,
+        network::FUNCTIONS,
+        quantities::FUNCTIONS,
+        regex::FUNCTIONS,
+        strings::FUNCTIONS,
+    ];
+    tables.into_iter().flatten()
+}
+
+/// The `cel` crate's functions, which it does not list: names, whether they are methods, and numbers of arguments.
+const PROVIDED: [(&str, bool, &[usize]); 8] = [
+    (
+        "bool bytes double duration dyn int size string timestamp type uint",
+        false,
+        &[1],
+    ),
+    ("optional.of optional.ofNonZeroValue strings.quote", false, &[1]),
+    ("optional.none", false, &[0]),
+    (
+        "size hasValue value lowerAscii upperAscii trim reverse sort",
+        true,
+        &[0],
+    ),
+    ("contains startsWith endsWith charAt format orValue", true, &[1]),
+    ("substring", true, &[1, 2]),
+    ("slice", true, &[2]),
+    (
+        "flatten getFullYear getMonth getDayOfYear getDayOfMonth getDate getDayOfWeek getHours getMinutes getSeconds \
+         getMilliseconds",
+        true,
+        &[0, 1],
+    ),
+];
+
+/// The numbers of arguments that a function or method accepts. Empty if there is none of this name.
+pub(crate) fn arities(name: &str, is_method: bool) -> &'static [usize] {
+    static ARITIES: LazyLock<HashMap<&str, [Vec<usize>; 2]>> = LazyLock::new(|| {
+        let mut arities = HashMap::<_, [Vec<usize>; 2]>::new();
+        for overload in overloads() {
+            arities.entry(overload.name).or_default()[usize::from(overload.is_method)].push(overload.arity);
+        }
+        for (names, is_method, counts) in PROVIDED {
+            for name in names.split(' ') {
+                arities.entry(name).or_default()[usize::from(is_method)].extend(counts);
+            }
+        }
+        arities
+    });
+    ARITIES
+        .get(name)
+        .map_or(&[][..], |styles| styles[usize::from(is_method)].as_slice())
+}
+
+/// The interpreter's environment, shared by all evaluations.
+pub(crate) fn environment() -> Arc<Env> {
+    static ENVIRONMENT: LazyLock<Arc<Env>> =
+        LazyLock::new(|| Arc::new(build().expect("no two overloads have the same signature")));
+    Arc::clone(&ENVIRONMENT)
+}
+
+fn build() -> Result<Env, DeclarationError> {
+    let mut env = Env::default();
+    for &Overload {
+        name,
+        is_method,
+        arity,
+        function,
+    } in overloads()
+    {
+        let id = format!("kubernetes_{name}_{is_method}_{arity}");
+        let args = (0..arity).map(|_| DYN_TYPE).collect();
+        if is_method {
+            env.add_member_overload(name, &id, DYN_TYPE, args, function)?;
+        } else {
+            env.add_overload(name, &id, args, function)?;
+        }
+    }
+    env.add_overload(
+        "string",
+        "ip_to_string",
+        vec![opaque::IP.to_owned()],
+        network::to_string,
+    )?;
+    env.add_overload(
+        "string",
+        "cidr_to_string",
+        vec![opaque::CIDR.to_owned()],
+        network::to_string,
+    )?;
+    let mut env = env.with_stdlib();
+    env.add_extension(cel::extensions::strings)?;
+    env.add_extension(cel::extensions::lists)?;
+    Ok(env)
+}

@@ -1,0 +1,181 @@
+//! Regular expressions in Go's syntax, compiled on first use and cached.
+
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+
+use cel::ExecutionError;
+use cel::common::value::CowVal;
+use parking_lot::RwLock;
+use regex::{Regex, RegexBuilder};
+
+use super::{Overload, global, method};
+use crate::cost;
+use crate::value::{Outcome, as_str, boolean, failure, string, strings};
+
+/// The sizes that a compiled expression is tried at, each with its weight in cost and in the cache.
+const SIZES: [(usize, u64); 3] = [(32 << 10, 1), (256 << 10, 8), (4 << 20, 128)];
+/// The cost of compiling an expression of weight one.
+const COMPILE_COST: u64 = 500;
+/// The total weight at which the cache is emptied.
+const CACHE_WEIGHT: u64 = 1024;
+
+pub(super) const FUNCTIONS: &[Overload] = &[
+    method("matches", 1, matches),
+    global("matches", 2, matches),
+    method("find", 1, |a| {
+        let text = as_str(&*a[0])?;
+        string(
+            compiled(as_str(&*a[1])?, text)?
+                .find(text)
+                .map_or("", |found| found.as_str()),
+        )
+    }),
+    method("findAll", 1, find_all),
+    method("findAll", 2, find_all),
+];
+
+fn matches<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
+    let text = as_str(&*args[0])?;
+    boolean(compiled(as_str(&*args[1])?, text)?.is_match(text))
+}
+
+fn find_all<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
+    let text = as_str(&*args[0])?;
+    let regex = compiled(as_str(&*args[1])?, text)?;
+    let found = regex.find_iter(text).take(super::strings::limit(args.get(2))?);
+    // Each search may scan the rest of the text, which only the timeout can bound.
+    strings(found.map_while(|found| cost::charge_iteration(1).ok().map(|()| found.as_str())))
+}
+
+#[derive(Default)]
+struct Cache {
+    entries: HashMap<String, (Arc<Regex>, u64)>,
+    weight: u64,
+}
+
+/// Compiles `pattern` or finds it in the cache, and charges for a search of `text`.
+pub(super) fn compiled(pattern: &str, text: &str) -> Result<Arc<Regex>, ExecutionError> {
+    static CACHE: LazyLock<RwLock<Cache>> = LazyLock::new(RwLock::default);
+    let cached = CACHE.read().entries.get(pattern).cloned();
+    let (regex, weight) = match cached {
+        Some(entry) => entry,
+        None => {
+            let entry = compile(pattern)?;
+            let mut cache = CACHE.write();
+            if cache.weight > CACHE_WEIGHT {
+                *cache = Cache::default();
+            }
+            cache.weight += entry.1 + pattern.len() as u64 / 1024;
+            cache.entries.insert(pattern.to_owned(), entry.clone());
+            entry
+        }
+    };
+    cost::charge_bytes((text.len() + 1).saturating_mul((pattern.len() / 4 + 1).max(weight as usize * 4)))?;
+    Ok(regex)
+}
+
+fn compile(pattern: &str) -> Result<(Arc<Regex>, u64), ExecutionError> {
+    cost::charge(pattern.len() as u64 * 8)?;
+    check(pattern).map_err(failure)?;
+    let translated = translate(pattern);
+    for (size, weight) in SIZES {
+        cost::charge(COMPILE_COST * weight)?;
+        if let Ok(regex) = RegexBuilder::new(&translated)
+            .size_limit(size)
+            .dfa_size_limit(size)
+            .build()
+        {
+            return Ok((Arc::new(regex), weight));
+        }
+    }
+    Err(failure("error parsing regexp: expression too large"))
+}
+
+/// Checks the syntax of a pattern.
+pub(crate) fn check(pattern: &str) -> Result<(), String> {
+    match regex_syntax::ast::parse::Parser::new().parse(&translate(pattern)) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(format!("error parsing regexp: {}: `{pattern}`", error.kind())),
+    }
+}
+
+/// Translates Go's syntax. There `\d`, `\s`, `\w` and `\b` are ASCII, `\Q..\E` quotes, classes have no set operators,
+/// and a brace that starts no repetition is literal.
+fn translate(pattern: &str) -> String {
+    let mut out = String::with_capacity(pattern.len());
+    let mut in_class = false;
+    let mut rest = pattern;
+    while let Some(c) = rest.chars().next() {
+        rest = &rest[c.len_utf8()..];
+        match c {
+            '\\' => rest = translate_escape(rest, &mut out),
+            '[' if !in_class => {
+                in_class = true;
+                out.push('[');
+                for (first, text) in [('^', "^"), (']', r"\]")] {
+                    if let Some(after) = rest.strip_prefix(first) {
+                        out.push_str(text);
+                        rest = after;
+                    }
+                }
+            }
+            '[' => match rest.as_bytes().windows(2).take(10).position(|pair| pair == b":]") {
+                Some(end) if rest.starts_with(':') => {
+                    out.push('[');
+                    out.push_str(&rest[..end + 2]);
+                    rest = &rest[end + 2..];
+                }
+                _ => out.push_str(r"\["),
+            },
+            ']' if in_class => {
+                in_class = false;
+                out.push(c);
+            }
+            '&' | '~' if in_class => out.extend(['\\', c]),
+            '-' if in_class && out.ends_with(['-', ']']) && !out.ends_with(r"\]") => out.push_str(r"\-"),
+            '{' if !in_class && !starts_repetition(rest) => out.push_str(r"\{"),
+            _ => out.push(c),
+        }
+    }
+    out
+}
+
+fn starts_repetition(after_brace: &str) -> bool {
+    let is_digit = |c: char| c.is_ascii_digit();
+    after_brace.starts_with(is_digit)
+        && after_brace
+            .trim_start_matches(|c| is_digit(c) || c == ',')
+            .starts_with('}')
+}
+
+/// Translates what follows a backslash, and returns the text after it.
+fn translate_escape<'a>(text: &'a str, out: &mut String) -> &'a str {
+    let Some(c) = text.chars().next() else {
+        out.push('\\');
+        return text;
+    };
+    let mut rest = &text[c.len_utf8()..];
+    match c {
+        'd' => out.push_str("[[:digit:]]"),
+        'D' => out.push_str("[[:^digit:]]"),
+        'w' => out.push_str("[[:word:]]"),
+        'W' => out.push_str("[[:^word:]]"),
+        's' => out.push_str(r"[\t\n\f\r ]"),
+        'S' => out.push_str(r"[^\t\n\f\r ]"),
+        'b' => out.push_str(r"(?-u:\b)"),
+        '<' | '>' => out.push(c),
+        'Q' => {
+            let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
+            out.push_str(&regex::escape(quoted));
+            rest = after;
+        }
+        'p' | 'P' | 'x' if rest.starts_with('{') => {
+            let (braced, after) = rest.split_at(rest.find('}').map_or(rest.len(), |end| end + 1));
+            out.extend(['\\', c]);
+            out.push_str(braced);
+            rest = after;
+        }
+        _ => out.extend(['\\', c]),
+    }
+    rest
+}

@@ -1,0 +1,164 @@
+//! Builds syntax trees, and expands the macros of Kubernetes' environment that the parser does not know.
+
+use cel::IdedExpr;
+use cel::common::ast::{CallExpr, ComprehensionExpr, Expr, ListExpr, LiteralValue, operators};
+
+/// The accumulator of a comprehension. Names that start with `@` cannot be written in an expression.
+pub(crate) const RESULT: &str = "@result";
+
+pub(crate) fn node(expr: Expr) -> IdedExpr {
+    IdedExpr { id: 0, expr }
+}
+
+pub(crate) fn ident(name: &str) -> IdedExpr {
+    node(Expr::Ident(name.to_owned()))
+}
+
+pub(crate) fn int(value: i64) -> IdedExpr {
+    node(Expr::Literal(LiteralValue::Int(value.into())))
+}
+
+pub(crate) fn boolean(value: bool) -> IdedExpr {
+    node(Expr::Literal(LiteralValue::Boolean(value.into())))
+}
+
+pub(crate) fn string(value: String) -> IdedExpr {
+    node(Expr::Literal(LiteralValue::String(value.into())))
+}
+
+pub(crate) fn call(name: &str, args: Vec<IdedExpr>) -> IdedExpr {
+    node(Expr::Call(CallExpr {
+        func_name: name.to_owned(),
+        target: None,
+        args,
+    }))
+}
+
+fn method(target: IdedExpr, name: &str, args: Vec<IdedExpr>) -> IdedExpr {
+    node(Expr::Call(CallExpr {
+        func_name: name.to_owned(),
+        target: Some(Box::new(target)),
+        args,
+    }))
+}
+
+fn list(elements: Vec<IdedExpr>) -> IdedExpr {
+    node(Expr::List(ListExpr::new(elements)))
+}
+
+/// Evaluates `body` with `name` bound to `value`: a comprehension that does not iterate.
+fn bind(name: &str, value: IdedExpr, body: IdedExpr) -> IdedExpr {
+    node(Expr::Comprehension(Box::new(ComprehensionExpr {
+        iter_range: list(Vec::new()),
+        iter_var: "@unused".to_owned(),
+        iter_var2: None,
+        accu_var: name.to_owned(),
+        accu_init: value,
+        loop_cond: boolean(false),
+        loop_step: boolean(false),
+        result: body,
+    })))
+}
+
+/// A comprehension over `range` that yields its accumulator.
+fn fold(range: IdedExpr, item: &str, init: IdedExpr, condition: IdedExpr, step: IdedExpr) -> IdedExpr {
+    node(Expr::Comprehension(Box::new(ComprehensionExpr {
+        iter_range: range,
+        iter_var: item.to_owned(),
+        iter_var2: None,
+        accu_var: RESULT.to_owned(),
+        accu_init: init,
+        loop_cond: condition,
+        loop_step: step,
+        result: ident(RESULT),
+    })))
+}
+
+/// `range.map(item, filter, value)`, in the shape for which the interpreter appends in place.
+fn map(range: IdedExpr, item: &str, filter: Option<IdedExpr>, value: IdedExpr) -> IdedExpr {
+    let mut step = call(operators::ADD, vec![ident(RESULT), list(vec![value])]);
+    if let Some(filter) = filter {
+        step = call(operators::CONDITIONAL, vec![filter, step, ident(RESULT)]);
+    }
+    fold(range, item, list(Vec::new()), boolean(true), step)
+}
+
+fn name_of(expr: &IdedExpr) -> Option<String> {
+    match &expr.expr {
+        Expr::Ident(name) => Some(name.clone()),
+        _ => None,
+    }
+}
+
+/// Expands a method call that is a macro. Takes the target and arguments only if it returns the expansion.
+pub(crate) fn expand(name: &str, target: &mut IdedExpr, args: &mut Vec<IdedExpr>) -> Option<IdedExpr> {
+    const TARGET: &str = "@target";
+    let if_present = |present, absent| {
+        let has_value = method(ident(TARGET), "hasValue", Vec::new());
+        call(operators::CONDITIONAL, vec![has_value, present, absent])
+    };
+    let value = || method(ident(TARGET), "value", Vec::new());
+    let body = match (name, args.len()) {
+        ("all" | "exists" | "exists_one" | "existsOne", 3)
+        | ("transformList" | "transformMap" | "transformMapEntry", 3 | 4) => {
+            return two_variables(name, target, args);
+        }
+        // The alternative is evaluated only if it is needed.
+        ("orValue", 1) if !matches!(args[0].expr, Expr::Literal(_)) => if_present(value(), args.pop()?),
+        ("or", 1) => if_present(ident(TARGET), args.pop()?),
+        ("optMap" | "optFlatMap", 2) => {
+            let item = name_of(&args[0])?;
+            let mut mapped = bind(&item, value(), args.pop()?);
+            if name == "optMap" {
+                mapped = call("optional.of", vec![mapped]);
+            }
+            if_present(mapped, call("optional.none", Vec::new()))
+        }
+        ("sortBy", 2) => {
+            let item = name_of(&args[0])?;
+            let keys = map(ident(TARGET), &item, None, args.pop()?);
+            method(ident(TARGET), "@sortByAssociatedKeys", vec![keys])
+        }
+        _ => return None,
+    };
+    Some(bind(TARGET, std::mem::take(target), body))
+}
+
+/// Expands a comprehension with two variables into one over `[index or key, value]` pairs.
+fn two_variables(name: &str, target: &mut IdedExpr, args: &mut Vec<IdedExpr>) -> Option<IdedExpr> {
+    const PAIR: &str = "@pair";
+    let (first, second) = (name_of(&args[0])?, name_of(&args[1])?);
+    if first == second {
+        return None;
+    }
+    let part = |index| call(operators::INDEX, vec![ident(PAIR), int(index)]);
+    let scoped = |body| bind(&first, part(0), bind(&second, part(1), body));
+    let body = scoped(args.pop()?);
+    let filter = args.drain(2..).next().map(scoped);
+    let pairs = call("@pairs", vec![std::mem::take(target)]);
+    let undecided = |result| call(operators::NOT_STRICTLY_FALSE, vec![result]);
+    Some(match name {
+        "all" => {
+            let step = call(operators::LOGICAL_AND, vec![ident(RESULT), body]);
+            fold(pairs, PAIR, boolean(true), undecided(ident(RESULT)), step)
+        }
+        "exists" => {
+            let step = call(operators::LOGICAL_OR, vec![ident(RESULT), body]);
+            let condition = undecided(call(operators::LOGICAL_NOT, vec![ident(RESULT)]));
+            fold(pairs, PAIR, boolean(false), condition, step)
+        }
+        "transformList" => map(pairs, PAIR, filter, body),
+        "transformMap" => call(
+            "@fromPairs",
+            vec![map(pairs, PAIR, filter, list(vec![part(0), body]))],
+        ),
+        "transformMapEntry" => {
+            let entries = map(pairs, PAIR, filter, call("@pairs", vec![body]));
+            call("@fromPairs", vec![method(entries, "flatten", Vec::new())])
+        }
+        _ => {
+            let matches = call("size", vec![map(pairs, PAIR, Some(body), boolean(true))]);
+            call(operators::EQUALS, vec![matches, int(1)])
+        }
+    })
+}
