@@ -71,6 +71,11 @@ pub fn volume_phase(volume: &PersistentVolume) -> &str {
     phase.unwrap_or_default()
 }
 
+/// Whether the volume's phase says that its claim is gone. Do not reserve it before the phase changes: its provisioner could delete it.
+pub fn is_released(volume: &PersistentVolume) -> bool {
+    matches!(volume_phase(volume), "Released" | "Failed")
+}
+
 /// Returns the `storage` entry of a resource list, or zero.
 pub fn storage(list: Option<&BTreeMap<String, resource::Quantity>>) -> Quantity {
     let amount = list.and_then(|list| list.get("storage")?.0.parse().ok());
@@ -205,7 +210,7 @@ pub fn best_match<'a>(
     let wanted = claim.spec.as_ref().and_then(|s| s.selector.as_ref());
     volumes
         .iter()
-        .filter(|volume| claim_ref(volume).is_none())
+        .filter(|volume| claim_ref(volume).is_none() && !is_released(volume))
         .filter(|volume| wanted.is_none_or(|wanted| selector::matches(wanted, volume.labels())))
         .filter(|volume| check_fit(volume, claim).is_ok() && usable(volume))
         .min_by_key(|volume| (access_modes(volume).len(), capacity(volume)))

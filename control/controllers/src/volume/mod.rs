@@ -5,4 +5,6 @@ pub mod claimprotection;
 pub mod ephemeral;
 mod finalizer;
 pub mod matching;
+#[cfg(test)]
+mod tests;
 pub mod volumeprotection;

@@ -180,6 +180,9 @@ fn provision(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
 fn bind(claim: &PersistentVolumeClaim, volume: &Arc<PersistentVolume>) -> Plan {
     let reserved = matching::reserve(volume, claim);
     if reserved != **volume {
+        if matching::is_released(volume) {
+            return Plan::default();
+        }
         return Write::Volume(volume.clone(), Box::new(reserved)).into();
     }
     let mut new = Box::new(claim.clone());

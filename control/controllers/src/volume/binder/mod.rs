@@ -140,7 +140,7 @@ impl Controller {
             let is_missing = claim
                 .as_ref()
                 .is_none_or(|c| !matching::is_reserved_for(&volume, c));
-            if is_missing && volume::claim_uid(&volume).is_some() && !volume::is_released(&volume) {
+            if is_missing && volume::claim_uid(&volume).is_some() && !matching::is_released(&volume) {
                 // The cache may lag, and a release can delete the data.
                 claim = self.client.live(&key.namespace, &key.name).await?;
             }

@@ -6,7 +6,8 @@ use super::Event;
 use crate::{
     machinery::Object,
     volume::matching::{
-        self, BOUND_BY_CONTROLLER, Mismatch, PROVISIONED_BY, claim_ref, volume_name, volume_phase,
+        self, BOUND_BY_CONTROLLER, Mismatch, PROVISIONED_BY, claim_ref, is_released, volume_name,
+        volume_phase,
     },
 };
 
@@ -21,11 +22,6 @@ pub struct Plan {
 /// Returns the UID in a volume's `claimRef`. A volume that its user reserved by name has none until it is bound.
 pub fn claim_uid(volume: &PersistentVolume) -> Option<&str> {
     claim_ref(volume)?.uid.as_deref().filter(|uid| !uid.is_empty())
-}
-
-/// Whether the volume's claim is known to be gone.
-pub fn is_released(volume: &PersistentVolume) -> bool {
-    matches!(volume_phase(volume), "Released" | "Failed")
 }
 
 /// Whether a provisioner or CSI driver deletes and expands the volume.
