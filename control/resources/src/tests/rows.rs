@@ -64,6 +64,7 @@ fn every_row_is_a_kind_of_the_published_api() {
         rbac::v1::RoleBinding,
         scheduling::v1::PriorityClass,
         coordination::v1::Lease,
+        storage::v1::StorageClass,
         discovery::v1::EndpointSlice,
     ]
     .to_vec();

@@ -56,7 +56,7 @@ impl Strategy for PersistentVolume {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut found = Vec::from_iter(class_annotation_warning(object));
         if text(object, "spec.persistentVolumeReclaimPolicy") == "Recycle" {
             found.push(
                 "spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use \
@@ -140,6 +140,13 @@ pub fn class_annotation(object: &Value) -> Option<&str> {
     get(object, "metadata.annotations")?
         .get(CLASS_ANNOTATION)?
         .as_str()
+}
+
+/// Returns the deprecation warning for an object with [`CLASS_ANNOTATION`].
+pub(super) fn class_annotation_warning(object: &Value) -> Option<String> {
+    class_annotation(object).map(|_| {
+        format!("metadata.annotations[{CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead")
+    })
 }
 
 /// Volume sources that Kubernetes has removed, with its warning.

@@ -1,11 +1,13 @@
 //! PersistentVolumeClaim.
 
+#[cfg(test)]
+mod tests;
 pub(crate) mod validate;
 
 use serde_json::{Value, json};
 
 use super::{
-    persistent_volume::{CLASS_ANNOTATION, class, class_annotation, phase},
+    persistent_volume::{class, class_annotation_warning, phase},
     pod::resources,
 };
 use crate::{
@@ -69,9 +71,7 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let mut found = Vec::from_iter(class_annotation(object).map(|_| {
-            format!("metadata.annotations[{CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead")
-        }));
+        let mut found = Vec::from_iter(class_annotation_warning(object));
         for field in ["requests", "limits"] {
             let size = Quantity::from_value(&object["spec"]["resources"][field]["storage"]).ok();
             found.extend(size.filter(|size| !size.is_whole()).map(|size| {
