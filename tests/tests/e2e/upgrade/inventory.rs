@@ -74,5 +74,12 @@ fn stable_parts(object: &Value) -> Value {
     object["status"].take();
     object["metadata"]["resourceVersion"].take();
     object["metadata"]["managedFields"].take();
+    // Claims and volumes of release 0.1.0 gain their protection finalizer.
+    let mut finalizers = object["metadata"]["finalizers"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    finalizers.retain(|name| name != "kubernetes.io/pvc-protection" && name != "kubernetes.io/pv-protection");
+    object["metadata"]["finalizers"] = finalizers.into();
     object
 }

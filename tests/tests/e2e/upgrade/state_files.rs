@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
-use skiff_tests::{Host, Lan, User};
+use skiff_tests::{Host, Lan, User, eventually};
 
 use super::{golden, inventory::Inventory};
 use crate::{has, same};
@@ -28,6 +28,10 @@ fn unpack(host: &Host) -> Result<()> {
 fn has_the_recorded_objects(host: &Host) -> Result<()> {
     let recorded = Inventory::parse(&fs::read_to_string(host.home().join("objects.json"))?)?;
     recorded.survives_in(&Inventory::take(host)?)?;
+    eventually("the old claim to be protected", || {
+        let finalizers = host.kubectl("get pvc data -n golden -o jsonpath={.metadata.finalizers}");
+        has(&finalizers.ok()?, &["kubernetes.io/pvc-protection"])
+    })?;
     has(
         &host.kubectl("get configmap deleted -n golden").fails(1)?,
         &["not found"],
