@@ -74,6 +74,10 @@ impl View {
                 continue;
             };
             instance.state = State::Running { started_at };
+            // Unknown without `pod.json`. Left empty, it would count as a changed image and restart the container.
+            if instance.image_name.is_empty() {
+                instance.image_name = container.image.clone().unwrap_or_default();
+            }
             instance.started |= container.startup_probe.is_none();
             instance.ready |= container.readiness_probe.is_none();
             self.initialized |= kind == Kind::Main;
