@@ -36,7 +36,12 @@ pub use identity::Preconditions;
 pub use patch::{Patch, PatchFormat};
 
 pub(crate) use crate::storage::{api_version_of, key, meta};
-use crate::{DualRange, admission::{Chain, quota}, dialer::Dialer, storage::Storage};
+use crate::{
+    DualRange,
+    admission::{Chain, quota},
+    dialer::Dialer,
+    storage::Storage,
+};
 pub use crate::{
     request::RequestContext,
     storage::{Change, Follower, List, Object, Target},

@@ -213,3 +213,48 @@ async fn custom_kinds_with_built_in_names_get_no_built_in_behaviour_and_go_with_
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_schema_validates_prints_and_explains() -> anyhow::Result<()> {
+    let (cluster, admin, _controllers) = cluster().await?;
+    let mut spec = sized();
+    spec["description"] = json!("The wanted widget.");
+    spec["properties"]["size"]["maximum"] = json!(5);
+    spec["properties"]["color"]["x-kubernetes-validations"] =
+        json!([{"rule": "self == oldSelf", "message": "is immutable"}]);
+    let mut v1 = version("v1", true, spec);
+    v1["additionalPrinterColumns"] = json!([{"name": "Size", "type": "integer", "jsonPath": ".spec.size"}]);
+    establish(&admin, definition("Widget", json!([v1]))).await?;
+
+    assert_eq!(
+        admin.post(WIDGETS, &widget("a", json!({"size": 6}))).await?.code,
+        422
+    );
+    create(&admin, WIDGETS, widget("a", json!({"color": "red"}))).await?;
+    let refused = admin
+        .patch(
+            &format!("{WIDGETS}/a"),
+            MERGE,
+            &json!({"spec": {"color": "blue"}}),
+        )
+        .await?;
+    assert_eq!(
+        refused.json()["message"],
+        r#"Widget.example.com "a" is invalid: spec.color: Invalid value: "string": is immutable"#
+    );
+    let accept = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
+    let table = admin.send("GET", WIDGETS, &accept, String::new()).await?.json();
+    assert_eq!(
+        (&table["columnDefinitions"][1]["name"], &table["rows"][0]["cells"]),
+        (&json!("Size"), &json!(["a", 1]))
+    );
+    let document = admin.get("/openapi/v3/apis/example.com/v1").await?.json();
+    let published = &document["components"]["schemas"]["com.example.v1.Widget"];
+    assert_eq!(
+        published["properties"]["spec"]["description"],
+        "The wanted widget."
+    );
+    assert_eq!(published["x-kubernetes-group-version-kind"][0]["kind"], "Widget");
+    cluster.stop().await;
+    Ok(())
+}

@@ -61,6 +61,7 @@ impl CustomStrategy {
         metadata::object(errors, object, self.scope, names::dns1123_subdomain);
         let validator = self.validator.get_or_init(|| Validator::new(&self.schema.root));
         validator.validate(errors, &Path::root(""), object, old);
+        validator.validate_rules(errors, object, old);
         for pointer in self.scale.iter().flat_map(|pointers| &pointers[..2]) {
             let is_count = |value: &Value| value.as_u64().is_some_and(|count| i32::try_from(count).is_ok());
             if let Some(value) = object.pointer(pointer).filter(|value| !is_count(value)) {

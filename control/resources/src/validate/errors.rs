@@ -28,6 +28,11 @@ impl Errors {
         self.0.len() > MAX_ERRORS
     }
 
+    /// The reason of each error.
+    pub fn reasons(&self) -> impl Iterator<Item = &'static str> {
+        self.0.iter().map(|error| error.reason)
+    }
+
     /// Adds errors that were collected apart.
     pub fn extend(&mut self, errors: impl IntoIterator<Item = FieldError>) {
         let room = (MAX_ERRORS + 1).saturating_sub(self.0.len());

@@ -59,7 +59,7 @@ pub enum ListType {
     /// Unique values.
     Set,
     /// Objects that are unique in these fields, which are sorted.
-    Map(Box<[Box<str>]>),
+    Map(Box<[String]>),
 }
 
 /// The schema of one value.
@@ -172,7 +172,7 @@ impl ListType {
                     .as_array()
                     .into_iter()
                     .flatten();
-                let mut keys: Vec<Box<str>> = keys.filter_map(|key| Some(key.as_str()?.into())).collect();
+                let mut keys: Vec<String> = keys.filter_map(|key| Some(key.as_str()?.into())).collect();
                 keys.sort();
                 Self::Map(keys.into())
             }

@@ -15,7 +15,6 @@ pub(super) enum Check {
     Enum(Vec<Value>),
     /// The name of a string format, and its test.
     Format(String, fn(&str) -> bool),
-    Int32,
     /// Compiled at its first use: most patterns of a large schema never have one.
     Pattern(String, OnceLock<Result<Regex, String>>),
     Bound {
@@ -81,7 +80,6 @@ impl Check {
                     .collect(),
             ),
             "enum" => Self::Enum(value.as_array().filter(|values| !values.is_empty())?.clone()),
-            "format" if value == "int32" => Self::Int32,
             "format" => Self::Format(value.as_str()?.to_owned(), formats::test(value.as_str()?)?),
             "pattern" => Self::Pattern(value.as_str()?.to_owned(), OnceLock::new()),
             "minimum" => bound(false, "exclusiveMinimum")?,
@@ -128,17 +126,6 @@ impl Check {
                     path,
                     text,
                     &format!("{path} in body must be of type {name}: {text:?}"),
-                );
-            }
-            (Self::Int32, Value::Number(number))
-                if number
-                    .as_i64()
-                    .is_some_and(|number| i32::try_from(number).is_err()) =>
-            {
-                errors.invalid(
-                    &Path::root(""),
-                    "",
-                    &format!("Checked value must be of type integer with format int32 in {path}"),
                 );
             }
             (Self::Pattern(source, compiled), Value::String(text)) => {

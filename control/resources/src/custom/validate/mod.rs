@@ -5,12 +5,14 @@
 mod checks;
 mod formats;
 pub(crate) mod pattern;
+pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde_json::Value;
+use skiff_cel::Scalar;
 use skiff_schema::structural::{Kind, ListType, Node};
 
 use crate::{
@@ -18,6 +20,10 @@ use crate::{
     value::{get, text},
 };
 use checks::Check;
+use rules::Rule;
+
+/// The keyword of CEL rules.
+pub(crate) const RULES: &str = "x-kubernetes-validations";
 
 /// A schema compiled for validation.
 pub(crate) struct Validator {
@@ -27,6 +33,11 @@ pub(crate) struct Validator {
     embedded: bool,
     list_type: ListType,
     checks: Vec<Check>,
+    rules: Vec<Rule>,
+    /// It or something below it has rules.
+    has_rules: bool,
+    /// The CEL type of a string or number.
+    scalar: Scalar,
     properties: BTreeMap<Box<str>, Self>,
     additional: Option<Box<Self>>,
     items: Option<Box<Self>>,
@@ -35,7 +46,23 @@ pub(crate) struct Validator {
 impl Validator {
     pub(crate) fn new(node: &Node) -> Self {
         let boxed = |node: &Node| Box::new(Self::new(node));
-        Self {
+        let keyword = |name| node.constraints.as_ref().and_then(|keywords| keywords.get(name));
+        let mut new = Self {
+            rules: keyword(RULES)
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+                .map(Rule::new)
+                .collect(),
+            has_rules: false,
+            scalar: match (node.kind, keyword("format").and_then(Value::as_str)) {
+                (Kind::Number, _) => Scalar::Double,
+                (Kind::String, Some("byte")) => Scalar::Bytes,
+                (Kind::String, Some("date")) => Scalar::Date,
+                (Kind::String, Some("date-time")) => Scalar::DateTime,
+                (Kind::String, Some("duration")) => Scalar::Duration,
+                _ => Scalar::Json,
+            },
             kind: node.kind,
             nullable: node.nullable,
             int_or_string: node.int_or_string,
@@ -49,7 +76,14 @@ impl Validator {
                 .collect(),
             additional: node.additional.as_deref().map(boxed),
             items: node.items.as_deref().map(boxed),
-        }
+        };
+        let mut below = new
+            .properties
+            .values()
+            .chain(new.additional.as_deref())
+            .chain(new.items.as_deref());
+        new.has_rules = !new.rules.is_empty() || below.any(|validator| validator.has_rules);
+        new
     }
 
     /// Validates a value. `old` is the value in the same place before an update.
@@ -124,7 +158,7 @@ impl Validator {
             ListType::Map(keys) => {
                 let members = keys
                     .iter()
-                    .filter_map(|key| Some((key.to_string(), item.get(&**key)?.clone())));
+                    .filter_map(|key| Some((key.clone(), item.get(key)?.clone())));
                 Some(Value::Object(members.collect()))
             }
         }

@@ -113,3 +113,71 @@ fn an_update_may_keep_an_invalid_value_only_where_it_can_be_correlated() {
         1
     );
 }
+
+fn rule_errors(spec: Value, new: Value, old: Option<Value>) -> Vec<String> {
+    let root = json!({"properties": {"spec": spec}, RULES: [{"rule": "self.metadata.name == 'a'"}]});
+    let object = |spec| json!({"metadata": {"name": "a"}, "spec": spec});
+    let (validator, new, old) = (Validator::new(&Node::new(&root)), object(new), old.map(object));
+    let mut errors = Errors::new();
+    validator.validate(&mut errors, &Path::root(""), &new, old.as_ref());
+    validator.validate_rules(&mut errors, &new, old.as_ref());
+    errors
+        .into_vec()
+        .iter()
+        .map(|error| format!("{}: {}", error.field, error.message))
+        .collect()
+}
+
+#[test]
+fn rules_report_by_their_message_reason_and_path_and_see_typed_values() {
+    let rules = json!([
+        {"rule": "self.ttl < duration('1h') && self.ratio + 0.5 == 1.5"},
+        {"rule": "self.size == 1", "messageExpression": "'size is ' + string(self.size)", "fieldPath": ".size", "reason": "FieldValueForbidden"},
+        {"rule": "self.absent == 1", "message": "named"},
+        {"rule": "self.size == 3"},
+    ]);
+    let properties = json!({"size": {"type": "integer"}, "ratio": {"type": "number"}, "ttl": {"type": "string", "format": "duration"}});
+    let spec = json!({"properties": properties, RULES: rules});
+    assert_eq!(
+        rule_errors(spec.clone(), json!({"size": 2, "ratio": 1, "ttl": "5m"}), None),
+        [
+            "spec.size: Forbidden: size is 2",
+            r#"spec: Invalid value: "object": no such key: absent evaluating rule: named"#,
+            r#"spec: Invalid value: "object": failed rule: self.size == 3"#,
+        ]
+    );
+    assert!(
+        rule_errors(spec, json!({"size": "x"}), None)[1].contains("some validation rules were not checked")
+    );
+}
+
+#[test]
+fn transition_rules_need_an_old_value_and_are_not_ratcheted() {
+    let failures = |rule: Value, new: i64, old: Option<i64>| {
+        rule_errors(json!({RULES: [rule]}), json!(new), old.map(Value::from)).len()
+    };
+    let (growing, small) = (json!({"rule": "self > oldSelf"}), json!({"rule": "self < 5"}));
+    assert_eq!(
+        [None, Some(6), Some(7)].map(|old| failures(growing.clone(), 7, old)),
+        [0, 0, 1]
+    );
+    assert_eq!(
+        [None, Some(6), Some(7)].map(|old| failures(small.clone(), 7, old)),
+        [1, 1, 0]
+    );
+    let not_on_create = json!({"rule": "oldSelf.hasValue()", "optionalOldSelf": true});
+    assert_eq!(
+        [None, Some(6)].map(|old| failures(not_on_create.clone(), 7, old)),
+        [1, 0]
+    );
+}
+
+#[test]
+fn an_expensive_rule_is_refused_and_stops_the_others() {
+    let rules = json!([{"rule": "self.all(a, self.all(b, self.all(c, a + b + c >= 0)))"}, {"rule": "false"}]);
+    let found = rule_errors(json!({RULES: rules}), (0..1000).collect(), None);
+    assert!(
+        matches!(found.as_slice(), [only] if only.contains("cost limit exceeded")),
+        "{found:?}"
+    );
+}

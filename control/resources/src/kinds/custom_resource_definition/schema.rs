@@ -1,10 +1,10 @@
-//! Checks that an `openAPIV3Schema` is structural, and that its extensions, patterns and defaults are valid.
+//! Checks that an `openAPIV3Schema` is structural, and that its extensions, patterns, rules and defaults are valid.
 
 use serde_json::Value;
 use skiff_schema::structural::Node;
 
 use crate::{
-    custom::validate::{Validator, pattern},
+    custom::validate::{RULES, Validator, pattern, rules},
     validate::{Errors, Path},
     value::{entries, flag, has, list, text},
 };
@@ -25,7 +25,7 @@ const UNSUPPORTED: [&str; 6] = [
     "patternProperties",
 ];
 /// Keywords that shape a value, and so may not appear in `allOf`, `anyOf`, `oneOf` or `not`.
-const STRUCTURAL: [&str; 12] = [
+const STRUCTURAL: [&str; 13] = [
     "additionalProperties",
     "default",
     "description",
@@ -38,6 +38,7 @@ const STRUCTURAL: [&str; 12] = [
     LIST_TYPE,
     LIST_KEYS,
     MAP_TYPE,
+    RULES,
 ];
 
 /// Validates the schema of a version.
@@ -71,17 +72,21 @@ pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.forbidden(&path.field("properties").key("metadata"), why);
     }
-    node(errors, path, schema, "at the root");
+    node(errors, path, schema, "at the root", true);
 }
 
-/// Validates a schema and all below it. `place` completes the message about a missing type.
-fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str) {
+/// Validates a schema and all below it. `place` completes the message about a missing type, and `is_correlatable` says
+/// whether rules may use `oldSelf`.
+fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_correlatable: bool) {
     let kind = text(schema, "type");
     if kind.is_empty() && !flag(schema, INT_OR_STRING) && !flag(schema, PRESERVE) {
         errors.required(&path.field("type"), &format!("must not be empty {place}"));
     }
     errors.one_of(&path.field("type"), kind, &TYPES, false);
     extensions(errors, path, schema);
+    for (index, rule) in list(schema, RULES).iter().enumerate() {
+        rules::check(errors, &path.field(RULES).index(index), rule, is_correlatable);
+    }
     constraints(errors, path, schema, flag(schema, INT_OR_STRING));
     for (name, property) in entries(schema, "properties") {
         node(
@@ -89,6 +94,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str) {
             &path.field("properties").key(name),
             property,
             "for specified object fields",
+            is_correlatable,
         );
     }
     if let Some(additional) = schema
@@ -106,13 +112,18 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str) {
                 &path.field("additionalProperties"),
                 additional,
                 "for specified object fields",
+                is_correlatable,
             );
         }
     }
     match schema.get("items") {
-        Some(items @ Value::Object(_)) => {
-            node(errors, &path.field("items"), items, "for specified array items")
-        }
+        Some(items @ Value::Object(_)) => node(
+            errors,
+            &path.field("items"),
+            items,
+            "for specified array items",
+            is_correlatable && schema[LIST_TYPE] == "map",
+        ),
         Some(_) => errors.forbidden(
             &path.field("items"),
             "items must be a schema object and not an array",
@@ -307,6 +318,14 @@ mod tests {
         for (property, field) in [
             (json!({}), "type"),
             (json!({"type": "array"}), "items"),
+            (
+                json!({"type": "string", RULES: [{"rule": "self =="}]}),
+                "x-kubernetes-validations[0].rule",
+            ),
+            (
+                json!({"type": "array", "items": {"type": "string", RULES: [{"rule": "self == oldSelf"}]}}),
+                "items.x-kubernetes-validations[0].rule",
+            ),
             (json!({"type": "string", "$ref": "x"}), "$ref"),
             (json!({"type": "string", "pattern": "("}), "pattern"),
             (

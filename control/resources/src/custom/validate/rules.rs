@@ -1,0 +1,311 @@
+//! `x-kubernetes-validations`: CEL rules over custom objects.
+
+use std::sync::OnceLock;
+
+use serde_json::Value;
+use skiff_cel::{Bindings, Budget, CompileError, Environment, EvalError, Output, Program, Scalar};
+use skiff_schema::structural::ListType;
+
+use super::{Validator, type_name};
+use crate::{
+    custom::json_path::JsonPath,
+    validate::{Errors, Path},
+    value::{flag, text},
+};
+
+/// The longest result of a `messageExpression` that is used.
+const MAX_MESSAGE: usize = 5 << 10;
+const REASONS: [&str; 4] = [
+    "FieldValueDuplicate",
+    "FieldValueForbidden",
+    "FieldValueInvalid",
+    "FieldValueRequired",
+];
+
+/// One rule. Its expressions are compiled when a value first reaches it.
+pub(super) struct Rule {
+    written: Value,
+    condition: OnceLock<Result<Program, CompileError>>,
+    message: OnceLock<Option<Program>>,
+}
+
+fn compile(source: &str) -> Result<Program, CompileError> {
+    Program::compile(source, &Environment::new(&["self", "oldSelf"]))
+}
+
+/// A value that rules look at.
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    value: &'a Value,
+    old: Option<&'a Value>,
+    /// The update leaves it, or something around it, as it was.
+    is_unchanged: bool,
+}
+
+impl<'a> Subject<'a> {
+    fn new(value: &'a Value, old: Option<&'a Value>, is_inside_unchanged: bool) -> Self {
+        let old = old.filter(|old| !old.is_null());
+        Self {
+            value,
+            old,
+            is_unchanged: is_inside_unchanged || old == Some(value),
+        }
+    }
+}
+
+impl Validator {
+    /// Evaluates the rules for an object, unless `errors` shows that it does not have the shape that they assume.
+    pub(crate) fn validate_rules(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
+        const BLOCKING: [&str; 5] = [
+            "FieldValueNotSupported",
+            "FieldValueRequired",
+            "FieldValueTooLong",
+            "FieldValueTooMany",
+            "FieldValueTypeInvalid",
+        ];
+        let root = Path::root("");
+        if self.has_rules && errors.reasons().any(|reason| BLOCKING.contains(&reason)) {
+            let why = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
+            return errors.invalid(&root, Value::Null, why);
+        }
+        // The reason for stopping early is in `errors`.
+        let _ = self.run_rules(
+            errors,
+            &root,
+            Subject::new(object, old, false),
+            &mut Budget::new(Budget::REQUEST),
+        );
+    }
+
+    /// Returns `None` once evaluation has become too expensive to go on.
+    fn run_rules(
+        &self,
+        errors: &mut Errors,
+        path: &Path<'_>,
+        subject: Subject<'_>,
+        budget: &mut Budget,
+    ) -> Option<()> {
+        if !self.has_rules || subject.value.is_null() {
+            return Some(());
+        }
+        for rule in &self.rules {
+            rule.run(self, errors, path, subject, budget)?;
+        }
+        match (subject.value, &self.items) {
+            (Value::Object(members), _) => {
+                for (name, member) in members {
+                    let Some(validator) = self.member(name).filter(|validator| validator.has_rules) else {
+                        continue;
+                    };
+                    let path = if self.additional.is_some() {
+                        path.key(name)
+                    } else {
+                        path.field(name)
+                    };
+                    let old = subject.old.and_then(|old| old.get(name));
+                    validator.run_rules(
+                        errors,
+                        &path,
+                        Subject::new(member, old, subject.is_unchanged),
+                        budget,
+                    )?;
+                }
+            }
+            (Value::Array(items), Some(validator)) if validator.has_rules => {
+                for (index, (item, old)) in items.iter().zip(self.correlate(items, subject.old)).enumerate() {
+                    validator.run_rules(
+                        errors,
+                        &path.index(index),
+                        Subject::new(item, old, subject.is_unchanged),
+                        budget,
+                    )?;
+                }
+            }
+            _ => {}
+        }
+        Some(())
+    }
+}
+
+impl Rule {
+    pub(super) fn new(written: &Value) -> Self {
+        Self {
+            written: written.clone(),
+            condition: OnceLock::new(),
+            message: OnceLock::new(),
+        }
+    }
+
+    fn run(
+        &self,
+        schema: &Validator,
+        errors: &mut Errors,
+        path: &Path<'_>,
+        subject: Subject<'_>,
+        budget: &mut Budget,
+    ) -> Option<()> {
+        let shown = type_name(subject.value);
+        let condition = match self
+            .condition
+            .get_or_init(|| compile(text(&self.written, "rule")))
+        {
+            Ok(condition) => condition,
+            Err(error) => {
+                errors.invalid(path, shown, &format!("rule compile error: {error}"));
+                return Some(());
+            }
+        };
+        let mut bindings = Bindings::new();
+        bindings.typed("self", subject.value, schema);
+        let is_transition = condition.references("oldSelf");
+        match subject.old {
+            _ if !is_transition && subject.is_unchanged => return Some(()),
+            old if flag(&self.written, "optionalOldSelf") => bindings.optional("oldSelf", old, schema),
+            Some(old) => bindings.typed("oldSelf", old, schema),
+            None if is_transition => return Some(()),
+            None => {}
+        }
+        match condition.evaluate(&bindings, budget) {
+            Ok(Value::Bool(true)) => {}
+            Ok(_) => self.report(errors, path, shown, &self.message(&bindings, budget)),
+            Err(EvalError::Failed(why)) => {
+                errors.invalid(path, shown, &format!("{why} evaluating rule: {}", self.name()))
+            }
+            Err(error @ EvalError::CostLimit) => {
+                let why = format!(
+                    "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {}",
+                    self.name()
+                );
+                errors.invalid(path, shown, &why);
+                return None;
+            }
+            Err(error @ EvalError::BudgetSpent) => {
+                errors.invalid(path, shown, &error.to_string());
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// The rule in a message about its evaluation.
+    fn name(&self) -> &str {
+        match text(&self.written, "message").trim() {
+            "" => text(&self.written, "rule").trim(),
+            message => message,
+        }
+    }
+
+    /// The result of `messageExpression` if that is one line of text, or else `message`, or else the rule.
+    fn message(&self, bindings: &Bindings<'_>, budget: &mut Budget) -> String {
+        let program = self
+            .message
+            .get_or_init(|| compile(self.written["messageExpression"].as_str()?).ok());
+        let computed = program
+            .as_ref()
+            .and_then(|program| program.evaluate(bindings, budget).ok())
+            .unwrap_or_default();
+        match computed.as_str().unwrap_or_default().trim() {
+            computed if (1..=MAX_MESSAGE).contains(&computed.len()) && !computed.contains('\n') => {
+                computed.to_owned()
+            }
+            _ if text(&self.written, "message").is_empty() => format!("failed rule: {}", self.name()),
+            _ => self.name().to_owned(),
+        }
+    }
+
+    fn report(&self, errors: &mut Errors, path: &Path<'_>, shown: &str, message: &str) {
+        let field = format!(
+            "{path}{}",
+            text(&self.written, "fieldPath")
+                .replace("['", "[")
+                .replace("']", "]")
+        );
+        let path = Path::root(field.trim_start_matches('.'));
+        match text(&self.written, "reason") {
+            "FieldValueForbidden" => errors.forbidden(&path, message),
+            "FieldValueRequired" => errors.required(&path, message),
+            "FieldValueDuplicate" => errors.duplicate(&path, shown),
+            _ => errors.invalid(&path, shown, message),
+        }
+    }
+}
+
+/// Validates a rule of a CustomResourceDefinition. `is_correlatable`: its value has an old one, as no item of a plain list does.
+pub(crate) fn check(errors: &mut Errors, path: &Path<'_>, rule: &Value, is_correlatable: bool) {
+    let (at, source) = (path.field("rule"), text(rule, "rule"));
+    match compile(source) {
+        _ if source.trim().is_empty() => errors.required(&at, "rule is not specified"),
+        Err(error) => errors.invalid(&at, source, &format!("compilation failed: {error}")),
+        Ok(program) if !matches!(program.output(), Output::Bool | Output::Dynamic) => {
+            errors.invalid(&at, source, "cel expression must evaluate to a bool")
+        }
+        Ok(program) if program.references("oldSelf") && !is_correlatable => {
+            errors.invalid(
+                &at,
+                source,
+                "oldSelf cannot be used on the uncorrelatable portion of the schema",
+            );
+        }
+        Ok(program) if !program.references("oldSelf") && flag(rule, "optionalOldSelf") => {
+            errors.invalid(
+                &path.field("optionalOldSelf"),
+                true,
+                "may not be set if oldSelf is not used in rule",
+            );
+        }
+        Ok(_) => {}
+    }
+    if let Some(source) = rule["messageExpression"].as_str() {
+        let at = path.field("messageExpression");
+        match compile(source).map(|program| program.output()) {
+            Ok(Output::String | Output::Dynamic) => {}
+            Ok(_) => errors.invalid(&at, source, "messageExpression must evaluate to a string"),
+            Err(error) => errors.invalid(
+                &at,
+                source,
+                &format!("messageExpression compilation failed: {error}"),
+            ),
+        }
+    }
+    if text(rule, "message").trim().contains('\n') {
+        errors.invalid(
+            &path.field("message"),
+            text(rule, "message"),
+            "must not contain line breaks",
+        );
+    }
+    errors.one_of(&path.field("reason"), text(rule, "reason"), &REASONS, false);
+    if JsonPath::parse(text(rule, "fieldPath")).is_none() {
+        errors.invalid(
+            &path.field("fieldPath"),
+            text(rule, "fieldPath"),
+            "must be a valid path",
+        );
+    }
+}
+
+impl skiff_cel::Schema for Validator {
+    fn scalar(&self) -> Scalar {
+        self.scalar
+    }
+
+    fn list_type(&self) -> skiff_cel::ListType<'_> {
+        match &self.list_type {
+            ListType::Atomic => skiff_cel::ListType::Atomic,
+            ListType::Set => skiff_cel::ListType::Set,
+            ListType::Map(keys) => skiff_cel::ListType::Map(keys),
+        }
+    }
+
+    fn items(&self) -> Option<&dyn skiff_cel::Schema> {
+        Some(self.items.as_deref()?)
+    }
+
+    fn property(&self, name: &str) -> Option<&dyn skiff_cel::Schema> {
+        Some(self.properties.get(name)?)
+    }
+
+    fn values(&self) -> Option<&dyn skiff_cel::Schema> {
+        Some(self.additional.as_deref()?)
+    }
+}
