@@ -183,7 +183,7 @@ impl Strategy for StatefulSet {
         ]
     }
 
-    fn scale(&self) -> Option<ScalePaths> {
+    fn scale(&self) -> Option<ScalePaths<'_>> {
         Some(SCALE)
     }
 }
