@@ -19,10 +19,14 @@ MEMBER = "kubernetes_validate/kubernetes-json-schema/v1.37.0-local/_definitions.
 
 # What clients send: every kind of these groups, and the options and sub-resources that go with them.
 ROOTS = re.compile(
-    r"^(api\.(core|apps|authentication|authorization|autoscaling|batch|coordination|discovery|events|networking|node|"
-    r"policy|rbac|scheduling|storage)\.v1|apimachinery\.pkg\.apis\.meta\.v1)\.[A-Za-z0-9]+$"
+    r"^(api\.(admissionregistration|apps|authentication|authorization|autoscaling|batch|certificates|coordination|core|"
+    r"discovery|events|flowcontrol|networking|node|policy|rbac|resource|scheduling|storage)\.v[12]"
+    r"|[a-z-]+\.pkg\.apis\.(apiextensions|apiregistration|meta)\.v1)\.[A-Za-z0-9]+$"
 )
+# Types that reached v1 after the release of k8s-pb keep the field numbers of these versions, newest first.
+EARLIER = ("v1beta2", "v1beta1", "v1alpha3")
 SPECIAL = {
+    "apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON": "Raw",
     "apimachinery.pkg.apis.meta.v1.Time": "Time",
     "apimachinery.pkg.apis.meta.v1.MicroTime": "MicroTime",
     "apimachinery.pkg.apis.meta.v1.FieldsV1": "Raw",
@@ -34,8 +38,10 @@ SPECIAL = {
 EMBEDDING = set(
     """ConfigMapEnvSource ConfigMapKeySelector ConfigMapProjection ConfigMapVolumeSource EphemeralContainer
     PersistentVolumeSpec Probe LifecycleHandler SecretEnvSource SecretKeySelector SecretProjection Volume
-    IngressRule""".split()
+    IngressRule RuleWithOperations NamedRuleWithOperations DeviceAllocationConfiguration DeviceClaimConfiguration
+    DeviceClassConfiguration""".split()
 )
+UNION = ".JSONSchemaPropsOr"
 INTEGERS = {"int32", "int64", "uint32", "uint64", "sint32", "sint64"}
 
 
@@ -44,9 +50,9 @@ def messages(root):
     for path in sorted(root.rglob("*.rs")):
         module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".mod")
         text = path.read_text()
-        for struct in re.finditer(r"pub struct (\w+) \{(.*?)\n\}", text, re.S):
+        for struct in re.finditer(r"pub struct (\w+) \{(|.*?\n)\}", text, re.S):
             fields = []
-            for field in re.finditer(r"#\[prost\((.*?)\)\]\s*pub (?:r#)?(\w+):\s*(.*?),\n(?=\s*(?:///|#|$))", struct[2] + "\n", re.S):
+            for field in re.finditer(r"#\[prost\((.*?)\)\]\s*pub (?:r#)?(\w+):\s*(.*?),\n(?=\s*(?:///|#|$))", struct[2], re.S):
                 attributes = re.findall(r'(\w+)(?:\s*=\s*"([^"]*)")?', field[1])
                 kind, value = attributes[0]
                 tag = int(dict(attributes)["tag"])
@@ -69,6 +75,29 @@ def resolve(module, rust):
     return ".".join(at + parts)
 
 
+def read(source, definitions):
+    """Returns the messages by published name, with the full name of a message field's type in place of its Rust type."""
+    spelling = {name.lower(): name for name in (name.removeprefix("io.k8s.") for name in definitions)}
+
+    def spell(name):
+        name = name.replace("_", "-")
+        return spelling.get(name.lower(), name)
+
+    found = dict(messages(source))
+    for version in EARLIER:
+        for name in [name for name in found if f".{version}." in name]:
+            promoted = name.replace(f".{version}.", ".v1.")
+            if "io.k8s." + spell(promoted) in definitions:
+                found.setdefault(promoted, found[name])
+    return {
+        spell(name): [
+            (tag, snake, kind, spell(resolve(name.rsplit(".", 1)[0], rust)) if "message" in kind else "", repeated)
+            for tag, snake, kind, rust, repeated in fields
+        ]
+        for name, fields in found.items()
+    }
+
+
 def main():
     source, definitions = pathlib.Path(sys.argv[1]), pathlib.Path(sys.argv[2])
     if definitions.suffix == ".whl":
@@ -76,7 +105,7 @@ def main():
     else:
         definitions = json.loads(definitions.read_text())
     definitions = definitions.get("$defs", definitions)
-    known = dict(messages(source / "src"))
+    known = read(source / "src", definitions)
 
     def published(name):
         return definitions.get("io.k8s." + name)
@@ -85,49 +114,47 @@ def main():
     todo = list(wanted)
     while todo:
         name = todo.pop()
-        module = name.rsplit(".", 1)[0]
-        for _, _, kind, rust, _ in known[name]:
-            if "message" in kind:
-                inner = resolve(module, rust)
-                if inner not in SPECIAL and inner not in wanted:
-                    assert inner in known, (name, inner)
-                    wanted.append(inner)
-                    todo.append(inner)
+        for _, _, _, inner, _ in known[name]:
+            if inner and inner not in SPECIAL and inner not in wanted:
+                assert inner in known, (name, inner)
+                wanted.append(inner)
+                todo.append(inner)
     wanted = sorted(set(wanted))
     number = {name: i for i, name in enumerate(wanted)}
     # Embedded types are not published themselves: their names are those of the types around them.
     around = {}
     for name in wanted:
         if name.rsplit(".", 1)[1] in EMBEDDING and published(name):
-            for _, _, kind, rust, _ in known[name]:
-                if kind == "message" and not published(resolve(name.rsplit(".", 1)[0], rust)):
-                    around[resolve(name.rsplit(".", 1)[0], rust)] = published(name)
+            for _, _, kind, inner, _ in known[name]:
+                if kind == "message" and not published(inner):
+                    around[inner] = published(name)
     out = ["// Written by generate.py: do not edit.\n", "use super::{Field, Kind::*, Message, Shape::*};\n\n"]
     out.append(f"pub(super) static MESSAGES: [Message; {len(wanted)}] = [\n")
     for name in wanted:
-        module, short = name.rsplit(".", 1)
-        schema = published(name)
+        short = name.rsplit(".", 1)[1]
+        # The fields of a union are not published: its JSON is the value of one of them.
+        schema = None if UNION in name else published(name)
         names = (schema or around.get(name, {})).get("properties", {})
-        properties = {p.lower().replace("$", ""): p for p in names}
+        properties = {re.sub("[$-]", "", p.lower()): p for p in names}
         out.append(f'    Message {{ name: "{name}", fields: &[\n')
-        for tag, snake, kind, rust, repeated in sorted(known[name]):
+        for tag, snake, kind, inner, repeated in sorted(known[name]):
             plain = snake.replace("_", "").lower()
             json_name = properties.get(plain)
             is_map = kind.startswith("map ")
             wire = kind.split()[-1]
             if wire == "message":
-                inner = resolve(module, rust)
-                target = published(inner)
                 if inner in SPECIAL:
                     what = SPECIAL[inner]
                 elif inner.rsplit(".", 1)[1] in ("ExtraValue", "Verbs"):
                     what = "Items"
+                elif UNION in inner:
+                    what = f"Union({number[inner]})"
                 else:
                     what = f"Message({number[inner]})"
             elif wire in INTEGERS:
                 what = "Int"
             else:
-                what = {"string": "String", "bool": "Bool", "bytes": "Bytes"}[wire]
+                what = {"string": "String", "bool": "Bool", "bytes": "Bytes", "double": "Double"}[wire]
             if json_name is None and schema is not None and what.startswith("Message") and not repeated and not is_map:
                 if short not in EMBEDDING:
                     continue  # A field that the published version no longer has.

@@ -172,7 +172,7 @@ impl Seed<'_> {
 
     fn integer(self, number: i64) -> Value {
         match self.shape {
-            Some(Shape::Int64 | Shape::Number | Shape::Any(_)) | None => number.into(),
+            Some(Shape::Int64 | Shape::Number) | None => number.into(),
             Some(Shape::Int32 | Shape::IntOrString) if i32::try_from(number).is_ok() => number.into(),
             Some(Shape::Quantity) => self.quantity(&number.to_string()),
             Some(Shape::Int32 | Shape::IntOrString) => self.mismatch(format_args!("number {number}")),
@@ -231,6 +231,15 @@ impl Seed<'_> {
     }
 }
 
+/// Returns a `float64` as Go encodes it: a whole number has no fraction. Null if it is not finite.
+pub fn double(number: f64) -> Value {
+    if number.fract() == 0.0 && number.abs() < 9e15 {
+        (number as i64).into()
+    } else {
+        number.into()
+    }
+}
+
 /// What Go leaves in a list or map for a null element.
 pub(crate) fn zero(shape: Shape) -> Value {
     match shape {
@@ -250,7 +259,9 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
         match self.shape {
-            Some(Shape::Any(_)) => serde::Deserialize::deserialize(source).map(|Literal(value)| value),
+            Some(shape @ Shape::Any(_)) if shape.union().is_none() => {
+                serde::Deserialize::deserialize(source).map(|Literal(value)| value)
+            }
             _ => source.deserialize_any(self),
         }
     }
@@ -268,7 +279,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(match self.shape {
+        Ok(match self.shape.map(|shape| shape.narrow(false)) {
             Some(Shape::Bool) | None => value.into(),
             _ => self.mismatch("bool"),
         })
@@ -291,7 +302,8 @@ impl<'de> Visitor<'de> for Seed<'_> {
 
     fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
         Ok(match self.shape {
-            Some(Shape::Number) | None => value.into(),
+            Some(Shape::Number) => double(value),
+            None => value.into(),
             Some(Shape::Quantity) => self.quantity(&value.to_string()),
             Some(Shape::Int32 | Shape::Int64 | Shape::IntOrString)
                 if self.findings.whole_floats && value.fract() == 0.0 && value.abs() < 9e15 =>
@@ -321,7 +333,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut source: A) -> Result<Value, A::Error> {
-        let items = match self.shape {
+        let items = match self.shape.map(|shape| shape.narrow(false)) {
             None => None,
             Some(Shape::List(list)) => Some(list.items),
             Some(_) => {
@@ -349,6 +361,18 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut source: A) -> Result<Value, A::Error> {
+        if let Some((schema, _)) = self.shape.and_then(Shape::union) {
+            // Go decodes a union with a decoder of its own, which drops unknown fields and never reports them.
+            let reported = self.findings.strict.len();
+            let seed = Seed {
+                shape: Some(Shape::Object(schema)),
+                path: self.path,
+                findings: &mut *self.findings,
+            };
+            let object = seed.visit_struct(schema, source);
+            self.findings.strict.truncate(reported);
+            return object;
+        }
         match self.shape {
             Some(Shape::Object(of) | Shape::Granular(of)) => self.visit_struct(of, source),
             Some(Shape::Map(map)) => self.visit_keys(Some(map.values), source),

@@ -26,7 +26,7 @@ mod wide_tests;
 
 pub use apply::{apply, track};
 pub use canonical::{canonicalize, is_canonical};
-pub use decode::{decode, prune};
+pub use decode::{decode, double, prune};
 pub use layout::{Layout, Schema};
 pub use literal::{Literal, parse_json};
 pub use patch::{json_patch, merge_patch, strategic_merge_patch};

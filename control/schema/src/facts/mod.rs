@@ -122,6 +122,30 @@ impl Shape {
         }
     }
 
+    /// For `JSONSchemaPropsOrBool`, `OrArray` and `OrStringArray`: the type of an object, and the shape of any other value.
+    pub(crate) fn union(self) -> Option<(&'static Struct, Shape)> {
+        let Shape::Any(name) = self else {
+            return None;
+        };
+        let (schema, other) = name.rsplit_once("Or")?;
+        let schema = named(schema)?;
+        let other = match other {
+            "Bool" => Shape::Bool,
+            "Array" => schema.field("allOf")?.shape,
+            _ => schema.field("required")?.shape,
+        };
+        Some((schema, other))
+    }
+
+    /// The alternative of a [`union`](Self::union) for an object or for another value. Other shapes are returned as they are.
+    pub(crate) fn narrow(self, is_object: bool) -> Shape {
+        match self.union() {
+            Some((schema, _)) if is_object => Shape::Object(schema),
+            Some((_, other)) => other,
+            None => self,
+        }
+    }
+
     /// The Go type that an error message names.
     pub(crate) fn go_type(self) -> String {
         match self {

@@ -148,6 +148,10 @@ fn value(kind: Kind, field: u32, item: &Value, out: &mut Vec<u8>) -> Result<(), 
         Kind::Bool => number(out, field, u64::from(item.as_bool().ok_or(Error::Malformed)?)),
         // Negative numbers go as 64-bit two's complement.
         Kind::Int => number(out, field, item.as_i64().ok_or(Error::Malformed)? as u64),
+        Kind::Double => {
+            varint(out, u64::from(field) << 3 | 1);
+            out.extend(item.as_f64().ok_or(Error::Malformed)?.to_le_bytes());
+        }
         Kind::Bytes => {
             let plain = STANDARD.decode(text()?).map_err(|_| Error::Malformed)?;
             bytes(out, field, &plain);
@@ -196,6 +200,25 @@ fn value(kind: Kind, field: u32, item: &Value, out: &mut Vec<u8>) -> Result<(), 
             let fields = item.as_object().ok_or(Error::Malformed)?;
             write(&MESSAGES[usize::from(index)], fields, out)
         })?,
+        Kind::Union(index) => put(out, field, |out| union(&MESSAGES[usize::from(index)], item, out))?,
+    }
+    Ok(())
+}
+
+/// Writes a value into the field of a union that has its JSON type.
+fn union(message: &Message, item: &Value, out: &mut Vec<u8>) -> Result<(), Error> {
+    for Field(field, _, kind, shape) in message.fields {
+        match (kind, shape, item) {
+            // `allows` is also true beside a schema.
+            (Kind::Bool, _, _) => number(out, *field, u64::from(item.as_bool().unwrap_or(true))),
+            (_, Shape::One, Value::Object(_)) => value(*kind, *field, item, out)?,
+            (_, Shape::List, Value::Array(items)) => {
+                items
+                    .iter()
+                    .try_for_each(|item| value(*kind, *field, item, out))?;
+            }
+            _ => {}
+        }
     }
     Ok(())
 }
@@ -334,12 +357,7 @@ mod tests {
             } else {
                 format!("{}/{}", row.group, row.version)
             };
-            // Definitions of custom resources, of which there are none, are JSON.
-            assert!(
-                knows(&version, &row.kind) || row.group == "apiextensions.k8s.io",
-                "{version} {}",
-                row.kind
-            );
+            assert!(knows(&version, &row.kind), "{version} {}", row.kind);
         }
     }
 

@@ -9,9 +9,12 @@
 mod encode;
 #[rustfmt::skip]
 mod generated;
+#[cfg(test)]
+mod extension_tests;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
+use skiff_schema::MAX_DEPTH;
 
 pub(crate) use encode::{encode, frame, knows};
 use generated::MESSAGES;
@@ -45,17 +48,20 @@ enum Kind {
     String,
     Bool,
     Int,
+    Double,
     Bytes,
     Time,
     MicroTime,
     Quantity,
     IntOrString,
-    /// JSON in bytes (`FieldsV1`, `RawExtension`).
+    /// JSON in bytes (`FieldsV1`, `RawExtension`, `JSON`).
     Raw,
     /// A message that stands for a list of strings (`ExtraValue`).
     Items,
     /// An index of [`MESSAGES`].
     Message(u16),
+    /// The same for a message whose JSON is the value of its last present field (`JSONSchemaPropsOrBool` and the like).
+    Union(u16),
 }
 
 /// A body that can't be read.
@@ -67,6 +73,9 @@ pub(crate) enum Error {
     /// It ends in the middle, or holds something that protobuf does not allow here.
     #[error("proto: malformed message")]
     Malformed,
+    /// A recursive type is nested beyond what can be stored.
+    #[error("proto: the object is nested more than {MAX_DEPTH} levels deep")]
+    Depth,
     /// A string is not UTF-8.
     #[error("proto: a string is not UTF-8")]
     Utf8,
@@ -101,7 +110,7 @@ pub(crate) fn decode(bytes: &[u8], api_version: &str, kind: &str) -> Result<Valu
     let mut object = Map::new();
     object.insert("apiVersion".into(), json!(api_version));
     object.insert("kind".into(), json!(kind));
-    read(message, raw, &mut object)?;
+    read(message, raw, &mut object, 0)?;
     let mut object = Value::Object(object);
     // Options have one type, whatever version they are sent under.
     if let Some(ty) = skiff_schema::lookup(&api_version, &kind).or_else(|| skiff_schema::lookup("v1", &kind))
@@ -117,11 +126,16 @@ fn find(api_version: &str, kind: &str) -> Option<&'static Message> {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let own = !group.contains('.') || group.ends_with(".k8s.io");
     let short = group.split('.').next().unwrap_or_default();
+    let package = match group {
+        "apiextensions.k8s.io" => "apiextensions-apiserver.pkg.apis",
+        "apiregistration.k8s.io" => "kube-aggregator.pkg.apis",
+        _ => "api",
+    };
     let meta = || by_name(&format!("{META}.{kind}"));
     match kind {
         "DeleteOptions" => meta(),
         _ if !own => None,
-        _ => by_name(&format!("api.{short}.{version}.{kind}")).or_else(meta),
+        _ => by_name(&format!("{package}.{short}.{version}.{kind}")).or_else(meta),
     }
 }
 
@@ -134,8 +148,7 @@ fn by_name(name: &str) -> Option<&'static Message> {
 enum Wire<'a> {
     Varint(u64),
     Fixed32(u32),
-    /// 64 bits that no type in the table has.
-    Skipped,
+    Fixed64(u64),
     Bytes(&'a [u8]),
 }
 
@@ -171,10 +184,7 @@ impl<'a> Reader<'a> {
         let fixed = |bytes: &[u8]| bytes.iter().rev().fold(0u64, |all, b| all << 8 | u64::from(*b));
         let wire = match key & 7 {
             0 => Wire::Varint(self.varint()?),
-            1 => {
-                self.take(8)?;
-                Wire::Skipped
-            }
+            1 => Wire::Fixed64(fixed(self.take(8)?)),
             2 => {
                 let length = usize::try_from(self.varint()?).map_err(|_| Error::Malformed)?;
                 Wire::Bytes(self.take(length)?)
@@ -190,8 +200,11 @@ fn utf8(bytes: &[u8]) -> Result<String, Error> {
     String::from_utf8(bytes.to_vec()).map_err(|_| Error::Utf8)
 }
 
-/// Reads a message into an object. The depth is bounded by the table: no type in it contains itself.
-fn read(message: &Message, bytes: &[u8], object: &mut Map<String, Value>) -> Result<(), Error> {
+/// Reads a message into an object. `depth` counts the objects around it, because `JSONSchemaProps` contains itself.
+fn read(message: &Message, bytes: &[u8], object: &mut Map<String, Value>, depth: usize) -> Result<(), Error> {
+    if depth > MAX_DEPTH {
+        return Err(Error::Depth);
+    }
     let mut reader = Reader(bytes);
     while let Some((number, wire)) = reader.field()? {
         // Fields that came after the table was made are left out, as an older server would.
@@ -202,11 +215,11 @@ fn read(message: &Message, bytes: &[u8], object: &mut Map<String, Value>) -> Res
         match (shape, wire) {
             (Shape::One, Wire::Bytes(inner)) if name.is_empty() => {
                 if let Kind::Message(index) = kind {
-                    read(&MESSAGES[usize::from(*index)], inner, object)?;
+                    read(&MESSAGES[usize::from(*index)], inner, object, depth)?;
                 }
             }
             (Shape::One, wire) => {
-                let value = value(*kind, wire)?;
+                let value = value(*kind, wire, depth)?;
                 if !value.is_null() {
                     object.insert((*name).to_owned(), value);
                 }
@@ -216,23 +229,23 @@ fn read(message: &Message, bytes: &[u8], object: &mut Map<String, Value>) -> Res
                 let mut packed = Reader(packed);
                 while !packed.0.is_empty() {
                     let number = Wire::Varint(packed.varint()?);
-                    push(object, name, value(*kind, number)?);
+                    push(object, name, value(*kind, number, depth)?);
                 }
             }
-            (Shape::List, wire) => push(object, name, value(*kind, wire)?),
+            (Shape::List, wire) => push(object, name, value(*kind, wire, depth)?),
             (Shape::Map, Wire::Bytes(entry)) => {
                 let (mut key, mut item) = (String::new(), None);
                 let mut entry = Reader(entry);
                 while let Some((number, wire)) = entry.field()? {
                     match (number, wire) {
                         (1, Wire::Bytes(text)) => key = utf8(text)?,
-                        (2, wire) => item = Some(value(*kind, wire)?),
+                        (2, wire) => item = Some(value(*kind, wire, depth)?),
                         _ => {}
                     }
                 }
                 let item = match item {
                     Some(item) => item,
-                    None => value(*kind, empty(*kind))?,
+                    None => value(*kind, empty(*kind), depth)?,
                 };
                 let map = object.entry(*name).or_insert_with(|| json!({}));
                 if let Some(map) = map.as_object_mut() {
@@ -260,13 +273,17 @@ fn empty(kind: Kind) -> Wire<'static> {
     }
 }
 
-fn value(kind: Kind, wire: Wire<'_>) -> Result<Value, Error> {
+fn value(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<Value, Error> {
     Ok(match (kind, wire) {
         (Kind::String, Wire::Bytes(text)) => Value::String(utf8(text)?),
         (Kind::Bool, Wire::Varint(number)) => Value::Bool(number != 0),
         // Negative numbers are sent as 64-bit two's complement.
         (Kind::Int, Wire::Varint(number)) => json!(number as i64),
         (Kind::Int, Wire::Fixed32(number)) => json!(number as i32),
+        (Kind::Double, Wire::Fixed64(bits)) => match skiff_schema::double(f64::from_bits(bits)) {
+            Value::Null => return Err(Error::Malformed),
+            number => number,
+        },
         (Kind::Bytes, Wire::Bytes(bytes)) => Value::String(STANDARD.encode(bytes)),
         (Kind::Time, Wire::Bytes(bytes)) => time(bytes, "%Y-%m-%dT%H:%M:%SZ")?,
         (Kind::MicroTime, Wire::Bytes(bytes)) => time(bytes, "%Y-%m-%dT%H:%M:%S.%6fZ")?,
@@ -321,8 +338,18 @@ fn value(kind: Kind, wire: Wire<'_>) -> Result<Value, Error> {
         }
         (Kind::Message(index), Wire::Bytes(bytes)) => {
             let mut object = Map::new();
-            read(&MESSAGES[usize::from(index)], bytes, &mut object)?;
+            read(&MESSAGES[usize::from(index)], bytes, &mut object, depth + 1)?;
             Value::Object(object)
+        }
+        (Kind::Union(index), Wire::Bytes(bytes)) => {
+            let (union, mut members) = (&MESSAGES[usize::from(index)], Map::new());
+            read(union, bytes, &mut members, depth)?;
+            let last = union
+                .fields
+                .iter()
+                .rev()
+                .find_map(|field| members.remove(field.1));
+            last.unwrap_or_default()
         }
         _ => return Err(Error::Malformed),
     })
