@@ -9,6 +9,7 @@ use std::{path::Path, process::Command};
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
+    println!("cargo:rustc-env=SKIFF_COMMIT={}", commit().unwrap_or_default());
     let is = |name: &str, what: &str| std::env::var(name).is_ok_and(|value| value.contains(what));
     // Folding identical functions saves a fortieth of the binary. The default linker of other architectures cannot do it.
     if is("PROFILE", "release") && is("CARGO_CFG_TARGET_ARCH", "x86_64") {
@@ -28,6 +29,25 @@ fn main() {
         println!("cargo:rustc-link-search=native={folder}");
         println!("cargo:rustc-link-lib={library}");
     }
+}
+
+/// Returns the commit for `/version`: `SKIFF_COMMIT`, or else git's HEAD. Only a release build follows new commits.
+fn commit() -> Option<String> {
+    println!("cargo:rerun-if-env-changed=SKIFF_COMMIT");
+    if let Ok(given) = std::env::var("SKIFF_COMMIT") {
+        return Some(given);
+    }
+    let rev_parse = |args: &[&str]| {
+        let output = Command::new("git").arg("rev-parse").args(args).output().ok()?;
+        let text = String::from_utf8(output.stdout).ok()?;
+        output.status.success().then(|| text.trim().to_owned())
+    };
+    let reflog = rev_parse(&["--git-path", "logs/HEAD"])?;
+    // Cargo takes a missing file for a changed one.
+    if std::env::var("PROFILE").is_ok_and(|profile| profile == "release") && Path::new(&reflog).exists() {
+        println!("cargo:rerun-if-changed={reflog}");
+    }
+    rev_parse(&["HEAD"])
 }
 
 /// Where the C compiler finds an archive.

@@ -39,6 +39,7 @@ fn main() -> ExitCode {
         return exit_code(skiff_runtime::cli::main(&args));
     }
     skiff_sys::names::without_modules();
+    skiff_control::set_commit(env!("SKIFF_COMMIT"));
     let cli = Cli::parse();
     let paths = match paths::Paths::resolve(cli.data_dir, cli.run_dir) {
         Ok(paths) => paths,

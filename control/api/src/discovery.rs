@@ -1,7 +1,7 @@
 //! What is served: `/version`, `/api` and `/apis` in the old form and aggregated (`APIGroupDiscoveryList`), with
 //! entity tags. Built once per catalog.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -20,6 +20,13 @@ use crate::{
     storage::Catalog,
 };
 
+static COMMIT: OnceLock<&'static str> = OnceLock::new();
+
+/// Sets `gitCommit` of `/version`. The binary passes it in, so that a commit does not rebuild this crate.
+pub fn set_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit);
+}
+
 /// `/version`.
 pub(crate) fn version() -> Bytes {
     let (major, minor) = (skiff_schema::KUBERNETES_MAJOR, skiff_schema::KUBERNETES_MINOR);
@@ -27,7 +34,7 @@ pub(crate) fn version() -> Bytes {
         "major": major,
         "minor": minor,
         "gitVersion": format!("v{major}.{minor}.0+skiff{}", env!("CARGO_PKG_VERSION")),
-        "gitCommit": option_env!("SKIFF_COMMIT").unwrap_or_default(),
+        "gitCommit": COMMIT.get().copied().unwrap_or_default(),
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "none (rust)",

@@ -42,6 +42,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 use async_trait::async_trait;
 use skiff_store::Store;
 
+pub use discovery::set_commit;
 pub use members::Members;
 pub use range::{DualRange, ParseRangeError};
 pub use registry::{Registry, RequestContext, Target};

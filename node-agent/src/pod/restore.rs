@@ -270,17 +270,24 @@ pub(crate) fn termination_message(
         .ok()?;
     let mut text = Vec::new();
     file.read_to_end(&mut text).ok()?;
-    let lines: Vec<String> = String::from_utf8_lossy(&text)
-        .lines()
-        .filter_map(|line| line.splitn(4, ' ').nth(3).map(str::to_owned))
-        .collect();
-    let mut message = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-    message.push('\n');
+    let mut output = String::new();
+    for record in String::from_utf8_lossy(&text).lines() {
+        let mut fields = record.splitn(4, ' ').skip(2);
+        if let (Some(tag), Some(content)) = (fields.next(), fields.next()) {
+            output.push_str(content);
+            // A partial record had no newline.
+            if tag != "P" {
+                output.push('\n');
+            }
+        }
+    }
+    let lines: Vec<&str> = output.split_inclusive('\n').collect();
+    let mut message = lines[lines.len().saturating_sub(LOG_LINES)..].concat();
     let mut start = message.len().saturating_sub(LOG_BYTES as usize);
     while !message.is_char_boundary(start) {
         start += 1;
     }
-    Some(message.split_off(start)).filter(|message| message.len() > 1)
+    Some(message.split_off(start)).filter(|message| !message.is_empty())
 }
 
 /// Equal but for the times of transitions, which are taken from the clock until the API has them.
@@ -443,7 +450,7 @@ mod tests {
         fs::create_dir_all(log.parent().expect("parent")).expect("directory");
         fs::write(
             &log,
-            "2026-01-01T00:00:00Z stdout F one\n2026-01-01T00:00:00Z stderr F two\n",
+            "2026-01-01T00:00:00Z stdout F one\n2026-01-01T00:00:00Z stderr P two\n",
         )
         .expect("log");
         let container = Container {
@@ -453,7 +460,7 @@ mod tests {
         };
         assert_eq!(
             termination_message(&places, &container, 0, 1).as_deref(),
-            Some("one\ntwo\n")
+            Some("one\ntwo")
         );
         assert_eq!(termination_message(&places, &container, 0, 0), None);
     }

@@ -45,6 +45,10 @@ pub fn json_patch(object: &Value, patch: &Value) -> Result<Value, PatchError> {
                 resolve_negative_index(&object, pointer);
             }
         }
+        // Go clients omit an empty `value`, and Kubernetes takes a missing one for null.
+        if let Some(members) = operation.as_object_mut() {
+            members.entry("value").or_insert(Value::Null);
+        }
         let parsed: json_patch::PatchOperation = serde_json::from_value(operation)
             .map_err(|error| PatchError::BadRequest(format!("error decoding patch: {error}")))?;
         if let json_patch::PatchOperation::Test(test) = &parsed
@@ -194,6 +198,8 @@ mod tests {
         let test = json!([{"op": "test", "path": "/a", "value": 2}]);
         let expected = PatchError::Invalid("testing value /a failed: test failed".into());
         assert_eq!(json_patch(&object, &test), Err(expected));
+        let without_value = json_patch(&json!({}), &json!([{"op": "add", "path": "/a"}]));
+        assert_eq!(without_value, Ok(json!({"a": null})));
         for patch in [
             json!([{"op": "remove", "path": "/b"}]),
             json!([{"op": "replace", "path": "/b", "value": 1}]),

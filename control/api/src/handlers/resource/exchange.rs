@@ -7,6 +7,7 @@ use skiff_resources::{FieldError, Resource};
 
 use crate::{
     audit,
+    handlers::review,
     registry::{Patch, PatchFormat, RequestContext, Target, Written, api_version_of},
     request::{
         Call,
@@ -87,7 +88,7 @@ fn field_manager(name: &str) -> Result<(), FieldError> {
 pub(super) fn view(call: &Call, resource: &Resource) -> Result<(Accepted, View), Status> {
     let headers = call.request.headers();
     let offer = Offer {
-        transforms: true,
+        transforms: !review::is_review(resource),
         protobuf: accept::header(headers).contains(protobuf::MEDIA_TYPE)
             && protobuf::knows(&api_version_of(resource), &resource.kind),
     };
