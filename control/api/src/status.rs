@@ -229,15 +229,6 @@ impl Status {
         .about("", "", "")
     }
 
-    /// 405 for a write of a kind that can only be looked for.
-    pub fn no_controller(resource: &Resource) -> Self {
-        let why = format!(
-            "skiff has no controller for kind \"{}\" yet: none can be created",
-            resource.kind
-        );
-        Self::new(405, "MethodNotAllowed", why).about("", &resource.group, &resource.plural)
-    }
-
     /// 406.
     pub fn not_acceptable() -> Self {
         Self::new(

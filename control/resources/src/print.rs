@@ -97,6 +97,15 @@ pub(crate) fn containers(pod_spec: Option<&Value>) -> (String, String) {
     (join("name"), join("image"))
 }
 
+/// The string at `path` in each item, joined by commas, or `none` without items.
+pub(crate) fn joined(items: &[Value], path: &str, none: &str) -> Value {
+    if items.is_empty() {
+        return none.into();
+    }
+    let texts: Vec<&str> = items.iter().map(|item| text(item, path)).collect();
+    texts.join(",").into()
+}
+
 /// At most three of a list, and how many more there are.
 pub(crate) fn first_three(items: &[String], none: &str) -> String {
     const SHOWN: usize = 3;

@@ -2,9 +2,10 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use serde_json::Value;
 use skiff_schema::Schema;
 
-use crate::{Strategy, custom::Custom};
+use crate::{Part, Strategy, custom::Custom};
 
 /// One served kind in one version. It owns everything that it describes, so that kinds can come and go at run time.
 #[derive(Clone)]
@@ -55,6 +56,18 @@ impl Resource {
         (&self.storage_group, &self.plural)
     }
 
+    /// Returns the warnings for a write of `part` of an object in the stored shape.
+    pub fn warnings(&self, part: Part, object: &Value) -> Vec<String> {
+        let mut warnings = self.strategy.warnings(object);
+        if let (Part::Main, Some(feature)) = (part, self.rules.missing_feature) {
+            warnings.push(format!(
+                "this {} is stored but has no effect: skiff does not implement {feature}",
+                self.kind
+            ));
+        }
+        warnings
+    }
+
     /// Group, version and kind of the body of a subresource.
     pub fn kind_of(&self, subresource: &Subresource) -> (&str, &str, &str) {
         subresource
@@ -74,6 +87,8 @@ pub struct Rules {
     pub delete_returns_object: bool,
     /// A DELETE without a propagation policy orphans the dependents (`DefaultGarbageCollectionPolicy`).
     pub orphans_by_default: bool,
+    /// The feature that would act on this kind, if skiff lacks it. Writes return a warning that names it.
+    pub missing_feature: Option<&'static str>,
 }
 
 /// A subresource as discovery shows it.

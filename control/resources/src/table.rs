@@ -21,7 +21,6 @@ pub(crate) const ALL: &[&str] = &[
 ];
 /// Namespaces are deleted one at a time.
 const NO_COLLECTION: &[&str] = &["create", "delete", "get", "list", "patch", "update", "watch"];
-const READ: &[&str] = &["get", "list", "watch"];
 const CREATE: &[&str] = &["create"];
 const CHANGE: &[&str] = &["get", "patch", "update"];
 const CONNECT: &[&str] = &["create", "get"];
@@ -32,6 +31,10 @@ const APPS: (&str, &str) = ("apps", "v1");
 const BATCH: (&str, &str) = ("batch", "v1");
 const RBAC: (&str, &str) = ("rbac.authorization.k8s.io", "v1");
 const ADMISSION: (&str, &str) = ("admissionregistration.k8s.io", "v1");
+const NETWORKING: (&str, &str) = ("networking.k8s.io", "v1");
+const STORAGE: (&str, &str) = ("storage.k8s.io", "v1");
+const FLOW_CONTROL: (&str, &str) = ("flowcontrol.apiserver.k8s.io", "v1");
+const DEVICES: (&str, &str) = ("resource.k8s.io", "v1");
 const AUTHENTICATION: (&str, &str) = ("authentication.k8s.io", "v1");
 const AUTHORIZATION: (&str, &str) = ("authorization.k8s.io", "v1");
 
@@ -62,12 +65,6 @@ const fn own(name: &'static str, verbs: &'static [&'static str]) -> Subresource 
 /// A sub-resource of the core group.
 const fn core(name: &'static str, kind: &'static str, verbs: &'static [&'static str]) -> Subresource {
     sub(name, ("", "v1", kind), verbs)
-}
-
-/// A row of a kind that nothing acts on yet: it can be looked for, and there is none. `kubectl apply --prune` and `kubectl cluster-info dump` fail
-/// without.
-fn unmanaged(group: (&'static str, &'static str), kind: &'static str, plural: &'static str) -> Resource {
-    row(group, kind, plural, kinds::review::Virtual).verbs(READ)
 }
 
 /// A row with all verbs, in a namespace, stored under its group and plural.
@@ -132,6 +129,11 @@ impl Resource {
         self
     }
 
+    fn lacks(mut self, feature: &'static str) -> Self {
+        self.rules.missing_feature = Some(feature);
+        self
+    }
+
     fn create_on_update(mut self) -> Self {
         self.rules.create_on_update = true;
         self
@@ -153,7 +155,13 @@ impl Resource {
     }
 }
 
-static TABLE: LazyLock<Vec<Arc<Resource>>> = LazyLock::new(|| rows().into_iter().map(Arc::new).collect());
+static TABLE: LazyLock<Vec<Arc<Resource>>> = LazyLock::new(|| {
+    rows()
+        .into_iter()
+        .chain(rows_without_effect())
+        .map(Arc::new)
+        .collect()
+});
 
 fn rows() -> Vec<Resource> {
     vec![
@@ -386,9 +394,18 @@ fn rows() -> Vec<Resource> {
             .orphans_by_default()
             .subs(&[STATUS])
             .all(),
-        unmanaged(("networking.k8s.io", "v1"), "Ingress", "ingresses").short(&["ing"]),
         row(
-            ("networking.k8s.io", "v1"),
+            NETWORKING,
+            "IngressClass",
+            "ingressclasses",
+            kinds::ingress::INGRESS_CLASS,
+        )
+        .cluster(),
+        row(NETWORKING, "Ingress", "ingresses", kinds::ingress::INGRESS)
+            .short(&["ing"])
+            .subs(&[STATUS]),
+        row(
+            NETWORKING,
             "NetworkPolicy",
             "networkpolicies",
             kinds::network_policy::NetworkPolicy,
@@ -427,7 +444,7 @@ fn rows() -> Vec<Resource> {
         .create_on_update(),
         row(RBAC, "Role", "roles", kinds::rbac::Role { cluster: false }).create_on_update(),
         row(
-            ("storage.k8s.io", "v1"),
+            STORAGE,
             "StorageClass",
             "storageclasses",
             kinds::storage_class::StorageClass,
@@ -465,6 +482,107 @@ fn rows() -> Vec<Resource> {
             kinds::endpoint_slice::EndpointSlice,
         ),
     ]
+}
+
+/// The kinds that are stored although the feature that would act on them is missing.
+fn rows_without_effect() -> impl Iterator<Item = Resource> {
+    use kinds::{csi, device, flow_control, horizontal_pod_autoscaler as hpa, service_cidr};
+    let autoscalers = [("v2", hpa::V2), ("v1", hpa::V1)].map(|(version, strategy)| {
+        row(
+            ("autoscaling", version),
+            "HorizontalPodAutoscaler",
+            "horizontalpodautoscalers",
+            strategy,
+        )
+        .short(&["hpa"])
+        .all()
+        .subs(&[STATUS])
+    });
+    let ranges = vec![
+        row(NETWORKING, "IPAddress", "ipaddresses", service_cidr::IP_ADDRESS)
+            .cluster()
+            .short(&["ip"]),
+        row(
+            NETWORKING,
+            "ServiceCIDR",
+            "servicecidrs",
+            service_cidr::SERVICE_CIDR,
+        )
+        .cluster()
+        .subs(&[STATUS]),
+    ];
+    let volumes = vec![
+        row(STORAGE, "CSIDriver", "csidrivers", csi::DRIVER)
+            .cluster()
+            .update_needs_version(),
+        row(STORAGE, "CSINode", "csinodes", csi::NODE)
+            .cluster()
+            .update_needs_version(),
+        row(
+            STORAGE,
+            "CSIStorageCapacity",
+            "csistoragecapacities",
+            csi::STORAGE_CAPACITY,
+        )
+        .update_needs_version(),
+        row(
+            STORAGE,
+            "VolumeAttachment",
+            "volumeattachments",
+            csi::VOLUME_ATTACHMENT,
+        )
+        .cluster()
+        .update_needs_version()
+        .subs(&[STATUS]),
+        row(
+            STORAGE,
+            "VolumeAttributesClass",
+            "volumeattributesclasses",
+            csi::VOLUME_ATTRIBUTES_CLASS,
+        )
+        .cluster()
+        .short(&["vac"]),
+    ];
+    let flows = [
+        row(
+            FLOW_CONTROL,
+            "FlowSchema",
+            "flowschemas",
+            flow_control::FLOW_SCHEMA,
+        ),
+        row(
+            FLOW_CONTROL,
+            "PriorityLevelConfiguration",
+            "prioritylevelconfigurations",
+            flow_control::PRIORITY_LEVEL,
+        ),
+    ]
+    .map(|row| row.cluster().subs(&[STATUS]));
+    let devices = [
+        row(DEVICES, "DeviceClass", "deviceclasses", device::CLASS).cluster(),
+        row(DEVICES, "DeviceTaintRule", "devicetaintrules", device::TAINT_RULE)
+            .cluster()
+            .subs(&[STATUS]),
+        row(DEVICES, "ResourceClaim", "resourceclaims", device::CLAIM).subs(&[STATUS]),
+        row(
+            DEVICES,
+            "ResourceClaimTemplate",
+            "resourceclaimtemplates",
+            device::CLAIM_TEMPLATE,
+        ),
+        row(DEVICES, "ResourceSlice", "resourceslices", device::SLICE).cluster(),
+    ]
+    .map(Resource::delete_returns_object);
+    let features = [
+        ("horizontal pod autoscaling", Vec::from(autoscalers)),
+        ("Service IP allocation through API objects", ranges),
+        ("CSI", volumes),
+        ("API Priority and Fairness", Vec::from(flows)),
+        ("dynamic resource allocation", Vec::from(devices)),
+    ];
+    features
+        .into_iter()
+        .flat_map(|(feature, rows)| rows.into_iter().map(move |row| row.lacks(feature)))
 }
 
 /// Every built-in resource, in discovery order.

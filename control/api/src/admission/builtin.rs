@@ -6,7 +6,7 @@ use skiff_resources::Part;
 use super::{
     account_token,
     attributes::{Attributes, Operation, name_or_prefix},
-    escalation, limits, namespace, node, pod, runtime_class, security, service_account, volumes,
+    escalation, ingress, limits, namespace, node, pod, runtime_class, security, service_account, volumes,
 };
 use crate::{status::Status, storage::meta};
 
@@ -23,6 +23,7 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<
     if operation == Operation::Create {
         // First, so that a create in a terminating namespace is told that and nothing else.
         namespace::guard(storage, resource, meta::namespace(object), name_or_prefix(object))?;
+        ingress::assign_class(storage, resource, object)?;
     }
     if attributes.creates("pods") {
         limits::fill(storage, object)?;
@@ -84,7 +85,9 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
     }
     match operation {
         Operation::Create | Operation::Update(Part::Main | Part::Other("ephemeralcontainers")) => {
-            security::check(storage, resource, object, old)
+            let mut warnings = security::check(storage, resource, object, old)?;
+            warnings.extend(ingress::warning(storage, resource)?);
+            Ok(warnings)
         }
         _ => Ok(Vec::new()),
     }

@@ -4,7 +4,9 @@
 mod account_token;
 mod attributes;
 mod builtin;
+mod default_class;
 mod escalation;
+mod ingress;
 mod limits;
 mod matching;
 pub(crate) mod namespace;

@@ -7,6 +7,7 @@ use skiff_resources::{
     value::{carry, get, has, set, text},
 };
 
+use super::default_class;
 use crate::{
     status::Status,
     storage::{Storage, meta},
@@ -24,7 +25,8 @@ pub(super) fn mutate_create(
         add_finalizer(object, claim::PROTECTION_FINALIZER);
         if !has(object, "spec.storageClassName")
             && volume::class_annotation(object).is_none()
-            && let Some(class) = default_class(storage)?
+            && let Some(class) =
+                default_class::newest(storage, "storage.k8s.io", "storageclasses", is_default)?
         {
             set(object, "spec.storageClassName", class);
         }
@@ -41,19 +43,8 @@ fn add_finalizer(object: &mut Value, finalizer: &str) {
     }
 }
 
-/// Returns the name of the newest default class; of equally new ones, the first by name.
-fn default_class(storage: &Storage) -> Result<Option<String>, Status> {
-    let Some(row) = storage.resource("storage.k8s.io", "v1", "storageclasses") else {
-        return Ok(None);
-    };
-    let classes = storage.all(row, "")?.1;
-    let defaults = classes
-        .iter()
-        .filter(|class| storage_class::is_default(|key| class["metadata"]["annotations"][key].as_str()));
-    let newest = defaults
-        .rev()
-        .max_by_key(|class| text(class, "metadata.creationTimestamp"));
-    Ok(newest.map(|class| meta::name(class).to_owned()))
+fn is_default(class: &Value) -> bool {
+    storage_class::is_default(|key| class["metadata"]["annotations"][key].as_str())
 }
 
 /// Maintains a volume's `status.lastPhaseTransitionTime`, unless the client sets it.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skiff_resources::{FieldError, Resource, names};
+use skiff_resources::{FieldError, Part, Resource, names};
 use skiff_store::{Compare, Op, Txn};
 
 use super::{
@@ -69,7 +69,7 @@ impl Registry {
             if !errors.is_empty() {
                 return Err(Status::invalid(resource, meta::name(&object), &errors));
             }
-            let mut warnings = strategy.warnings(&object);
+            let mut warnings = resource.warnings(Part::Main, &object);
             warnings.extend(self.admission.validate(&attributes, &object).await?);
             if tracking == Tracking::Needed {
                 track(ctx, resource, "", None, &mut object)?;

@@ -220,7 +220,7 @@ impl Registry {
         if !errors.is_empty() {
             return Err(Status::invalid(resource, target.name, &errors));
         }
-        let mut warnings = strategy.warnings(new);
+        let mut warnings = resource.warnings(part, new);
         warnings.extend(self.admission.validate(&attributes, new).await?);
         match update.tracking {
             Tracking::Needed => track(ctx, resource, part.name(), Some(old), new)?,

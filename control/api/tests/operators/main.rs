@@ -3,6 +3,7 @@
 mod custom;
 #[path = "../support/in_process.rs"]
 mod in_process;
+mod kinds;
 #[path = "../support/mod.rs"]
 mod support;
 mod webhook_server;

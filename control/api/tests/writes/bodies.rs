@@ -268,27 +268,6 @@ async fn metadata_that_a_patch_empties_is_gone() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// kubectl lists some when it prunes, dumps, or meets a kind that it does not know.
-#[tokio::test(flavor = "multi_thread")]
-async fn kinds_without_a_controller_can_be_looked_for_and_not_made() -> anyhow::Result<()> {
-    let cluster = Cluster::start().await?;
-    let client = cluster.admin()?;
-    for (path, kind) in [(
-        "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
-        "Ingress",
-    )] {
-        assert_eq!(client.get(path).await?.json()["items"], json!([]));
-        let made = client.post(path, &json!({"metadata": {"name": "a"}})).await?;
-        let why = format!("skiff has no controller for kind \"{kind}\" yet: none can be created");
-        assert_eq!((made.code, made.json()["message"].as_str()), (405, Some(&*why)));
-        let named = format!("{path}/a");
-        assert_eq!(client.get(&named).await?.code, 404);
-        assert_eq!(client.send("DELETE", &named, &[], String::new()).await?.code, 404);
-    }
-    cluster.stop().await;
-    Ok(())
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_means_another_object_of_the_name_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;

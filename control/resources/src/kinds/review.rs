@@ -1,5 +1,4 @@
-//! Kinds that are never stored: access and token reviews, bindings, which the API server answers, and those that nothing acts on yet, of
-//! which there are none.
+//! Kinds that are never stored: access reviews, token reviews and bindings.
 
 use serde_json::Value;
 

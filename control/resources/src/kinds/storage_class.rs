@@ -109,7 +109,7 @@ impl Strategy for StorageClass {
     }
 }
 
-fn parameters(errors: &mut Errors, class: &Value) {
+pub(super) fn parameters(errors: &mut Errors, class: &Value) {
     let path = Path::root("parameters");
     if entries(class, "parameters").count() > MAX_PARAMETERS {
         return errors.too_long(&path, MAX_PARAMETERS);

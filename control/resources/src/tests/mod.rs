@@ -1,6 +1,7 @@
 //! Tests over the whole table and tables of expectations per kind.
 
 mod columns;
+mod declared;
 mod defaults;
 mod rows;
 mod updates;

@@ -56,6 +56,23 @@ fn every_row_is_a_kind_of_the_published_api() {
         authorization::v1::SelfSubjectRulesReview,
         authorization::v1::SubjectAccessReview,
         networking::v1::Ingress,
+        networking::v1::IngressClass,
+        networking::v1::IPAddress,
+        networking::v1::ServiceCIDR,
+        autoscaling::v2::HorizontalPodAutoscaler,
+        autoscaling::v1::HorizontalPodAutoscaler,
+        storage::v1::CSIDriver,
+        storage::v1::CSINode,
+        storage::v1::CSIStorageCapacity,
+        storage::v1::VolumeAttachment,
+        storage::v1::VolumeAttributesClass,
+        flowcontrol::v1::FlowSchema,
+        flowcontrol::v1::PriorityLevelConfiguration,
+        resource::v1::DeviceClass,
+        resource::v1::DeviceTaintRule,
+        resource::v1::ResourceClaim,
+        resource::v1::ResourceClaimTemplate,
+        resource::v1::ResourceSlice,
         networking::v1::NetworkPolicy,
         policy::v1::PodDisruptionBudget,
         rbac::v1::ClusterRole,
@@ -99,7 +116,7 @@ fn names_are_consistent() {
     for row in table() {
         assert_eq!(row.singular, row.kind.to_lowercase());
         assert!(
-            seen.insert((row.group.clone(), row.plural.clone())),
+            seen.insert((row.group.clone(), row.version.clone(), row.plural.clone())),
             "{}",
             row.plural
         );

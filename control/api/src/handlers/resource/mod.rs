@@ -63,12 +63,7 @@ async fn dispatch(app: &Arc<App>, call: Call, resource: &Arc<Resource>) -> Resul
         return Box::pin(subresource(app, call, resource)).await;
     }
     if !resource.verbs.contains(&info.verb) {
-        return Err(match info.verb {
-            _ if resource.verbs.contains(&"create") => Status::method_not_allowed(),
-            // `kubectl delete --ignore-not-found` is to go on.
-            "delete" => Status::not_found(resource, &info.name),
-            _ => Status::no_controller(resource),
-        });
+        return Err(Status::method_not_allowed());
     }
     if info.verb == "create" && review::is_review(resource) {
         return review_answer(app, call, resource).await;

@@ -1,0 +1,28 @@
+//! Chooses among the StorageClasses or IngressClasses that are marked as the default.
+
+use serde_json::Value;
+use skiff_resources::value::text;
+
+use crate::{
+    status::Status,
+    storage::{Storage, meta},
+};
+
+/// Returns the name of the newest default class; of equally new ones, the first by name.
+pub(super) fn newest(
+    storage: &Storage,
+    group: &str,
+    plural: &str,
+    is_default: fn(&Value) -> bool,
+) -> Result<Option<String>, Status> {
+    let Some(row) = storage.any_version(group, plural) else {
+        return Ok(None);
+    };
+    let classes = storage.all(row, "")?.1;
+    let newest = classes
+        .iter()
+        .filter(|class| is_default(class))
+        .rev()
+        .max_by_key(|class| text(class, "metadata.creationTimestamp"));
+    Ok(newest.map(|class| meta::name(class).to_owned()))
+}

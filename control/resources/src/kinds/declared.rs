@@ -1,0 +1,152 @@
+//! [`Declared`]: the strategy of a kind whose rules fit a few switches and functions.
+
+use serde_json::Value;
+
+use crate::{
+    Column, FieldError, Part, Strategy, meta,
+    print::{self, AGE, NAME},
+    validate::{
+        Errors, Path,
+        meta::{self as metadata, NameRule, Scope},
+        names,
+    },
+    value::{get, text},
+};
+
+/// A strategy as a constant. Start from [`Declared::CLUSTER`] or [`Declared::NAMESPACED`].
+pub(crate) struct Declared {
+    pub(crate) scope: Scope,
+    pub(crate) name_rule: NameRule,
+    /// `metadata.generation` counts the changes of `spec`.
+    pub(crate) has_generation: bool,
+    /// Validates a write to `/status`; `None` for a kind without that subresource.
+    pub(crate) status: Option<fn(&mut Errors, &Value)>,
+    pub(crate) defaults: fn(&mut Value),
+    /// Validates everything but metadata and status. Gets the new object and, on update, the old one.
+    pub(crate) validate: fn(&mut Errors, &Value, Option<&Value>),
+    /// Paths that no update may change.
+    pub(crate) immutable: &'static [&'static str],
+    pub(crate) warnings: fn(&Value) -> Vec<String>,
+    /// Paths of the string fields that a field selector may name.
+    pub(crate) selectable: &'static [&'static str],
+    /// Starts with the name and ends with the age.
+    pub(crate) columns: &'static [Column],
+    /// Returns the cells between those two.
+    pub(crate) cells: fn(&Value) -> Vec<Value>,
+    /// `None` for the version that is stored.
+    pub(crate) conversion: Option<Conversion>,
+}
+
+/// Converts between a served version and the stored one.
+pub(crate) struct Conversion {
+    pub(crate) to_storage: fn(&mut Value),
+    pub(crate) from_storage: fn(&mut Value),
+}
+
+impl Declared {
+    pub(crate) const CLUSTER: Self = Self {
+        scope: Scope::Cluster,
+        name_rule: names::dns1123_subdomain,
+        has_generation: false,
+        status: None,
+        defaults: |_| {},
+        validate: |_, _, _| {},
+        immutable: &[],
+        warnings: |_| Vec::new(),
+        selectable: &[],
+        columns: &[NAME, AGE],
+        cells: |_| Vec::new(),
+        conversion: None,
+    };
+
+    pub(crate) const NAMESPACED: Self = Self {
+        scope: Scope::Namespaced,
+        ..Self::CLUSTER
+    };
+}
+
+impl Strategy for Declared {
+    fn to_storage(&self, object: &mut Value) {
+        if let Some(conversion) = &self.conversion {
+            (conversion.to_storage)(object);
+        }
+    }
+
+    fn from_storage(&self, object: &mut Value) {
+        if let Some(conversion) = &self.conversion {
+            (conversion.from_storage)(object);
+        }
+    }
+
+    fn is_storage_form(&self) -> bool {
+        self.conversion.is_none()
+    }
+
+    fn default(&self, object: &mut Value) {
+        (self.defaults)(object);
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        if self.status.is_some() {
+            meta::clear_status(object);
+        }
+        if self.has_generation {
+            meta::first_generation(object);
+        } else {
+            meta::without_generation(object);
+        }
+    }
+
+    fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
+        if self.status.is_some() {
+            meta::separate_status(part, new, old);
+        }
+        if self.has_generation {
+            meta::count_changes(new, old, &["spec"]);
+        } else {
+            meta::keep_generation(new, old);
+        }
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        metadata::object(&mut errors, object, self.scope, self.name_rule);
+        (self.validate)(&mut errors, object, None);
+        errors.into_vec()
+    }
+
+    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        metadata::update(&mut errors, new, old);
+        metadata::object(&mut errors, new, self.scope, self.name_rule);
+        match self.status {
+            Some(status) if part == Part::Status => status(&mut errors, new),
+            _ => (self.validate)(&mut errors, new, Some(old)),
+        }
+        for path in self.immutable {
+            errors.immutable(&Path::root(path), get(new, path), get(old, path));
+        }
+        errors.into_vec()
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        (self.warnings)(object)
+    }
+
+    fn field(&self, object: &Value, path: &str) -> Option<String> {
+        self.selectable
+            .contains(&path)
+            .then(|| text(object, path).to_owned())
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        self.columns
+    }
+
+    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+        let mut cells = vec![print::name(object)];
+        cells.extend((self.cells)(object));
+        cells.push(print::age(object, now));
+        cells
+    }
+}

@@ -1,0 +1,134 @@
+//! Validation of a HorizontalPodAutoscaler in the shape of `autoscaling/v2`.
+
+use serde_json::Value;
+
+use super::{SOURCES, source_field};
+use crate::{
+    validate::{Errors, Path, counter, fields, names, quantity, required_text},
+    value::{has, int, list, text},
+};
+
+const MAX_WINDOW_SECONDS: i64 = 3600;
+const MAX_PERIOD_SECONDS: i64 = 1800;
+
+pub(super) fn spec(errors: &mut Errors, spec: &Value) {
+    let path = Path::root("spec");
+    let (min, max) = (int(spec, "minReplicas"), int(spec, "maxReplicas"));
+    // Only a metric that does not come from the pods can scale up from zero.
+    let mut metrics = list(spec, "metrics").iter();
+    let can_be_zero = metrics.any(|metric| matches!(text(metric, "type"), "External" | "Object"));
+    let lowest = i64::from(!can_be_zero);
+    if let Some(min) = min.filter(|min| *min < lowest) {
+        errors.invalid(
+            &path.field("minReplicas"),
+            min,
+            &format!("must be greater than or equal to {lowest}"),
+        );
+    }
+    fields::positive(errors, &path, spec, "maxReplicas");
+    if max < min {
+        errors.invalid(
+            &path.field("maxReplicas"),
+            max,
+            "must be greater than or equal to `minReplicas`",
+        );
+    }
+    reference(errors, &path.field("scaleTargetRef"), &spec["scaleTargetRef"]);
+    fields::each(errors, &path, spec, "metrics", metric);
+    fields::member(errors, &path, spec, "behavior.scaleUp", rules);
+    fields::member(errors, &path, spec, "behavior.scaleDown", rules);
+}
+
+pub(super) fn status(errors: &mut Errors, object: &Value) {
+    for field in ["currentReplicas", "desiredReplicas"] {
+        counter(errors, &Path::root("status"), &object["status"], field);
+    }
+}
+
+fn reference(errors: &mut Errors, path: &Path<'_>, reference: &Value) {
+    fields::name(errors, path, reference, "kind", names::path_segment);
+    fields::name(errors, path, reference, "name", names::path_segment);
+}
+
+fn metric(errors: &mut Errors, path: &Path<'_>, metric: &Value) {
+    fields::choice(errors, path, metric, "type", &SOURCES.map(|(kind, _)| kind));
+    let Some(field) = source_field(metric) else {
+        return;
+    };
+    for (_, other) in SOURCES {
+        if other != field && has(metric, other) {
+            errors.forbidden(&path.field(other), "must populate the given metric source only");
+        }
+    }
+    let (path, source) = (path.field(field), &metric[field]);
+    if source.is_null() {
+        return errors.required(&path, "must populate information for the given metric source");
+    }
+    if matches!(field, "resource" | "containerResource") {
+        required_text(errors, &path, source, "name");
+    } else {
+        fields::name(errors, &path, source, "metric.name", names::path_segment);
+    }
+    match field {
+        "containerResource" => fields::name(errors, &path, source, "container", names::dns1123_label),
+        "object" => reference(errors, &path.field("describedObject"), &source["describedObject"]),
+        _ => {}
+    }
+    target(errors, &path.field("target"), &source["target"], field);
+}
+
+fn target(errors: &mut Errors, path: &Path<'_>, target: &Value, source: &str) {
+    fields::choice(
+        errors,
+        path,
+        target,
+        "type",
+        &["AverageValue", "Utilization", "Value"],
+    );
+    fields::positive(errors, path, target, "averageUtilization");
+    for field in ["value", "averageValue"] {
+        fields::member(errors, path, target, field, |errors, path, value| {
+            if quantity::amount(errors, path, value).is_some_and(|amount| amount.is_zero()) {
+                errors.invalid(path, value.clone(), "must be positive");
+            }
+        });
+    }
+    let amounts: &[&str] = match source {
+        "pods" => &["averageValue"],
+        "external" | "object" => &["averageValue", "value"],
+        _ => &["averageUtilization", "averageValue"],
+    };
+    match amounts.iter().filter(|amount| has(target, amount)).count() {
+        0 => errors.required(
+            &path.field(amounts[0]),
+            &format!("must set {}", amounts.join(" or ")),
+        ),
+        // An object metric from `autoscaling/v1` always has a value.
+        2 if source != "object" => {
+            errors.forbidden(
+                &path.field(amounts[1]),
+                &format!("may not set both {}", amounts.join(" and ")),
+            );
+        }
+        _ => {}
+    }
+}
+
+fn rules(errors: &mut Errors, path: &Path<'_>, rules: &Value) {
+    let window = "stabilizationWindowSeconds";
+    errors.within(&path.field(window), int(rules, window), 0, MAX_WINDOW_SECONDS);
+    fields::choice(errors, path, rules, "selectPolicy", &["Disabled", "Max", "Min"]);
+    fields::each(errors, path, rules, "policies", |errors, path, policy| {
+        fields::choice(errors, path, policy, "type", &["Percent", "Pods"]);
+        fields::positive(errors, path, policy, "value");
+        errors.within(
+            &path.field("periodSeconds"),
+            int(policy, "periodSeconds"),
+            1,
+            MAX_PERIOD_SECONDS,
+        );
+    });
+    fields::member(errors, path, rules, "tolerance", |errors, path, value| {
+        quantity::amount(errors, path, value);
+    });
+}

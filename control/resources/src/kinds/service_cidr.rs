@@ -1,0 +1,92 @@
+//! ServiceCIDR and IPAddress.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde_json::Value;
+
+use super::declared::Declared;
+use crate::{
+    print::{self, AGE, NAME, column},
+    validate::{Errors, Path, fields, names},
+    value::{get, list, text},
+};
+
+pub(crate) const SERVICE_CIDR: Declared = Declared {
+    status: Some(fields::conditions),
+    validate: ranges,
+    columns: &[NAME, column("CIDRs", "string", "The ranges of cluster IPs."), AGE],
+    cells: |object| vec![print::joined(list(object, "spec.cidrs"), "", "")],
+    ..Declared::CLUSTER
+};
+
+pub(crate) const IP_ADDRESS: Declared = Declared {
+    name_rule: |name| match name.parse::<IpAddr>() {
+        Ok(address) if address.to_string() == name => Vec::new(),
+        Ok(address) => vec![format!("must be in canonical form (\"{address}\")")],
+        Err(_) => vec!["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".to_owned()],
+    },
+    validate: |errors, object, _| parent(errors, object),
+    immutable: &["spec.parentRef"],
+    columns: &[
+        NAME,
+        column("ParentRef", "string", "The object that has the address."),
+        AGE,
+    ],
+    cells: |object| {
+        let parent = &object["spec"]["parentRef"];
+        let resource = format!("{}.{}", text(parent, "resource"), text(parent, "group"));
+        let mut parts = vec![
+            resource.trim_end_matches('.'),
+            text(parent, "namespace"),
+            text(parent, "name"),
+        ];
+        parts.retain(|part| !part.is_empty());
+        vec![parts.join("/").into()]
+    },
+    ..Declared::CLUSTER
+};
+
+fn ranges(errors: &mut Errors, object: &Value, old: Option<&Value>) {
+    let (path, cidrs) = (Path::root("spec.cidrs"), list(object, "spec.cidrs"));
+    let mut is_ipv4 = Vec::new();
+    for (i, cidr) in cidrs.iter().map(|cidr| text(cidr, "")).enumerate() {
+        match cidr.parse::<IpNet>() {
+            Ok(range) if range.trunc().to_string() == cidr => is_ipv4.push(range.addr().is_ipv4()),
+            Ok(range) => errors.invalid(
+                &path.index(i),
+                cidr,
+                &format!("must be in canonical form (\"{}\")", range.trunc()),
+            ),
+            Err(_) => errors.invalid(
+                &path.index(i),
+                cidr,
+                "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
+            ),
+        }
+    }
+    if cidrs.is_empty() {
+        errors.required(&path, "at least one CIDR required");
+    } else if cidrs.len() > 2 || matches!(is_ipv4[..], [first, second] if first == second) {
+        errors.invalid(
+            &path,
+            cidrs.to_vec(),
+            "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64",
+        );
+    }
+    // An update may only add the second family.
+    if old.is_some_and(|old| !cidrs.starts_with(list(old, "spec.cidrs"))) {
+        errors.invalid(&path, cidrs.to_vec(), "field is immutable");
+    }
+}
+
+fn parent(errors: &mut Errors, object: &Value) {
+    let path = Path::root("spec.parentRef");
+    let Some(parent) = get(object, "spec.parentRef") else {
+        return errors.required(&path, "");
+    };
+    fields::optional_name(errors, &path, parent, "group", names::dns1123_subdomain);
+    fields::name(errors, &path, parent, "resource", names::path_segment);
+    fields::name(errors, &path, parent, "name", names::path_segment);
+    fields::optional_name(errors, &path, parent, "namespace", names::path_segment);
+}

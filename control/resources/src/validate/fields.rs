@@ -1,0 +1,95 @@
+//! Checks of one field of an object. `path` is the place of the object.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+
+use super::{Errors, Path, meta::NameRule, required_text};
+use crate::value::{get, int, list, text};
+
+/// Requires a string that follows `rule`.
+pub(crate) fn name(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, rule: NameRule) {
+    if required_text(errors, path, object, field) {
+        optional_name(errors, path, object, field, rule);
+    }
+}
+
+/// Requires a string to follow `rule` if it is present.
+pub(crate) fn optional_name(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    object: &Value,
+    field: &str,
+    rule: NameRule,
+) {
+    if let Some(name) = get(object, field).and_then(Value::as_str) {
+        errors.invalid_each(&path.field(field), name, rule(name));
+    }
+}
+
+/// Requires one of a few strings.
+pub(crate) fn choice(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, supported: &[&str]) {
+    errors.one_of(&path.field(field), text(object, field), supported, true);
+}
+
+/// Requires an integer to be above zero if it is present.
+pub(crate) fn positive(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str) {
+    if let Some(number) = int(object, field).filter(|number| *number < 1) {
+        errors.invalid(&path.field(field), number, "must be greater than 0");
+    }
+}
+
+/// Runs `check` on an object if it is present.
+pub(crate) fn member(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    object: &Value,
+    field: &str,
+    check: impl FnOnce(&mut Errors, &Path<'_>, &Value),
+) {
+    if let Some(member) = get(object, field) {
+        check(errors, &path.field(field), member);
+    }
+}
+
+/// Runs `check` on every item of a list.
+pub(crate) fn each(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    object: &Value,
+    field: &str,
+    mut check: impl FnMut(&mut Errors, &Path<'_>, &Value),
+) {
+    let path = path.field(field);
+    for (i, item) in list(object, field).iter().enumerate() {
+        check(errors, &path.index(i), item);
+    }
+}
+
+/// Requires the items of a list to differ in the string `key`.
+pub(crate) fn unique(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, key: &str) {
+    let path = path.field(field);
+    let mut seen = HashSet::new();
+    for (i, item) in list(object, field).iter().enumerate() {
+        if !seen.insert(text(item, key)) {
+            errors.duplicate(&path.index(i).field(key), text(item, key));
+        }
+    }
+}
+
+/// Limits the length of a list.
+pub(crate) fn at_most(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, max: usize) {
+    let count = list(object, field).len();
+    if count > max {
+        errors.too_many(&path.field(field), count, max);
+    }
+}
+
+/// Requires every entry of `status.conditions` to have a type of its own.
+pub(crate) fn conditions(errors: &mut Errors, object: &Value) {
+    let (path, status) = (Path::root("status"), &object["status"]);
+    unique(errors, &path, status, "conditions", "type");
+    each(errors, &path, status, "conditions", |errors, path, condition| {
+        required_text(errors, path, condition, "type");
+    });
+}
