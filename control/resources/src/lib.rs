@@ -9,6 +9,7 @@
 
 pub mod age;
 pub mod custom;
+pub mod expression;
 pub mod kinds;
 pub mod limits;
 pub mod local_volume;

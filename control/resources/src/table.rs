@@ -276,9 +276,46 @@ fn rows() -> Vec<Resource> {
             .subs(const { &[core("proxy", "ServiceProxyOptions", PROXY), STATUS] }),
         row(
             ADMISSION,
+            "MutatingAdmissionPolicy",
+            "mutatingadmissionpolicies",
+            kinds::admission_policy::Policy { mutating: true },
+        )
+        .update_needs_version()
+        .cluster()
+        .category("api-extensions"),
+        row(
+            ADMISSION,
+            "MutatingAdmissionPolicyBinding",
+            "mutatingadmissionpolicybindings",
+            kinds::admission_policy::Binding { mutating: true },
+        )
+        .update_needs_version()
+        .cluster()
+        .category("api-extensions"),
+        row(
+            ADMISSION,
             "MutatingWebhookConfiguration",
             "mutatingwebhookconfigurations",
             kinds::webhook_configuration::WebhookConfiguration { mutating: true },
+        )
+        .update_needs_version()
+        .cluster()
+        .category("api-extensions"),
+        row(
+            ADMISSION,
+            "ValidatingAdmissionPolicy",
+            "validatingadmissionpolicies",
+            kinds::admission_policy::Policy { mutating: false },
+        )
+        .update_needs_version()
+        .cluster()
+        .category("api-extensions")
+        .subs(const { &[STATUS] }),
+        row(
+            ADMISSION,
+            "ValidatingAdmissionPolicyBinding",
+            "validatingadmissionpolicybindings",
+            kinds::admission_policy::Binding { mutating: false },
         )
         .update_needs_version()
         .cluster()

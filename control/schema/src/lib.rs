@@ -24,7 +24,7 @@ mod verify;
 #[cfg(test)]
 mod wide_tests;
 
-pub use apply::{apply, track};
+pub use apply::{apply, merge_configuration, track};
 pub use canonical::{canonicalize, is_canonical};
 pub use decode::{decode, double, prune};
 pub use layout::{Layout, Schema};

@@ -6,7 +6,8 @@ use skiff_resources::Part;
 use super::{
     account_token,
     attributes::{Attributes, Operation, name_or_prefix},
-    escalation, ingress, limits, namespace, node, pod, runtime_class, security, service_account, volumes,
+    escalation, ingress, limits, namespace, node, pod, policy, runtime_class, security, service_account,
+    volumes,
 };
 use crate::{status::Status, storage::meta};
 
@@ -76,6 +77,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
         volumes::check_resize(storage, resource, object, old)?;
     }
     escalation::check(storage, ctx, resource, object, old)?;
+    policy::check_access(attributes, object)?;
     if matches!(
         operation,
         Operation::Create | Operation::Update(Part::Other("resize"))

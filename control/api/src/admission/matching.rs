@@ -10,11 +10,13 @@ use skiff_resources::{
 };
 
 use super::attributes::{Attributes, Operation};
-use crate::status::Status;
+use crate::{status::Status, storage::meta};
 
 /// The match criteria of a webhook, or of a policy's `matchConstraints`.
 pub(super) struct Matcher {
-    rules: Vec<Value>,
+    /// `None` matches every request.
+    rules: Option<Vec<Value>>,
+    excluded: Vec<Value>,
     /// Rules also match other versions of their resources.
     equivalent: bool,
     namespaces: LabelSelector,
@@ -32,11 +34,19 @@ impl Matcher {
             None => LabelSelector::everything(),
         };
         Self {
-            rules: list(config, rules).to_vec(),
+            rules: Some(list(config, rules).to_vec()),
+            excluded: list(config, "excludeResourceRules").to_vec(),
             equivalent: config["matchPolicy"] != "Exact",
             namespaces: selector("namespaceSelector"),
             objects: selector("objectSelector"),
         }
+    }
+
+    /// Reads a policy's `matchConstraints` or a binding's `matchResources`. Without rules, it matches every resource.
+    pub(super) fn of_policy(config: &Value) -> Self {
+        let mut matcher = Self::new(config, "resourceRules");
+        matcher.rules.take_if(|rules| rules.is_empty());
+        matcher
     }
 
     /// The version of the resource in which the request matches, if it does.
@@ -45,7 +55,15 @@ impl Matcher {
         attributes: &Attributes<'a>,
         object: &Value,
     ) -> Result<Option<Cow<'a, Resource>>, Status> {
-        let Some(resource) = self.resource(attributes) else {
+        let name = attributes
+            .payload
+            .map_or_else(|| meta::name(object), |payload| payload.name);
+        let resource = match &self.rules {
+            Some(rules) => self.resource(rules, attributes, name),
+            None => Some(Cow::Borrowed(attributes.resource)),
+        };
+        let Some(resource) = resource.filter(|_| self.resource(&self.excluded, attributes, name).is_none())
+        else {
             return Ok(None);
         };
         let mut objects = [Some(object), attributes.old].into_iter().flatten();
@@ -54,10 +72,23 @@ impl Matcher {
         Ok(is_selected.then_some(resource))
     }
 
-    fn resource<'a>(&self, attributes: &Attributes<'a>) -> Option<Cow<'a, Resource>> {
+    fn resource<'a>(
+        &self,
+        rules: &[Value],
+        attributes: &Attributes<'a>,
+        name: &str,
+    ) -> Option<Cow<'a, Resource>> {
+        if rules.is_empty() {
+            return None;
+        }
+        let covers_name = |rule: &&Value| {
+            let names = list(rule, "resourceNames");
+            names.is_empty() || names.iter().any(|listed| listed == name)
+        };
         let is_named = |resource: &Resource| {
-            self.rules
+            rules
                 .iter()
+                .filter(covers_name)
                 .any(|rule| rule_matches(rule, attributes, resource))
         };
         let requested = attributes.resource;

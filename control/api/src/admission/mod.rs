@@ -1,11 +1,12 @@
 //! The admission chain: [`Chain::mutate`] completes an object, the strategy validates it, and [`Chain::validate`] judges the final
-//! result. In each phase the plugins of `builtin.rs` run first, and then the webhooks.
+//! result. In each phase the plugins of `builtin.rs` run first, then the admission policies, and then the webhooks.
 
 mod account_token;
 mod attributes;
 mod builtin;
 mod default_class;
 mod escalation;
+mod expression;
 mod ingress;
 mod limits;
 mod matching;
@@ -13,6 +14,7 @@ pub(crate) mod namespace;
 mod node;
 mod node_volume;
 mod pod;
+mod policy;
 pub(crate) mod quota;
 mod review;
 mod runtime_class;
@@ -27,28 +29,42 @@ use serde_json::Value;
 use skiff_resources::Resource;
 
 pub(crate) use attributes::{Attributes, Operation, Payload};
+use policy::{MutatingPolicies, Reinvocations, ValidatingPolicies};
 use webhook::{Passes, Webhooks};
 
 use crate::{dialer::Dialer, request::RequestContext, status::Status};
 
 /// The plugins that have state.
 pub(crate) struct Chain {
+    mutating_policies: MutatingPolicies,
+    validating_policies: ValidatingPolicies,
     webhooks: Webhooks,
 }
 
 impl Chain {
     pub(crate) fn new(dialer: Arc<Dialer>) -> Self {
         Self {
+            mutating_policies: MutatingPolicies::new(),
+            validating_policies: ValidatingPolicies::new(),
             webhooks: Webhooks::new(dialer),
         }
     }
 
-    /// Runs the mutating phase. If a webhook changes the object, the built-in plugins and the webhooks that ask for it run once more.
+    /// Runs the mutating phase. If a policy or webhook changes the object, the built-in plugins run once more, and so do
+    /// the policies and webhooks that ask for it.
     pub(crate) async fn mutate(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
         mutate_built_in(attributes, object).await?;
-        let mut passes = Passes::default();
-        if attributes.is_extensible() && self.webhooks.mutate(attributes, object, &mut passes).await? {
+        if !attributes.is_extensible() {
+            return Ok(());
+        }
+        let (mut policies, mut passes) = (Reinvocations::default(), Passes::default());
+        let changed = self
+            .mutating_policies
+            .mutate(attributes, object, &mut policies)
+            .await?;
+        if self.webhooks.mutate(attributes, object, &mut passes).await? || changed {
             mutate_built_in(attributes, object).await?;
+            policies.run(attributes, object).await?;
             self.webhooks.reinvoke(attributes, object, passes).await?;
         }
         Ok(())
@@ -66,6 +82,7 @@ impl Chain {
             warnings = attributes.storage.retry_if_stale(check).await?;
         }
         if attributes.is_extensible() {
+            self.validating_policies.validate(attributes, object).await?;
             self.webhooks.validate(attributes, object).await?;
         }
         Ok(warnings)

@@ -101,6 +101,19 @@ fn options(attributes: &Attributes<'_>) -> Value {
     options
 }
 
+/// The schema of the object of an `AdmissionRequest`.
+pub(super) fn layout<'a>(
+    attributes: &Attributes<'_>,
+    matched: &'a Resource,
+    object: &Value,
+) -> Option<skiff_schema::Layout<'a>> {
+    match attributes.payload {
+        Some(_) => skiff_schema::lookup(meta::text(object, &["apiVersion"]), meta::text(object, &["kind"]))
+            .map(Into::into),
+        None => matched.schema.layout(),
+    }
+}
+
 /// Turns the mutated `object` of an `AdmissionRequest` into the next state of `before`: pruned, in the shape of the request, and
 /// defaulted. The error says why the mutation is not acceptable.
 pub(super) async fn accept_mutation(
@@ -109,12 +122,7 @@ pub(super) async fn accept_mutation(
     before: &Value,
     mut mutated: Value,
 ) -> Result<Value, String> {
-    let layout = match attributes.payload {
-        Some(_) => skiff_schema::lookup(meta::text(before, &["apiVersion"]), meta::text(before, &["kind"]))
-            .map(Into::into),
-        None => matched.schema.layout(),
-    };
-    if let Some(layout) = layout {
+    if let Some(layout) = layout(attributes, matched, before) {
         layout.prune(&mut mutated).map_err(|error| error.to_string())?;
     }
     if !mutated.is_object() || mutated["kind"] != before["kind"] {

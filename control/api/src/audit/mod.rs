@@ -19,7 +19,10 @@ use skiff_auth::User;
 pub use log::Rotation;
 pub use policy::PolicyError;
 
-use crate::{request::RequestInfo, response::Body};
+use crate::{
+    request::{AuditAnnotations, RequestInfo},
+    response::Body,
+};
 use log::Log;
 use policy::{Level, Policy, Verdict};
 
@@ -96,6 +99,7 @@ impl Audit {
             received: now(),
             known: Mutex::default(),
             body: Tap::default(),
+            annotations: AuditAnnotations::collecting(),
             end: Some(json!({
                 "metadata": {}, "status": "Failure",
                 "message": "the client has gone before the answer; what it asked for may have been done",
@@ -132,6 +136,7 @@ pub(crate) struct Trail {
     received: String,
     known: Mutex<Option<Known>>,
     body: Tap,
+    annotations: AuditAnnotations,
     /// What came of the request if nothing more is heard of it; gone when that is written.
     end: Option<Value>,
 }
@@ -140,6 +145,11 @@ impl Trail {
     /// The request's id: clients get it with the answer.
     pub(crate) fn id(&self) -> &str {
         &self.id
+    }
+
+    /// The collector of the annotations that the events of this request carry.
+    pub(crate) fn annotations(&self) -> AuditAnnotations {
+        self.annotations.clone()
     }
 
     /// It is known who asks. Returns where to leave the body, if it is wanted.
@@ -244,6 +254,9 @@ impl Trail {
             && let Some(object) = parse(body)
         {
             event["requestObject"] = known.verdict.trimmed(object);
+        }
+        for (key, value) in self.annotations.joined() {
+            event["annotations"][key] = value.into();
         }
         if let Some(user) = &known.impersonated {
             event["impersonatedUser"] = user.clone();

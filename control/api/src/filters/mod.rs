@@ -158,6 +158,7 @@ async fn admit(
         certificate,
         request,
         warnings: Warnings::default(),
+        annotations: trail.map(Trail::annotations).unwrap_or_default(),
     };
     Ok((call, member))
 }

@@ -20,6 +20,7 @@ pub(crate) struct Call {
     pub(crate) certificate: Certificate,
     pub(crate) request: Request<RequestBody>,
     pub(crate) warnings: Warnings,
+    pub(crate) annotations: super::AuditAnnotations,
 }
 
 impl Call {
@@ -29,6 +30,7 @@ impl Call {
             user: self.user.clone(),
             key: self.certificate.key.clone(),
             warnings: self.warnings.clone(),
+            annotations: self.annotations.clone(),
             field_manager: String::new(),
             dry_run: false,
             field_validation: Default::default(),

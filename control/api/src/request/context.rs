@@ -1,6 +1,6 @@
 //! [`RequestContext`]: who writes, and with which options.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use skiff_auth::User;
@@ -28,6 +28,8 @@ pub struct RequestContext {
     pub is_nested: bool,
     /// Warnings that go to the client whether the request succeeds or not.
     pub warnings: Warnings,
+    /// Annotations for the audit event of the request.
+    pub annotations: AuditAnnotations,
 }
 
 /// Collects the warnings of one request. The default one discards them.
@@ -55,6 +57,38 @@ impl Warnings {
             .as_ref()
             .map(|known| std::mem::take(&mut *known.lock()))
             .unwrap_or_default()
+    }
+}
+
+/// Collects the audit annotations of one request. The default one discards them.
+#[derive(Clone, Debug, Default)]
+pub struct AuditAnnotations(Option<Arc<Mutex<BTreeMap<String, Vec<String>>>>>);
+
+impl AuditAnnotations {
+    pub(crate) fn collecting() -> Self {
+        Self(Some(Arc::default()))
+    }
+
+    /// Adds a value to those of a key, unless it is empty or already there.
+    pub(crate) fn add(&self, key: &str, value: &str) {
+        let Some(known) = self.0.as_ref().filter(|_| !value.is_empty()) else {
+            return;
+        };
+        let mut known = known.lock();
+        let values = known.entry(key.to_owned()).or_default();
+        if !values.iter().any(|known| known == value) {
+            values.push(value.to_owned());
+        }
+    }
+
+    /// The annotations, with the values of each key joined by commas.
+    pub(crate) fn joined(&self) -> Vec<(String, String)> {
+        let Some(known) = &self.0 else { return Vec::new() };
+        known
+            .lock()
+            .iter()
+            .map(|(key, values)| (key.clone(), values.join(", ")))
+            .collect()
     }
 }
 

@@ -8,7 +8,7 @@ pub(crate) mod protobuf;
 pub mod query;
 
 pub(crate) use call::Call;
-pub use context::{RequestContext, Warnings};
+pub use context::{AuditAnnotations, RequestContext, Warnings};
 
 use http::Method;
 

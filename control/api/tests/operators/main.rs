@@ -4,6 +4,7 @@ mod custom;
 #[path = "../support/in_process.rs"]
 mod in_process;
 mod kinds;
+mod policies;
 #[path = "../support/mod.rs"]
 mod support;
 mod webhook_server;

@@ -1,5 +1,6 @@
 //! One file per kind: its [`Strategy`](crate::Strategy). The rows are in [`crate::table()`].
 
+pub(crate) mod admission_policy;
 pub(crate) mod config_map;
 pub(crate) mod controller_revision;
 pub mod cron_job;

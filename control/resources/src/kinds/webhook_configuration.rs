@@ -8,7 +8,7 @@ use crate::{
     Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
-        Errors, Path, labels,
+        Errors, Path, expression, labels,
         meta::{self as metadata, Scope},
         names, webhook,
     },
@@ -114,6 +114,7 @@ fn validate_webhook(errors: &mut Errors, path: &Path<'_>, hook: &Value) {
     for field in ["namespaceSelector", "objectSelector"] {
         labels::selector(errors, &path.field(field), get(hook, field));
     }
+    expression::match_conditions(errors, path, hook, &Default::default());
     webhook::client_config(errors, &path.field("clientConfig"), &hook["clientConfig"]);
     webhook::review_versions(
         errors,

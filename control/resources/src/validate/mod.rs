@@ -1,6 +1,7 @@
 //! Validation that kinds share, with the messages of the Kubernetes API server.
 
 mod errors;
+pub(crate) mod expression;
 pub(crate) mod fields;
 pub mod labels;
 pub mod meta;

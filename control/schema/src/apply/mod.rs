@@ -6,6 +6,7 @@
 //!
 //! Source: "Server-Side Apply" in the Kubernetes documentation.
 
+mod configuration;
 mod managers;
 mod set;
 mod topology;
@@ -14,6 +15,7 @@ mod walk;
 use serde_json::Value;
 
 use crate::{FieldConflict, Layout, PatchError, Type, Writer};
+pub use configuration::merge_configuration;
 use managers::{Entry, Operation};
 use set::FieldSet;
 use topology::Shape;

@@ -15,7 +15,7 @@ use super::topology::{ANY, Field, List, Node, Shape};
 const MAX_FAULTS: usize = 100;
 
 /// The edge of a list item.
-fn item_edge(list: List<'_>, item: &Value) -> Result<String, String> {
+pub(super) fn item_edge(list: List<'_>, item: &Value) -> Result<String, String> {
     match list.keys() {
         Some(keys) => {
             let Some(object) = item.as_object() else {

@@ -7,7 +7,12 @@ use std::{sync::Arc, time::Duration};
 use serde_json::Value;
 use skiff_resources::value::{int, list, text};
 
-use super::{attributes::Attributes, matching::Matcher, review};
+use super::{
+    attributes::{Attributes, name_or_prefix},
+    expression::{Conditions, Input},
+    matching::Matcher,
+    review,
+};
 use crate::{
     dialer::{Dialer, Remote},
     status::Status,
@@ -22,6 +27,7 @@ pub(super) struct Webhook {
     name: String,
     remote: Remote,
     matcher: Matcher,
+    conditions: Conditions,
     timeout: Duration,
     /// `failurePolicy: Ignore`.
     fails_open: bool,
@@ -48,6 +54,7 @@ impl Webhook {
             name: text(config, "name").to_owned(),
             remote: Remote::of(&config["clientConfig"]),
             matcher: Matcher::new(config, "rules"),
+            conditions: Conditions::new(config, &Default::default()),
             timeout: Duration::from_secs(int(config, "timeoutSeconds").unwrap_or(10).unsigned_abs()),
             fails_open: config["failurePolicy"] == "Ignore",
             reinvoke: config["reinvocationPolicy"] == "IfNeeded",
@@ -67,6 +74,23 @@ impl Webhook {
             return Ok(None);
         };
         let request = review::request(attributes, &matched, object).await?;
+        let input = Input {
+            attributes,
+            request: &request,
+            namespace: &Value::Null,
+            params: &Value::Null,
+        };
+        match self.conditions.hold(input) {
+            Ok(true) => {}
+            Err(why) if !self.fails_open => {
+                return Err(Status::forbidden(
+                    attributes.resource,
+                    name_or_prefix(object),
+                    &why,
+                ));
+            }
+            Ok(false) | Err(_) => return Ok(None),
+        }
         match call::call(self, dialer, attributes, request, mutating).await {
             Ok(None) => Ok(None),
             Ok(Some(patched)) => match review::accept_mutation(attributes, &matched, object, patched).await {

@@ -1,0 +1,219 @@
+//! Admission policies. This file finds the invocations of a request: each policy that matches it, with each of its
+//! bindings that matches, and each parameter object. `validating` and `mutating` evaluate them.
+
+mod mutating;
+mod params;
+mod validating;
+
+use std::{borrow::Cow, sync::Arc};
+
+use serde_json::Value;
+use skiff_cel::Variable;
+use skiff_resources::{
+    Resource,
+    expression::{Scope, Usage},
+    value::{get, list, text},
+};
+
+pub(super) use mutating::{MutatingPolicies, Reinvocations};
+pub(super) use params::check_access;
+pub(super) use validating::ValidatingPolicies;
+
+use super::{
+    attributes::{Attributes, name_or_prefix},
+    expression::Conditions,
+    matching::Matcher,
+};
+use crate::{
+    status::{Cause, Status},
+    storage::{Derived, Storage, meta},
+};
+
+const GROUP: &str = "admissionregistration.k8s.io";
+
+/// The part of a policy's `spec` that differs between the two kinds.
+trait Rules {
+    fn new(spec: &Value, scope: &Scope<'_>) -> Self;
+}
+
+/// A compiled policy.
+struct Policy<R> {
+    name: String,
+    matcher: Matcher,
+    /// `failurePolicy: Ignore`.
+    fails_open: bool,
+    param_kind: Option<Value>,
+    conditions: Conditions,
+    /// An error only if another release has stored the policy.
+    variables: Result<Vec<Variable>, String>,
+    rules: R,
+}
+
+impl<R: Rules> Policy<R> {
+    fn all(policies: &[Arc<Value>]) -> Vec<Self> {
+        policies.iter().map(|policy| Self::new(policy)).collect()
+    }
+
+    fn new(policy: &Value) -> Self {
+        let spec = &policy["spec"];
+        let scope = Scope::of_policy(spec);
+        let variables = list(spec, "variables")
+            .iter()
+            .enumerate()
+            .map(|(index, variable)| {
+                let program = scope.compile(text(variable, "expression"), Usage::Variable(index));
+                let program = program.map_err(|error| format!("compilation error: {error}"))?;
+                Ok(Variable {
+                    name: text(variable, "name").to_owned(),
+                    program,
+                })
+            });
+        Self {
+            name: meta::name(policy).to_owned(),
+            matcher: Matcher::of_policy(&spec["matchConstraints"]),
+            fails_open: spec["failurePolicy"] == "Ignore",
+            param_kind: get(spec, "paramKind").cloned(),
+            conditions: Conditions::new(spec, &scope),
+            variables: variables.collect(),
+            rules: R::new(spec, &scope),
+        }
+    }
+}
+
+/// A binding of either kind.
+struct Binding {
+    name: String,
+    spec: Value,
+    matcher: Matcher,
+}
+
+impl Binding {
+    fn all(bindings: &[Arc<Value>]) -> Vec<Self> {
+        let new = |binding: &Arc<Value>| Self {
+            name: meta::name(binding).to_owned(),
+            spec: binding["spec"].clone(),
+            matcher: Matcher::of_policy(&binding["spec"]["matchResources"]),
+        };
+        bindings.iter().map(new).collect()
+    }
+}
+
+/// The stored policies and bindings of one kind.
+struct Stored<R> {
+    policies: Derived<Vec<Policy<R>>>,
+    bindings: Derived<Vec<Binding>>,
+}
+
+impl<R: Rules> Stored<R> {
+    fn new(policies: &'static str, bindings: &'static str) -> Self {
+        Self {
+            policies: Derived::new(GROUP, policies, Policy::all),
+            bindings: Derived::new(GROUP, bindings, Binding::all),
+        }
+    }
+
+    /// The current policies and bindings, unless there is no binding.
+    fn snapshot(&self, storage: &Storage) -> Result<Option<Snapshot<R>>, Status> {
+        let bindings = self.bindings.get(storage)?;
+        if bindings.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Snapshot {
+            policies: self.policies.get(storage)?,
+            bindings,
+        }))
+    }
+}
+
+struct Snapshot<R> {
+    policies: Arc<Vec<Policy<R>>>,
+    bindings: Arc<Vec<Binding>>,
+}
+
+impl<R> Snapshot<R> {
+    /// Each policy with each of its bindings, in the order of their names.
+    fn pairs(&self) -> Vec<(&Policy<R>, &Binding)> {
+        let mut pairs = Vec::new();
+        for policy in self.policies.iter() {
+            let bindings = self
+                .bindings
+                .iter()
+                .filter(|binding| binding.spec["policyName"] == *policy.name);
+            pairs.extend(bindings.map(|binding| (policy, binding)));
+        }
+        pairs
+    }
+}
+
+/// A policy and a binding that both match a request.
+struct Invocation<'a> {
+    /// The version of the resource that the policy has matched.
+    resource: Cow<'a, Resource>,
+    variables: &'a [Variable],
+    namespace: Arc<Value>,
+    /// The policy is evaluated once for each. A single null if it has no parameters.
+    params: Vec<Value>,
+}
+
+impl<R> Policy<R> {
+    /// Matches a request and collects the parameters. The failure policy applies to the error.
+    async fn invocation<'a>(
+        &'a self,
+        binding: &Binding,
+        attributes: &Attributes<'a>,
+        object: &Value,
+    ) -> Result<Option<Invocation<'a>>, String> {
+        let of_policy = |why: &str| format!("failed to configure policy: {why}");
+        let of_binding = |why: &str| format!("failed to configure binding: {why}");
+        let Some(resource) = self
+            .matcher
+            .matched(attributes, object)
+            .map_err(|status| of_policy(&status.message))?
+        else {
+            return Ok(None);
+        };
+        if binding
+            .matcher
+            .matched(attributes, object)
+            .map_err(|status| of_binding(&status.message))?
+            .is_none()
+        {
+            return Ok(None);
+        }
+        let variables = self.variables.as_deref().map_err(|why| of_policy(why))?;
+        let mut params = vec![Value::Null];
+        if let Some(kind) = &self.param_kind {
+            let kind = params::resource(attributes.storage, kind).map_err(|why| of_policy(&why))?;
+            if let Some(reference) = get(&binding.spec, "paramRef") {
+                params = params::collect(attributes, &kind, reference)
+                    .await
+                    .map_err(|why| of_binding(&why))?;
+            }
+        }
+        let namespace = attributes
+            .storage
+            .peek("", "namespaces", "", attributes.namespace)
+            .unwrap_or_default();
+        Ok(Some(Invocation {
+            resource,
+            variables,
+            namespace,
+            params,
+        }))
+    }
+}
+
+/// The 403 of a request that a policy denies. kubectl prints the cause, and not the message, for the reason `Invalid`.
+fn forbidden(attributes: &Attributes<'_>, object: &Value, message: String) -> Status {
+    let name = attributes
+        .payload
+        .map_or_else(|| name_or_prefix(object), |payload| payload.name);
+    let mut status = Status::forbidden(attributes.resource, name, &message);
+    let cause = Cause {
+        reason: String::new(),
+        message,
+        field: String::new(),
+    };
+    status.details.get_or_insert_default().causes.push(cause);
+    status
+}

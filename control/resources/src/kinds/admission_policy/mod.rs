@@ -1,0 +1,166 @@
+//! ValidatingAdmissionPolicy, MutatingAdmissionPolicy and their bindings.
+
+mod binding;
+mod match_resources;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use serde_json::Value;
+
+pub(crate) use binding::Binding;
+
+use crate::{
+    Column, FieldError, Part, Strategy,
+    expression::Scope,
+    meta,
+    print::{self, AGE, NAME, column},
+    validate::{Errors, Path, expression, meta as metadata, names, required_text},
+    value::{get, get_mut, int, list, set, set_default, text},
+};
+
+pub(crate) struct Policy {
+    pub(crate) mutating: bool,
+}
+
+impl Policy {
+    /// Sets `status.observedGeneration`. No controller has to: a policy is compiled when it is validated, and is in
+    /// force once it is stored. A mutating policy has no status.
+    fn observe(&self, object: &mut Value) {
+        if !self.mutating {
+            let generation = int(object, "metadata.generation").unwrap_or(1);
+            set(object, "status.observedGeneration", generation);
+        }
+    }
+}
+
+impl Strategy for Policy {
+    fn default(&self, object: &mut Value) {
+        if let Some(spec) = get_mut(object, "spec") {
+            set_default(spec, "failurePolicy", "Fail");
+            match_resources::default(spec, "matchConstraints");
+        }
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        meta::first_generation(object);
+        if !self.mutating {
+            meta::clear_status(object);
+        }
+        self.observe(object);
+    }
+
+    fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
+        meta::separate_status(part, new, old);
+        meta::count_changes(new, old, &["spec"]);
+        if new["metadata"]["generation"] != old["metadata"]["generation"] {
+            self.observe(new);
+        }
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        metadata::object(
+            &mut errors,
+            object,
+            metadata::Scope::Cluster,
+            names::dns1123_subdomain,
+        );
+        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        let scope = Scope::of_policy(spec);
+        errors.one_of(
+            &path.field("failurePolicy"),
+            text(spec, "failurePolicy"),
+            &["Fail", "Ignore"],
+            false,
+        );
+        if let Some(kind) = get(spec, "paramKind") {
+            validate_param_kind(&mut errors, &path.field("paramKind"), kind);
+        }
+        let at = path.field("matchConstraints");
+        match get(spec, "matchConstraints") {
+            None => errors.required(&at, ""),
+            Some(constraints) => {
+                match_resources::validate(&mut errors, &at, constraints, self.mutating);
+                if list(constraints, "resourceRules").is_empty() {
+                    errors.required(&at.field("resourceRules"), "");
+                }
+            }
+        }
+        expression::match_conditions(&mut errors, &path, spec, &scope);
+        rules::variables(&mut errors, &path, spec, &scope);
+        if self.mutating {
+            rules::mutations(&mut errors, &path, spec, &scope);
+        } else {
+            rules::validations(&mut errors, &path, spec, &scope);
+            rules::audit_annotations(&mut errors, &path, object, &scope);
+        }
+        errors.into_vec()
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const PARAM_KIND: Column = column("ParamKind", "string", "The kind of the policy's parameters.");
+        const VALIDATING: &[Column] = &[
+            NAME,
+            column("Validations", "integer", "Number of validations."),
+            PARAM_KIND,
+            AGE,
+        ];
+        const MUTATING: &[Column] = &[
+            NAME,
+            column("Mutations", "integer", "Number of mutations."),
+            PARAM_KIND,
+            AGE,
+        ];
+        if self.mutating { MUTATING } else { VALIDATING }
+    }
+
+    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+        let rules = list(
+            object,
+            if self.mutating {
+                "spec.mutations"
+            } else {
+                "spec.validations"
+            },
+        );
+        let param_kind = match get(object, "spec.paramKind") {
+            Some(kind) => format!("{}/{}", text(kind, "apiVersion"), text(kind, "kind")),
+            None => "<unset>".to_owned(),
+        };
+        vec![
+            print::name(object),
+            rules.len().into(),
+            param_kind.into(),
+            print::age(object, now),
+        ]
+    }
+}
+
+fn validate_param_kind(errors: &mut Errors, path: &Path<'_>, kind: &Value) {
+    let (at, api_version) = (path.field("apiVersion"), text(kind, "apiVersion"));
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    if api_version.is_empty() {
+        errors.required(&at, "");
+    } else if version.contains('/') {
+        errors.invalid(
+            &at,
+            api_version,
+            &format!("unexpected GroupVersion string: {api_version}"),
+        );
+    } else {
+        if !group.is_empty() {
+            errors.invalid_each(&at, group, names::dns1123_subdomain(group));
+        }
+        errors.invalid_each(&at, version, names::dns1035_label(version));
+    }
+    required_text(errors, path, kind, "kind");
+    let name = text(kind, "kind");
+    if !name.is_empty() && !names::dns1035_label(&name.to_lowercase()).is_empty() {
+        errors.invalid(
+            &path.field("kind"),
+            name,
+            "may have mixed case, but should otherwise be a DNS-1035 label",
+        );
+    }
+}
