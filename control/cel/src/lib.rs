@@ -9,6 +9,7 @@
 //! | `cost` | the meter, and the stack and thread that an evaluation runs on |
 //! | `bindings`, `json` | variables: JSON values read in place, typed by a [`Schema`] |
 //! | `library` | Kubernetes' functions |
+//! | [`pattern`] | Go's regular expressions, which schemas use too |
 //!
 //! ```
 //! use serde_json::json;
@@ -27,6 +28,7 @@ mod json;
 mod library;
 mod macros;
 mod parse;
+pub mod pattern;
 mod rewrite;
 #[cfg(test)]
 mod tests;

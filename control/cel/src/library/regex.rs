@@ -77,7 +77,7 @@ pub(super) fn compiled(pattern: &str, text: &str) -> Result<Arc<Regex>, Executio
 fn compile(pattern: &str) -> Result<(Arc<Regex>, u64), ExecutionError> {
     cost::charge(pattern.len() as u64 * 8)?;
     check(pattern).map_err(failure)?;
-    let translated = translate(pattern);
+    let translated = crate::pattern::translate(pattern);
     for (size, weight) in SIZES {
         cost::charge(COMPILE_COST * weight)?;
         if let Ok(regex) = RegexBuilder::new(&translated)
@@ -93,89 +93,5 @@ fn compile(pattern: &str) -> Result<(Arc<Regex>, u64), ExecutionError> {
 
 /// Checks the syntax of a pattern.
 pub(crate) fn check(pattern: &str) -> Result<(), String> {
-    match regex_syntax::ast::parse::Parser::new().parse(&translate(pattern)) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(format!("error parsing regexp: {}: `{pattern}`", error.kind())),
-    }
-}
-
-/// Translates Go's syntax. There `\d`, `\s`, `\w` and `\b` are ASCII, `\Q..\E` quotes, classes have no set operators,
-/// and a brace that starts no repetition is literal.
-fn translate(pattern: &str) -> String {
-    let mut out = String::with_capacity(pattern.len());
-    let mut in_class = false;
-    let mut rest = pattern;
-    while let Some(c) = rest.chars().next() {
-        rest = &rest[c.len_utf8()..];
-        match c {
-            '\\' => rest = translate_escape(rest, &mut out),
-            '[' if !in_class => {
-                in_class = true;
-                out.push('[');
-                for (first, text) in [('^', "^"), (']', r"\]")] {
-                    if let Some(after) = rest.strip_prefix(first) {
-                        out.push_str(text);
-                        rest = after;
-                    }
-                }
-            }
-            '[' => match rest.as_bytes().windows(2).take(10).position(|pair| pair == b":]") {
-                Some(end) if rest.starts_with(':') => {
-                    out.push('[');
-                    out.push_str(&rest[..end + 2]);
-                    rest = &rest[end + 2..];
-                }
-                _ => out.push_str(r"\["),
-            },
-            ']' if in_class => {
-                in_class = false;
-                out.push(c);
-            }
-            '&' | '~' if in_class => out.extend(['\\', c]),
-            '-' if in_class && out.ends_with(['-', ']']) && !out.ends_with(r"\]") => out.push_str(r"\-"),
-            '{' if !in_class && !starts_repetition(rest) => out.push_str(r"\{"),
-            _ => out.push(c),
-        }
-    }
-    out
-}
-
-fn starts_repetition(after_brace: &str) -> bool {
-    let is_digit = |c: char| c.is_ascii_digit();
-    after_brace.starts_with(is_digit)
-        && after_brace
-            .trim_start_matches(|c| is_digit(c) || c == ',')
-            .starts_with('}')
-}
-
-/// Translates what follows a backslash, and returns the text after it.
-fn translate_escape<'a>(text: &'a str, out: &mut String) -> &'a str {
-    let Some(c) = text.chars().next() else {
-        out.push('\\');
-        return text;
-    };
-    let mut rest = &text[c.len_utf8()..];
-    match c {
-        'd' => out.push_str("[[:digit:]]"),
-        'D' => out.push_str("[[:^digit:]]"),
-        'w' => out.push_str("[[:word:]]"),
-        'W' => out.push_str("[[:^word:]]"),
-        's' => out.push_str(r"[\t\n\f\r ]"),
-        'S' => out.push_str(r"[^\t\n\f\r ]"),
-        'b' => out.push_str(r"(?-u:\b)"),
-        '<' | '>' => out.push(c),
-        'Q' => {
-            let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
-            out.push_str(&regex::escape(quoted));
-            rest = after;
-        }
-        'p' | 'P' | 'x' if rest.starts_with('{') => {
-            let (braced, after) = rest.split_at(rest.find('}').map_or(rest.len(), |end| end + 1));
-            out.extend(['\\', c]);
-            out.push_str(braced);
-            rest = after;
-        }
-        _ => out.extend(['\\', c]),
-    }
-    rest
+    crate::pattern::check(pattern).map_err(|why| format!("error parsing regexp: {why}: `{pattern}`"))
 }

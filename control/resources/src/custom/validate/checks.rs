@@ -6,7 +6,7 @@ use regex::Regex;
 use serde_json::{Map, Value};
 use skiff_schema::structural::Node;
 
-use super::{Validator, formats, pattern};
+use super::{Validator, formats};
 use crate::validate::{Errors, Path};
 
 /// One keyword.
@@ -129,7 +129,7 @@ impl Check {
                 );
             }
             (Self::Pattern(source, compiled), Value::String(text)) => {
-                match compiled.get_or_init(|| pattern::compile(source)) {
+                match compiled.get_or_init(|| skiff_cel::pattern::compile(source)) {
                     Ok(regex) if regex.is_match(text) => {}
                     Ok(_) => should(errors, value.clone(), format!("match '{source}'")),
                     Err(why) => should(

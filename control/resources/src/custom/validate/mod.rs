@@ -4,7 +4,6 @@
 
 mod checks;
 mod formats;
-pub(crate) mod pattern;
 pub(crate) mod rules;
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@ use serde_json::Value;
 use skiff_schema::structural::Node;
 
 use crate::{
-    custom::validate::{RULES, Validator, pattern, rules},
+    custom::validate::{RULES, Validator, rules},
     validate::{Errors, Path},
     value::{entries, flag, has, list, text},
 };
@@ -148,7 +148,7 @@ fn constraints(errors: &mut Errors, path: &Path<'_>, schema: &Value, int_or_stri
         );
     }
     if let Some(source) = schema["pattern"].as_str()
-        && let Err(why) = pattern::check(source)
+        && let Err(why) = skiff_cel::pattern::check(source)
     {
         errors.invalid(
             &path.field("pattern"),

@@ -3,12 +3,12 @@
 use regex::Regex;
 
 /// Compiles a pattern.
-pub(super) fn compile(pattern: &str) -> Result<Regex, String> {
+pub fn compile(pattern: &str) -> Result<Regex, String> {
     Regex::new(&translate(pattern)).map_err(|error| last_line(&error))
 }
 
 /// Checks the syntax of a pattern, which costs far less than compiling it.
-pub(crate) fn check(pattern: &str) -> Result<(), String> {
+pub fn check(pattern: &str) -> Result<(), String> {
     regex_syntax::parse(&translate(pattern))
         .map(drop)
         .map_err(|error| last_line(&error))
@@ -21,7 +21,7 @@ fn last_line(error: &impl ToString) -> String {
 
 /// In Go, Perl classes are ASCII, classes have neither nesting nor set operators, a brace that starts no repetition is literal, and
 /// `\Q…\E` quotes.
-fn translate(pattern: &str) -> String {
+pub(crate) fn translate(pattern: &str) -> String {
     let (mut out, mut rest) = (String::with_capacity(pattern.len()), pattern);
     while let Some(c) = next(&mut rest) {
         match c {
@@ -46,10 +46,13 @@ fn next(rest: &mut &str) -> Option<char> {
 }
 
 fn starts_repetition(rest: &str) -> bool {
-    let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let (counts, _) = rest.split_once('}').unwrap_or_default();
-    let (least, most) = counts.split_once(',').unwrap_or((counts, ""));
-    !least.is_empty() && is_digits(least) && is_digits(most)
+    let is_digit = |c: char| c.is_ascii_digit();
+    let after_least = rest.trim_start_matches(is_digit);
+    let after_most = after_least
+        .strip_prefix(',')
+        .unwrap_or(after_least)
+        .trim_start_matches(is_digit);
+    rest.starts_with(is_digit) && after_most.starts_with('}')
 }
 
 /// Translates what follows a backslash. Returns whether it is a single character, which can start a range.
@@ -69,12 +72,10 @@ fn escape(out: &mut String, rest: &mut &str) -> bool {
         '<' | '>' => out.push(c),
         _ => out.extend(['\\', c]),
     }
-    if let Some(end) = rest
-        .find('}')
-        .filter(|_| "pPx".contains(c) && rest.starts_with('{'))
-    {
-        out.push_str(&rest[..=end]);
-        *rest = &rest[end + 1..];
+    if "pPx".contains(c) && rest.starts_with('{') {
+        let end = rest.find('}').map_or(rest.len(), |end| end + 1);
+        out.push_str(&rest[..end]);
+        *rest = &rest[end..];
     }
     !"dDwWsSpP".contains(c)
 }
@@ -88,8 +89,12 @@ fn class(out: &mut String, rest: &mut &str) {
     }
     let (mut is_first, mut can_start_range, mut in_range) = (true, false, false);
     while let Some(c) = next(rest) {
+        // The longest name is `:^xdigit:]`.
         let named = rest
-            .find(":]")
+            .as_bytes()
+            .windows(2)
+            .take(9)
+            .position(|pair| pair == b":]")
             .filter(|end| c == '[' && rest.starts_with(':') && *end > 0);
         let is_single = match (c, named) {
             (']', _) if !is_first => return out.push(']'),
