@@ -6,7 +6,9 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Join, Members, audit,
+    Join, Members,
+    aggregation::Aggregator,
+    audit,
     dialer::Dialer,
     discovery::Discovery,
     filters::authn::TokenCache,
@@ -23,6 +25,7 @@ pub(crate) struct App {
     pub(crate) registry: Registry,
     pub(crate) tokens: TokenCache,
     pub(crate) dialer: Arc<Dialer>,
+    pub(crate) aggregator: Arc<Aggregator>,
     pub(crate) watches: Arc<watch::Shared>,
     pub(crate) discovery: PerCatalog<Discovery>,
     pub(crate) openapi: PerCatalog<OpenApi>,
@@ -37,14 +40,20 @@ pub(crate) struct App {
 }
 
 impl App {
-    /// The discovery documents of the current catalog.
+    /// The discovery documents of the current catalog and APIServices.
     pub(crate) fn discovery(&self) -> Arc<Discovery> {
-        self.discovery.get(self.registry.catalog(), Discovery::new)
+        let extensions = Arc::new(self.aggregator.extensions(&self.registry));
+        let build = |catalog| Discovery::new(catalog, extensions.clone());
+        self.discovery.get(
+            self.registry.catalog(),
+            |known| known.extensions == extensions,
+            build,
+        )
     }
 
     /// The OpenAPI documents of the current catalog.
     pub(crate) fn openapi(&self) -> Arc<OpenApi> {
-        self.openapi.get(self.registry.catalog(), OpenApi::new)
+        self.openapi.get(self.registry.catalog(), |_| true, OpenApi::new)
     }
 
     /// Resolves when a certificate is refused from now on; never for connections without one.
@@ -71,10 +80,18 @@ impl<T> Default for PerCatalog<T> {
 }
 
 impl<T> PerCatalog<T> {
-    fn get(&self, catalog: Arc<Catalog>, build: fn(Arc<Catalog>) -> T) -> Arc<T> {
+    /// `is_current` checks the other inputs of the value.
+    fn get(
+        &self,
+        catalog: Arc<Catalog>,
+        is_current: impl Fn(&T) -> bool,
+        build: impl FnOnce(Arc<Catalog>) -> T,
+    ) -> Arc<T> {
         let mut cached = self.0.lock();
         match &*cached {
-            Some((generation, value)) if *generation >= catalog.generation() => value.clone(),
+            Some((generation, value)) if *generation >= catalog.generation() && is_current(value) => {
+                value.clone()
+            }
             _ => cached
                 .insert((catalog.generation(), Arc::new(build(catalog))))
                 .1

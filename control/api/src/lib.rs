@@ -5,19 +5,21 @@
 //! 1. `listener`: accept, TLS, HTTP.
 //! 2. `filters`: audit, authentication, authorization.
 //! 3. `router`: path to handler.
-//! 4. `handlers`: request to registry call, and result to response.
+//! 4. `handlers`: request to registry call, and result to response; or to the server of an APIService (`aggregation`).
 //! 5. [`registry`]: writes, with `admission`, which calls webhooks through the `dialer`.
 //! 6. [`storage`]: the catalog of resources, and reads.
 //!
 //! [`server`] starts and stops it all. Errors are [`status::Status`] everywhere.
 
 mod admission;
+mod aggregation;
 mod app;
 pub mod audit;
 mod conversion;
 mod dialer;
 mod discovery;
 mod filters;
+mod front_proxy;
 mod handlers;
 mod listener;
 pub mod members;

@@ -17,6 +17,9 @@ pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Re
     if members::is_ours(&call.info) {
         return Box::pin(members::answer(app, call, member)).await;
     }
+    if let Some(service) = stream::aggregated::service_of(app, &call) {
+        return Box::pin(stream::aggregated::answer(app, call, service)).await;
+    }
     if !may_take_long(&call.info) {
         return dispatch(app, call).await;
     }

@@ -13,6 +13,7 @@ use tokio_util::{
 pub use crate::listener::timeouts::Timeouts;
 use crate::{
     Config,
+    aggregation::{self, Aggregator},
     app::{App, PerCatalog},
     audit,
     conversion::WebhookConverter,
@@ -67,6 +68,7 @@ impl Server {
         let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;
         let codec = Codec::open(&config.secrets_key, config.store.clone())?;
         let storage = Storage::new(config.store, codec, tokens);
+        storage.derive_front_proxy(&config.service_account_keys);
         let stop = CancellationToken::new();
         let dialer = Arc::new(Dialer::new(config.members.as_ref(), stop.clone()));
         storage.set_converter(Arc::new(WebhookConverter(dialer.clone())));
@@ -80,10 +82,12 @@ impl Server {
             tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         }
         let acceptor = TlsAcceptor::from(Arc::new(tls));
+        let (aggregator, join) = (Arc::<Aggregator>::default(), config.join.clone());
         let app = Arc::new(App {
             registry: registry.clone(),
             tokens: TokenCache::default(),
             dialer: dialer.clone(),
+            aggregator: aggregator.clone(),
             watches: Arc::default(),
             discovery: PerCatalog::default(),
             openapi: PerCatalog::default(),
@@ -125,10 +129,13 @@ impl Server {
                     tracing::error!(%error, "the policy can't be built");
                 }
                 background.load_definitions();
+                Box::pin(aggregation::publish::once(&background, join.as_deref())).await;
                 is_ready.send_replace(true);
                 tokio::join!(
                     background.follow_policy(),
                     background.follow_definitions(),
+                    aggregation::monitor(aggregator, background.clone(), dialer.clone()),
+                    Box::pin(aggregation::publish::keep(&background, join.as_deref())),
                     dialer.reap()
                 );
             };

@@ -341,6 +341,16 @@ fn rows() -> Vec<Resource> {
         .category("api-extensions")
         .subs(&[STATUS]),
         row(
+            ("apiregistration.k8s.io", "v1"),
+            "APIService",
+            "apiservices",
+            kinds::api_service::ApiService,
+        )
+        .update_needs_version()
+        .cluster()
+        .category("api-extensions")
+        .subs(&[STATUS]),
+        row(
             APPS,
             "ControllerRevision",
             "controllerrevisions",

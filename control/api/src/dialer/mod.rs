@@ -28,6 +28,7 @@ pub(crate) use tls::Trust;
 
 use crate::{
     Members,
+    front_proxy::Identity,
     members::BoxStream,
     response::Body,
     status::Status,
@@ -49,6 +50,8 @@ pub(crate) struct Remote {
     /// The path of a webhook.
     pub(crate) path: String,
     pub(crate) trust: Trust,
+    /// The client certificate to present.
+    pub(crate) identity: Option<Identity>,
 }
 
 impl Remote {
@@ -67,6 +70,7 @@ impl Remote {
                     .unwrap_or(443),
                 path: if path.is_empty() { "/" } else { path }.to_owned(),
                 trust,
+                identity: None,
             };
         }
         let url: Uri = meta::text(config, &["url"]).parse().unwrap_or_default();
@@ -76,10 +80,11 @@ impl Remote {
             port: url.port_u16().unwrap_or(443),
             path: url.path().to_owned(),
             trust,
+            identity: None,
         }
     }
 
-    fn authority(&self) -> String {
+    pub(crate) fn authority(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
 }
@@ -130,6 +135,30 @@ impl Dialer {
         backend: &Backend,
         tls: Option<(&str, &Trust)>,
     ) -> Result<(BoxStream, Refusal), Status> {
+        self.connect_as(backend, tls, None).await
+    }
+
+    /// Opens a TLS stream outside the pool, for an upgrade.
+    pub(crate) async fn open(
+        &self,
+        storage: &Storage,
+        remote: &Remote,
+    ) -> Result<(BoxStream, Refusal), Status> {
+        let backend = resolve::remote(storage, remote)?;
+        self.connect_as(
+            &backend,
+            Some((&remote.host, &remote.trust)),
+            remote.identity.as_ref(),
+        )
+        .await
+    }
+
+    async fn connect_as(
+        &self,
+        backend: &Backend,
+        tls: Option<(&str, &Trust)>,
+        identity: Option<&Identity>,
+    ) -> Result<(BoxStream, Refusal), Status> {
         let (stream, refusal): (BoxStream, _) = match backend {
             Backend::Pod {
                 namespace,
@@ -150,7 +179,7 @@ impl Dialer {
         let Some((name, trust)) = tls else {
             return Ok((stream, refusal));
         };
-        match trust.handshake(name, stream).await {
+        match trust.handshake(name, identity, stream).await {
             Ok(stream) => Ok((Box::new(stream), refusal)),
             Err(error) => Err(refusal.or(unreachable(
                 &backend.to_string(),
@@ -170,7 +199,12 @@ impl Dialer {
         let failed = |error: &dyn std::fmt::Display| unreachable(&backend.to_string(), error);
         let host = HeaderValue::from_str(&remote.authority()).map_err(|error| failed(&error))?;
         request.headers_mut().insert(header::HOST, host);
-        let key = (backend.clone(), remote.host.clone(), remote.trust.clone());
+        let key = (
+            backend.clone(),
+            remote.host.clone(),
+            remote.trust.clone(),
+            remote.identity.clone(),
+        );
         while let Some(mut sender) = self.pool.take(&key) {
             match sender.try_send_request(request).await {
                 Ok(response) => {
@@ -184,7 +218,11 @@ impl Dialer {
             }
         }
         let (stream, refusal) = self
-            .connect(&backend, Some((&remote.host, &remote.trust)))
+            .connect_as(
+                &backend,
+                Some((&remote.host, &remote.trust)),
+                remote.identity.as_ref(),
+            )
             .await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| failed(&error))?;

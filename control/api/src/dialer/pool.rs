@@ -7,15 +7,15 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Backend, Trust};
-use crate::response::Body;
+use crate::{front_proxy::Identity, response::Body};
 
 /// A connection is closed after one to two of these without a request: sooner than most servers would, so that a request seldom meets
 /// their close.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_IDLE_PER_KEY: usize = 32;
 
-/// The backend, the name in its certificate, and who must have signed that.
-pub(super) type Key = (Backend, String, Trust);
+/// The backend, the name in its certificate, who must have signed that, and our client certificate.
+pub(super) type Key = (Backend, String, Trust, Option<Identity>);
 type Idle = HashMap<Key, Vec<(SendRequest<Body>, Instant)>>;
 
 #[derive(Default)]

@@ -13,12 +13,12 @@ use rustls::{
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
     crypto::{self, WebPkiSupportedAlgorithms},
-    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
+    pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::members::BoxStream;
+use crate::{front_proxy::Identity, members::BoxStream};
 
 /// Who must have signed a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -43,7 +43,12 @@ impl Trust {
         }
     }
 
-    pub(super) async fn handshake(&self, name: &str, stream: BoxStream) -> io::Result<TlsStream<BoxStream>> {
+    pub(super) async fn handshake(
+        &self,
+        name: &str,
+        identity: Option<&Identity>,
+        stream: BoxStream,
+    ) -> io::Result<TlsStream<BoxStream>> {
         let roots = match self {
             Self::System => Some(SYSTEM_ROOTS.clone()),
             Self::Bundle(pem) => Some(CertificateDer::pem_slice_iter(pem).flatten().collect()),
@@ -64,11 +69,18 @@ impl Trust {
             .map_err(io::Error::other)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
+        let config = match identity {
+            Some(Identity { certificate, key }) => {
+                let key = PrivatePkcs8KeyDer::from(key.to_vec());
+                config
+                    .with_client_auth_cert(vec![certificate.to_vec().into()], key.into())
+                    .map_err(io::Error::other)?
+            }
+            None => config.with_no_client_auth(),
+        };
         let name =
             ServerName::try_from(name.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
-        TlsConnector::from(Arc::new(config.with_no_client_auth()))
-            .connect(name, stream)
-            .await
+        TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 }
 

@@ -20,6 +20,7 @@ mod verified;
 
 use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use serde_json::Value;
 use skiff_auth::token::{TokenError, Tokens};
 use skiff_resources::Resource;
@@ -41,7 +42,7 @@ pub(crate) use read::narrowed;
 pub use read::{List, Object};
 pub(crate) use seal::plain;
 
-use crate::{metrics::Metrics, status::Status};
+use crate::{front_proxy::FrontProxy, metrics::Metrics, status::Status};
 
 /// Read access to everything that is stored. Cheap to clone.
 #[derive(Clone)]
@@ -53,6 +54,7 @@ struct Inner {
     store: Store,
     codec: Codec,
     tokens: Tokens,
+    front_proxy: ArcSwap<FrontProxy>,
     metrics: Metrics,
     catalog: Published,
     definitions: Definitions,
@@ -66,6 +68,7 @@ impl Storage {
             store,
             codec,
             tokens,
+            front_proxy: ArcSwap::default(),
             metrics: Metrics::default(),
             catalog: Published::default(),
             definitions: Definitions::default(),
@@ -151,7 +154,21 @@ impl Storage {
     /// # Errors
     /// When one is no key; nothing has changed then.
     pub fn set_service_account_keys(&self, keys: &[String]) -> Result<(), TokenError> {
-        self.tokens().set_keys(keys)
+        self.tokens().set_keys(keys)?;
+        self.derive_front_proxy(keys);
+        Ok(())
+    }
+
+    /// Replaces the front-proxy certificates with those of these service-account keys.
+    pub(crate) fn derive_front_proxy(&self, keys: &[String]) {
+        match FrontProxy::derive(keys) {
+            Ok(derived) => self.inner.front_proxy.store(Arc::new(derived)),
+            Err(error) => tracing::error!(%error, "deriving the front-proxy certificates failed"),
+        }
+    }
+
+    pub(crate) fn front_proxy(&self) -> Arc<FrontProxy> {
+        self.inner.front_proxy.load_full()
     }
 
     /// Adds the metrics of another part of this process to `/metrics`.

@@ -1,6 +1,8 @@
 //! The API that operators extend: custom resources, admission webhooks and policies, and aggregation.
 
+mod aggregation;
 mod custom;
+mod extension_server;
 #[path = "../support/in_process.rs"]
 mod in_process;
 mod kinds;

@@ -1,6 +1,7 @@
 //! One file per kind: its [`Strategy`](crate::Strategy). The rows are in [`crate::table()`].
 
 pub(crate) mod admission_policy;
+pub mod api_service;
 pub(crate) mod config_map;
 pub(crate) mod controller_revision;
 pub mod cron_job;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::{
     Resource as _, api, apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
+    kube_aggregator::pkg::apis::apiregistration::v1::APIService,
 };
 
 use crate::{find, find_kind, table};
@@ -93,6 +94,11 @@ fn every_row_is_a_kind_of_the_published_api() {
         CustomResourceDefinition::API_VERSION,
         CustomResourceDefinition::KIND,
         CustomResourceDefinition::URL_PATH_SEGMENT,
+    ));
+    known.push((
+        APIService::API_VERSION,
+        APIService::KIND,
+        APIService::URL_PATH_SEGMENT,
     ));
     for row in table() {
         let api_version = if row.group.is_empty() {

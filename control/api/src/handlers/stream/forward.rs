@@ -26,13 +26,21 @@ const HOP: [HeaderName; 7] = [
     header::PROXY_AUTHORIZATION,
 ];
 
-fn without_hops(headers: &HeaderMap) -> HeaderMap {
+pub(super) fn without_hops(headers: &HeaderMap) -> HeaderMap {
     let mut out = headers.clone();
     for name in HOP {
         out.remove(name);
     }
     out.remove("keep-alive");
     out
+}
+
+/// Turns another server's response into ours.
+pub(super) fn pass_back(response: Response<hyper::body::Incoming>) -> Response<Body> {
+    let (mut head, body) = response.into_parts();
+    head.headers = without_hops(&head.headers);
+    head.version = http::Version::HTTP_11;
+    Response::from_parts(head, Body::Incoming(body))
 }
 
 /// Sends a request to a node under another path and gives its response back.
@@ -105,10 +113,7 @@ pub(super) async fn exchange(
         }
     };
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        let (mut head, body) = response.into_parts();
-        head.headers = without_hops(&head.headers);
-        head.version = http::Version::HTTP_11;
-        return Ok(Response::from_parts(head, Body::Incoming(body)));
+        return Ok(pass_back(response));
     }
     let Some(ours) = ours else {
         return Err(unreachable(&"it switched protocols unasked"));

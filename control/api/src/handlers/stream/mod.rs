@@ -1,6 +1,7 @@
 //! The way to the nodes: logs, exec, attach, port-forward and the proxies of nodes, pods and services, through the connection each agent
 //! keeps open (see [`crate::tunnels`]).
 
+pub(crate) mod aggregated;
 mod forward;
 mod packets;
 mod proxy;

@@ -1,5 +1,7 @@
 //! What is served: `/version`, `/api` and `/apis` in the old form and aggregated (`APIGroupDiscoveryList`), with
-//! entity tags. Built once per catalog.
+//! entity tags. Built once per catalog and state of the APIServices.
+
+mod extension;
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,6 +10,8 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use skiff_resources::Resource;
+
+pub(crate) use extension::Extension;
 
 use crate::{
     request::{
@@ -65,6 +69,7 @@ impl Document {
 /// The documents.
 pub(crate) struct Discovery {
     catalog: Arc<Catalog>,
+    pub(crate) extensions: Arc<Vec<Extension>>,
     core: [Document; 2],
     groups: [Document; 2],
     names: Vec<(String, Vec<String>)>,
@@ -74,7 +79,7 @@ pub(crate) struct Discovery {
 const AGGREGATED: [&str; 2] = ["v2", "v2beta1"];
 
 impl Discovery {
-    pub(crate) fn new(catalog: Arc<Catalog>) -> Self {
+    pub(crate) fn new(catalog: Arc<Catalog>, extensions: Arc<Vec<Extension>>) -> Self {
         let mut names: Vec<(String, Vec<String>)> = Vec::new();
         for row in catalog.resources() {
             match names.iter_mut().find(|(group, _)| *group == row.group) {
@@ -83,12 +88,13 @@ impl Discovery {
                 None => names.push((row.group.to_string(), vec![row.version.to_string()])),
             }
         }
+        extension::merge(&mut names, &extensions);
         let aggregate = |core: bool| {
             AGGREGATED.map(|form| {
                 let items: Vec<Value> = names
                     .iter()
                     .filter(|(group, _)| group.is_empty() == core)
-                    .map(|(group, versions)| aggregated_group(&catalog, group, versions))
+                    .map(|(group, versions)| aggregated_group(&catalog, &extensions, group, versions))
                     .collect();
                 Document::new(&json!({
                     "kind": "APIGroupDiscoveryList",
@@ -102,6 +108,7 @@ impl Discovery {
             core: aggregate(true),
             groups: aggregate(false),
             names,
+            extensions,
             catalog,
         }
     }
@@ -318,10 +325,14 @@ fn storage_hash(row: &Resource) -> String {
 }
 
 /// One item of the aggregated form.
-fn aggregated_group(catalog: &Catalog, group: &str, versions: &[String]) -> Value {
+fn aggregated_group(catalog: &Catalog, extensions: &[Extension], group: &str, versions: &[String]) -> Value {
     let versions: Vec<Value> = versions
         .iter()
         .map(|version| {
+            if let Some(remote) = extension::find(extensions, group, version).filter(|found| !found.is_local)
+            {
+                return remote.aggregated();
+            }
             let resources: Vec<Value> = rows(catalog, group, version).map(aggregated_resource).collect();
             json!({"version": version, "resources": resources, "freshness": "Current"})
         })

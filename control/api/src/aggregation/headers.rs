@@ -1,0 +1,86 @@
+//! The request headers that tell an extension API server who the user is.
+
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use skiff_auth::User;
+
+use crate::status::Status;
+
+pub(super) const USER: &str = "X-Remote-User";
+pub(super) const UID: &str = "X-Remote-Uid";
+pub(super) const GROUP: &str = "X-Remote-Group";
+pub(super) const EXTRA_PREFIX: &str = "X-Remote-Extra-";
+
+/// The bytes of an extra's key that are percent-encoded in a header name.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+/// Starts a WebSocket subprotocol that carries a bearer token.
+const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+
+/// Replaces the client's credentials, and all it claims about its identity, with the authenticated `user`.
+///
+/// # Errors
+/// 400 if a header cannot carry a part of the identity unchanged.
+pub(crate) fn identify(headers: &mut HeaderMap, user: &User) -> Result<(), Status> {
+    remove_credentials(headers);
+    append(headers, USER, &user.name)?;
+    if !user.uid.is_empty() {
+        append(headers, UID, &user.uid)?;
+    }
+    for group in &user.groups {
+        append(headers, GROUP, group)?;
+    }
+    for (key, values) in &user.extra {
+        let name = format!("{EXTRA_PREFIX}{}", utf8_percent_encode(key, ESCAPED));
+        for value in values {
+            append(headers, &name, value)?;
+        }
+    }
+    Ok(())
+}
+
+fn remove_credentials(headers: &mut HeaderMap) {
+    let is_claim = |name: &&HeaderName| {
+        ["x-remote-", "impersonate-"]
+            .iter()
+            .any(|prefix| name.as_str().starts_with(prefix))
+    };
+    let claims: Vec<HeaderName> = headers.keys().filter(is_claim).cloned().collect();
+    for name in claims.into_iter().chain([header::AUTHORIZATION, header::COOKIE]) {
+        headers.remove(name);
+    }
+    let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
+    let offered = offered
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','));
+    let kept: Vec<&str> = offered
+        .map(str::trim)
+        .filter(|protocol| !protocol.starts_with(TOKEN_PROTOCOL))
+        .collect();
+    match HeaderValue::from_str(&kept.join(", ")) {
+        Ok(kept) if !kept.is_empty() => headers.insert(header::SEC_WEBSOCKET_PROTOCOL, kept),
+        _ => headers.remove(header::SEC_WEBSOCKET_PROTOCOL),
+    };
+}
+
+fn append(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), Status> {
+    let refused = || Status::bad_request(format!("{value:?} cannot be sent in the header {name}"));
+    // The receiver trims a value, which would turn " admin" into "admin".
+    if value.trim_ascii() != value {
+        return Err(refused());
+    }
+    let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| refused())?;
+    let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| refused())?;
+    headers.try_append(name, value).map(drop).map_err(|_| refused())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_a_header_would_change_is_refused() {
+        for name in [" admin", "admin\t", "a\r\nX-Remote-Group: b"] {
+            assert!(identify(&mut HeaderMap::new(), &User::authenticated(name, &[])).is_err());
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Probes each APIService in a task of its own, so that a slow one delays no other, and keeps its `Available` condition.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use serde_json::{Value, json};
+use skiff_resources::{
+    Part, Resource,
+    kinds::api_service,
+    value::{list, set},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Aggregator, ApiService, GROUP, PLURAL, context, is_leader, probe};
+use crate::{
+    dialer::Dialer,
+    registry::{Registry, Target},
+    status::Status,
+    storage::meta,
+};
+
+/// Between probes of an available APIService.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// After a failed probe or status update.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+struct Monitor {
+    aggregator: Arc<Aggregator>,
+    registry: Registry,
+    dialer: Arc<Dialer>,
+    resource: &'static Resource,
+}
+
+/// Runs until the store closes or the future is dropped.
+pub(crate) async fn run(aggregator: Arc<Aggregator>, registry: Registry, dialer: Arc<Dialer>) {
+    let Some(resource) = registry.any_version(GROUP, PLURAL) else {
+        return;
+    };
+    let mut follower = registry.follow(resource, |_| true);
+    let monitor = Monitor {
+        aggregator,
+        registry,
+        dialer,
+        resource,
+    };
+    let mut tasks: HashMap<String, (ApiService, AbortOnDropHandle<()>)> = HashMap::new();
+    while follower.next().await.is_some() {
+        let mut previous = std::mem::take(&mut tasks);
+        for service in monitor.aggregator.services(&monitor.registry).iter() {
+            let task = match previous.remove(service.name()) {
+                Some((known, task)) if !monitor.needs_probe(&known, service) => task,
+                _ => AbortOnDropHandle::new(tokio::spawn(monitor.clone().keep_checking(service.clone()))),
+            };
+            tasks.insert(service.name().to_owned(), (service.clone(), task));
+        }
+        drop(previous);
+        monitor
+            .aggregator
+            .discovered
+            .write()
+            .retain(|name, _| tasks.contains_key(name));
+    }
+}
+
+fn has_same_spec(a: &Value, b: &Value) -> bool {
+    meta::uid(a) == meta::uid(b) && a["spec"] == b["spec"]
+}
+
+impl Monitor {
+    /// Whether a change calls for a probe at once: a new spec, or a new condition that contradicts this server's last probe.
+    fn needs_probe(&self, old: &ApiService, new: &ApiService) -> bool {
+        let passed = new.is_local() || self.aggregator.resources(new.name()).is_some();
+        !has_same_spec(&old.0, &new.0)
+            || (old.is_available() != new.is_available() && new.is_available() != passed)
+    }
+
+    async fn keep_checking(self, service: ApiService) {
+        loop {
+            let (available, reason, message) = self.check(&service).await;
+            let reported = self.report(&service, available, reason, &message).await;
+            if let Err(error) = &reported {
+                tracing::debug!(name = service.name(), %error, "updating the status of an APIService failed");
+            }
+            tokio::time::sleep(if available && reported.is_ok() {
+                INTERVAL
+            } else {
+                RETRY_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    /// Updates the discovery cache, and returns the status, reason and message of the condition.
+    async fn check(&self, service: &ApiService) -> (bool, &'static str, String) {
+        if service.is_local() {
+            return (true, "Local", "Local APIServices are always available".to_owned());
+        }
+        let probed = probe::run(&self.registry, &self.dialer, service).await;
+        let mut discovered = self.aggregator.discovered.write();
+        match probed {
+            Ok(document) => {
+                discovered.insert(service.name().to_owned(), Arc::new(document));
+                (true, "Passed", "all checks passed".to_owned())
+            }
+            Err((reason, message)) => {
+                discovered.remove(service.name());
+                (false, reason, message)
+            }
+        }
+    }
+
+    /// Writes the `Available` condition if it has changed.
+    async fn report(
+        &self,
+        service: &ApiService,
+        available: bool,
+        reason: &str,
+        message: &str,
+    ) -> Result<(), Status> {
+        let live = self.registry.peek(GROUP, PLURAL, "", service.name());
+        let Some(live) = live.filter(|live| is_leader(&self.registry) && has_same_spec(live, &service.0))
+        else {
+            return Ok(());
+        };
+        let (old, status) = (
+            api_service::available(&live),
+            if available { "True" } else { "False" },
+        );
+        let since = match old {
+            Some(old) if old["status"] == status => old["lastTransitionTime"].clone(),
+            _ => meta::rfc3339(meta::now()).into(),
+        };
+        let condition = json!({"type": "Available", "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
+        if old == Some(&condition) {
+            return Ok(());
+        }
+        let mut conditions = list(&live, "status.conditions").to_vec();
+        conditions.retain(|other| other["type"] != "Available");
+        conditions.insert(0, condition);
+        let mut new = (*live).clone();
+        set(&mut new, "status.conditions", conditions);
+        let target = Target {
+            resource: self.resource,
+            namespace: "",
+            name: service.name(),
+        };
+        self.registry
+            .update(&context(), &target, Part::Status, new)
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,100 @@
+//! One availability check of an APIService: its Service, its endpoints, then its discovery document.
+
+use std::time::Duration;
+
+use http::{Request, header};
+use http_body_util::{BodyExt as _, Limited};
+use serde_json::Value;
+use skiff_resources::value::text;
+
+use super::{ApiService, headers};
+use crate::{
+    dialer::{Dialer, Remote, resolve},
+    response::Body,
+    storage::Storage,
+};
+
+/// For all attempts together.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Each attempt picks an endpoint anew, so that one bad pod seldom fails the check.
+const ATTEMPTS: usize = 3;
+const MAX_DOCUMENT: usize = 16 << 20;
+
+/// The reason and message of a false `Available` condition.
+pub(super) type Failure = (&'static str, String);
+
+/// Returns the `APIResourceList` of an APIService that is not local.
+pub(super) async fn run(storage: &Storage, dialer: &Dialer, service: &ApiService) -> Result<Value, Failure> {
+    let remote = service.remote(storage);
+    check_endpoints(storage, &service.0["spec"]["service"], remote.port)?;
+    let path = format!("/apis/{}/{}", service.group(), service.version());
+    let attempts = async {
+        for _ in 1..ATTEMPTS {
+            if let Ok(document) = fetch(storage, dialer, &remote, &path).await {
+                return Ok(document);
+            }
+        }
+        fetch(storage, dialer, &remote, &path).await
+    };
+    let fetched = tokio::time::timeout(TIMEOUT, attempts).await;
+    fetched
+        .unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+        .map_err(|why| {
+            let message = format!(
+                "failing or missing response from https://{}{path}: {why}",
+                remote.authority()
+            );
+            ("FailedDiscoveryCheck", message)
+        })
+}
+
+fn check_endpoints(storage: &Storage, reference: &Value, port: u16) -> Result<(), Failure> {
+    let (namespace, name) = (text(reference, "namespace"), text(reference, "name"));
+    let subject = format!("service/{name} in {namespace:?}");
+    let service = storage.try_peek("", "services", namespace, name);
+    let service = service.map_err(|status| {
+        (
+            "ServiceAccessError",
+            format!("{subject} cannot be checked: {status}"),
+        )
+    })?;
+    let service = service.ok_or_else(|| ("ServiceNotFound", format!("{subject} is not present")))?;
+    if service["spec"]["type"] == "ExternalName" {
+        return Ok(());
+    }
+    let port = port.to_string();
+    let port_name = resolve::port_name(&service, &port).map_err(|_| {
+        (
+            "ServicePortError",
+            format!("{subject} is not listening on port {port}"),
+        )
+    })?;
+    resolve::endpoint(storage, &service, port_name, true)
+        .map(drop)
+        .map_err(|_| {
+            let message =
+                format!("endpointslices for {subject} have no addresses with port name {port_name:?}");
+            ("MissingEndpoints", message)
+        })
+}
+
+async fn fetch(storage: &Storage, dialer: &Dialer, remote: &Remote, path: &str) -> Result<Value, String> {
+    let request = Request::get(path)
+        .header(header::ACCEPT, "application/json")
+        .body(Body::empty());
+    let mut request = request.map_err(|error| error.to_string())?;
+    headers::identify(request.headers_mut(), &super::user()).map_err(|status| status.message)?;
+    let response = dialer
+        .send(storage, remote, request)
+        .await
+        .map_err(|status| status.message)?;
+    if !response.status().is_success() {
+        return Err(format!("bad status {}", response.status()));
+    }
+    let body = Limited::new(response.into_body(), MAX_DOCUMENT).collect().await;
+    let body = body
+        .map_err(|error| format!("read the response: {error}"))?
+        .to_bytes();
+    let document = skiff_schema::parse_json(&body).ok().filter(Value::is_object);
+    document.ok_or_else(|| "the response is not a JSON object".to_owned())
+}

@@ -1,0 +1,109 @@
+//! An extension API server on loopback, which accepts only clients that the given CA has signed.
+
+use std::{convert::Infallible, sync::Arc};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full, StreamBody, combinators::UnsyncBoxBody};
+use hyper::{
+    body::{Frame, Incoming},
+    service::service_fn,
+};
+use hyper_util::rt::TokioIo;
+use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject as _};
+use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
+
+/// Serves as the Service `api` in `default`. The group `hangs.example.com` never answers.
+pub struct ExtensionServer {
+    pub port: u16,
+    pub ca_bundle: String,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl ExtensionServer {
+    pub async fn start(client_ca: &str) -> anyhow::Result<Self> {
+        let key = rcgen::KeyPair::generate()?;
+        let certificate = rcgen::CertificateParams::new(["api.default.svc".to_owned()])?.self_signed(&key)?;
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(client_ca.as_bytes()).flatten());
+        let config = rustls::ServerConfig::builder()
+            .with_client_cert_verifier(rustls::server::WebPkiClientVerifier::builder(roots.into()).build()?)
+            .with_single_cert(
+                vec![certificate.der().clone()],
+                PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
+            )?;
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let port = listener.local_addr()?.port();
+        let task = tokio::spawn(async move {
+            let mut open = tokio::task::JoinSet::new();
+            while let Ok((stream, _)) = listener.accept().await {
+                let handshake = acceptor.accept(stream);
+                open.spawn(async move {
+                    let Ok(tls) = handshake.await else { return };
+                    let http = hyper::server::conn::http1::Builder::new();
+                    let _ = http
+                        .serve_connection(TokioIo::new(tls), service_fn(answer))
+                        .with_upgrades()
+                        .await;
+                });
+            }
+        });
+        Ok(Self {
+            port,
+            ca_bundle: STANDARD.encode(certificate.pem()),
+            _task: AbortOnDropHandle::new(task),
+        })
+    }
+}
+
+async fn answer(mut request: Request<Incoming>) -> http::Result<Response<UnsyncBoxBody<Bytes, Infallible>>> {
+    let (uri, response) = (request.uri().to_string(), Response::builder());
+    let full = |value: Value| Full::new(Bytes::from(value.to_string())).boxed_unsync();
+    let empty = || Full::new(Bytes::new()).boxed_unsync();
+    if uri.contains("hangs.example.com") {
+        std::future::pending::<()>().await;
+    }
+    match uri.rsplit('/').next().unwrap_or_default() {
+        "v1" | "v2" => response.body(full(json!({"kind": "APIResourceList", "resources": [
+            {"name": "things/status", "kind": "Thing", "namespaced": true, "verbs": ["get"]},
+            {"name": "things", "kind": "Thing", "namespaced": true, "verbs": ["list", 7]}]}))),
+        "things?watch=true" => {
+            let event = Frame::data(Bytes::from("{\"type\":\"ADDED\"}\n"));
+            let frames = stream::iter([Ok::<_, Infallible>(event)]).chain(stream::pending());
+            response.body(StreamBody::new(frames).boxed_unsync())
+        }
+        "redirect" => response
+            .status(302)
+            .header("location", "/elsewhere")
+            .body(empty()),
+        "echo" => {
+            let (user, upgrade) = (
+                request.headers()["x-remote-user"].clone(),
+                hyper::upgrade::on(&mut request),
+            );
+            tokio::spawn(async move {
+                let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
+                let _ = tokio::io::copy(&mut from, &mut to).await;
+            });
+            let response = response
+                .status(101)
+                .header("connection", "Upgrade")
+                .header("upgrade", "echo");
+            response.header("seen-user", user).body(empty())
+        }
+        _ => {
+            let headers = request.headers().iter();
+            let headers: Vec<String> = headers
+                .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
+                .collect();
+            let body = request.into_body().collect().await.unwrap().to_bytes();
+            response.body(full(
+                json!({"uri": uri, "headers": headers, "body": String::from_utf8_lossy(&body)}),
+            ))
+        }
+    }
+}

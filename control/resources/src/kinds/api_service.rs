@@ -1,0 +1,143 @@
+//! APIService: a group and version that another server serves.
+
+use serde_json::Value;
+
+use crate::{
+    Column, FieldError, Part, Strategy, meta,
+    print::{self, AGE, NAME, column},
+    validate::{self, Errors, Path, meta::Scope, names},
+    value::{flag, get, get_mut, int, list, set_default, text},
+};
+
+/// Whether skiff itself serves this group and version. No APIService can take it over.
+pub fn is_built_in(group: &str, version: &str) -> bool {
+    let mut rows = crate::table().iter();
+    rows.any(|row| row.group == group && row.version == version)
+}
+
+/// The `Available` condition of an APIService.
+pub fn available(object: &Value) -> Option<&Value> {
+    let mut conditions = list(object, "status.conditions").iter();
+    conditions.find(|condition| condition["type"] == "Available")
+}
+
+pub(crate) struct ApiService;
+
+impl Strategy for ApiService {
+    fn default(&self, object: &mut Value) {
+        if let Some(service) = get_mut(object, "spec.service") {
+            set_default(service, "port", 443);
+        }
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        meta::clear_status(object);
+        meta::without_generation(object);
+    }
+
+    fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
+        meta::separate_status(part, new, old);
+        meta::keep_generation(new, old);
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::new();
+        validate::meta::object(&mut errors, object, Scope::Cluster, names::path_segment);
+        identity(&mut errors, object);
+        backend(&mut errors, &object["spec"]);
+        let conditions = Path::root("status.conditions");
+        for (index, condition) in list(object, "status.conditions").iter().enumerate() {
+            let (status, known) = (text(condition, "status"), ["True", "False", "Unknown"]);
+            errors.one_of(&conditions.index(index).field("status"), status, &known, true);
+        }
+        errors.into_vec()
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const COLUMNS: &[Column] = &[
+            NAME,
+            column("Service", "string", "The Service that serves the API, or Local."),
+            column("Available", "string", "Whether the API can be reached."),
+            AGE,
+        ];
+        COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
+        let service = match get(object, "spec.service") {
+            Some(service) => format!("{}/{}", text(service, "namespace"), text(service, "name")),
+            None => "Local".to_owned(),
+        };
+        let state = match available(object).map(|found| (text(found, "status"), text(found, "reason"))) {
+            None => "Unknown".to_owned(),
+            Some((status, reason)) if status == "True" || reason.is_empty() => status.to_owned(),
+            Some((status, reason)) => format!("{status} ({reason})"),
+        };
+        vec![
+            print::name(object),
+            service.into(),
+            state.into(),
+            print::age(object, now),
+        ]
+    }
+}
+
+/// Validates the name, group, version and priorities.
+fn identity(errors: &mut Errors, object: &Value) {
+    let (path, spec) = (Path::root("spec"), &object["spec"]);
+    let (group, version) = (text(spec, "group"), text(spec, "version"));
+    let (name, expected) = (text(object, "metadata.name"), format!("{version}.{group}"));
+    if !name.is_empty() && name != expected {
+        let detail = format!("must be `spec.version+\".\"+spec.group`: {expected:?}");
+        errors.invalid(&Path::root("metadata.name"), name, &detail);
+    }
+    if !group.is_empty() {
+        errors.invalid_each(&path.field("group"), group, names::dns1123_subdomain(group));
+    } else if version != "v1" {
+        errors.required(&path.field("group"), "only v1 may have an empty group");
+    }
+    errors.invalid_each(&path.field("version"), version, names::dns1035_label(version));
+    for (field, max) in [("groupPriorityMinimum", 20_000), ("versionPriority", 1000)] {
+        let priority = int(spec, field).unwrap_or_default();
+        if !(1..=max).contains(&priority) {
+            let detail = format!("must be positive and less than {max}");
+            errors.invalid(&path.field(field), priority, &detail);
+        }
+    }
+}
+
+/// Validates the Service and how its certificate is verified.
+fn backend(errors: &mut Errors, spec: &Value) {
+    let path = Path::root("spec");
+    let (has_bundle, insecure) = (
+        !text(spec, "caBundle").is_empty(),
+        flag(spec, "insecureSkipTLSVerify"),
+    );
+    let insecure_path = path.field("insecureSkipTLSVerify");
+    let Some(service) = get(spec, "service") else {
+        if has_bundle {
+            errors.invalid_without_value(
+                &path.field("caBundle"),
+                "local APIServices may not have a caBundle",
+            );
+        }
+        if insecure {
+            errors.invalid(
+                &insecure_path,
+                true,
+                "local APIServices may not have insecureSkipTLSVerify",
+            );
+        }
+        return;
+    };
+    if is_built_in(text(spec, "group"), text(spec, "version")) {
+        errors.forbidden(
+            &path.field("service"),
+            "a built-in group and version cannot be served by a Service",
+        );
+    }
+    validate::webhook::service(errors, &path.field("service"), service);
+    if insecure && has_bundle {
+        errors.invalid(&insecure_path, true, "may not be true if caBundle is present");
+    }
+}
