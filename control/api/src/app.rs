@@ -20,7 +20,7 @@ use crate::{
     watch,
 };
 
-/// What all requests share.
+/// The state of a running server.
 pub(crate) struct App {
     pub(crate) registry: Registry,
     pub(crate) tokens: TokenCache,

@@ -113,6 +113,80 @@ async fn cluster_with_pod() -> anyhow::Result<(Cluster, Client)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn logs_and_watches_are_served_over_websocket() -> anyhow::Result<()> {
+    use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
+    let (cluster, admin) = cluster_with_pod().await?;
+    let open = async |path: &str, protocol: Option<&str>| {
+        let request = ClientRequestBuilder::new(format!("wss://localhost{DEFAULT}/{path}").parse()?);
+        let request = protocol
+            .into_iter()
+            .fold(request, ClientRequestBuilder::with_sub_protocol);
+        anyhow::Ok(
+            tokio_tungstenite::client_async(request, admin.handshake().await?)
+                .await?
+                .0,
+        )
+    };
+    for (protocol, expected) in [
+        ("binary.k8s.io", Message::binary("/containerLogs/default/p/c")),
+        (
+            "base64.binary.k8s.io",
+            Message::text("L2NvbnRhaW5lckxvZ3MvZGVmYXVsdC9wL2M="),
+        ),
+    ] {
+        let mut log = open("pods/p/log", Some(protocol)).await?;
+        assert!(log.next().await.expect("the opening message")?.is_empty());
+        assert_eq!(log.next().await.expect("the log")?, expected);
+        assert!(log.next().await.expect("the end")?.is_close());
+    }
+    admin
+        .post(
+            &format!("{DEFAULT}/serviceaccounts"),
+            &json!({"metadata": {"name": "second"}}),
+        )
+        .await?;
+    let mut watch = open("serviceaccounts?watch=true", None).await?;
+    for name in ["default", "second"] {
+        let event: serde_json::Value =
+            serde_json::from_str(watch.next().await.expect("an event")?.to_text()?)?;
+        assert_eq!(event["object"]["metadata"]["name"], name);
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_mounted_token_of_a_pod_outlives_the_time_by_which_it_is_renewed() -> anyhow::Result<()> {
+    use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+    let (cluster, admin) = cluster_with_pod().await?;
+    for (seconds, audiences, lifetime) in [
+        (3607, json!([]), 365 * 24 * 3600),
+        (3607, json!(["vault"]), 3607),
+        (3600, json!([]), 3600),
+    ] {
+        let spec = json!({"expirationSeconds": seconds, "audiences": audiences, "boundObjectRef": {"kind": "Pod", "name": "p"}});
+        let status = admin
+            .post(
+                &format!("{DEFAULT}/serviceaccounts/default/token"),
+                &json!({"spec": spec}),
+            )
+            .await?
+            .json()["status"]
+            .take();
+        let claims = URL_SAFE_NO_PAD.decode(status["token"].as_str().unwrap().split('.').nth(1).unwrap())?;
+        let claims: serde_json::Value = serde_json::from_slice(&claims)?;
+        let issued = claims["iat"].as_i64().unwrap();
+        assert_eq!(claims["exp"], issued + lifetime);
+        assert_eq!(
+            status["expirationTimestamp"],
+            jiff::Timestamp::from_second(issued + seconds)?.to_string()
+        );
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn logs_and_the_node_proxy_go_through_the_tunnel() -> anyhow::Result<()> {
     let (cluster, admin) = cluster_with_pod().await?;
     let logs = admin

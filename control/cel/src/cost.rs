@@ -145,7 +145,7 @@ pub(crate) fn charge_copy(value: &dyn Val) -> Result<(), ExecutionError> {
                 child(key.inner())?;
                 child(item.as_ref())
             }),
-            BuiltinRef::Optional(optional) => optional.option().map_or(Ok(()), |inner| child(inner)),
+            BuiltinRef::Optional(optional) => optional.option().map_or(Ok(()), child),
             BuiltinRef::Struct(fields) => fields
                 .field_values()
                 .values()

@@ -189,7 +189,7 @@ pub(crate) fn to_json(value: &dyn Val) -> Result<Value, ExecutionError> {
         Kind::List => Some(
             elements(value)?
                 .into_iter()
-                .map(|item| to_json(item))
+                .map(to_json)
                 .collect::<Result<Value, _>>()?,
         ),
         Kind::Map => {

@@ -219,8 +219,20 @@ impl Node for Streams {
         let (shared, handle, attempt) = self.running(ns, pod, container, gone)?;
         let id = model::instance_id(container, attempt);
         let streams = handle.call(move |pod| pod.attach(&id)).await.map_err(broken)?;
-        let control = Control::attach(handle, shared, container.to_owned(), attempt);
-        session::open(streams, &request, Box::new(control)).map_err(broken)
+        let specs = model::containers(&shared.pod.read());
+        let stdin_once = specs
+            .iter()
+            .any(|(_, spec)| spec.name == container && spec.stdin_once == Some(true));
+        let detached = CancellationToken::new();
+        let control = Control::attach(handle, shared, container.to_owned(), attempt, detached.clone());
+        let mut session = session::open(streams, &request, Box::new(control)).map_err(broken)?;
+        // The container's input stays open, so it will not end by itself: the end of the client's input detaches, as in containerd.
+        if !stdin_once {
+            session.stdin = session
+                .stdin
+                .map(|stdin| session::cancel_on_close(stdin, detached));
+        }
+        Ok(session)
     }
 
     async fn dial(&self, ns: &str, pod: &str, port: u16) -> Result<Box<dyn Duplex>, NodeError> {

@@ -16,6 +16,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf, unix::AsyncFd},
     sync::{Mutex, oneshot},
 };
+use tokio_util::{io::InspectWriter, sync::CancellationToken};
 
 use super::stopped;
 use crate::pod::{handle::Handle, model::instance_id, worker::Shared};
@@ -104,6 +105,17 @@ pub(super) fn open(
     })
 }
 
+/// Cancels `closed` when the returned input is dropped, which is how a session closes it.
+pub(super) fn cancel_on_close(
+    stdin: Box<dyn AsyncWrite + Send + Unpin>,
+    closed: CancellationToken,
+) -> Box<dyn AsyncWrite + Send + Unpin> {
+    let guard = closed.drop_guard();
+    Box::new(InspectWriter::new(stdin, move |_| {
+        let _held = &guard;
+    }))
+}
+
 /// The session of a command that could not be run: nothing but why.
 pub(super) fn refused(error: NodeError) -> Session {
     Session {
@@ -144,6 +156,7 @@ enum Kind {
         shared: Arc<Shared>,
         container: String,
         attempt: u32,
+        detached: CancellationToken,
     },
 }
 
@@ -175,7 +188,13 @@ impl Control {
     }
 
     /// Of an attachment to a container's own process.
-    pub fn attach(handle: Arc<Handle>, shared: Arc<Shared>, container: String, attempt: u32) -> Self {
+    pub fn attach(
+        handle: Arc<Handle>,
+        shared: Arc<Shared>,
+        container: String,
+        attempt: u32,
+        detached: CancellationToken,
+    ) -> Self {
         Self {
             handle,
             id: instance_id(&container, attempt),
@@ -183,6 +202,7 @@ impl Control {
                 shared,
                 container,
                 attempt,
+                detached,
             },
         }
     }
@@ -223,8 +243,11 @@ impl SessionControl for Control {
                 shared,
                 container,
                 attempt,
+                detached,
             } => {
-                stopped(Arc::clone(shared), container.clone(), *attempt).await;
+                detached
+                    .run_until_cancelled(stopped(Arc::clone(shared), container.clone(), *attempt))
+                    .await;
                 Ok(0)
             }
         }

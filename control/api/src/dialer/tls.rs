@@ -20,7 +20,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{front_proxy::Identity, members::BoxStream};
 
-/// Who must have signed a server's certificate.
+/// The CAs that may have signed a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Trust {
     /// A CA of this host.

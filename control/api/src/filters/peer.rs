@@ -7,19 +7,19 @@ use skiff_auth::User;
 
 use crate::{app::App, members::Certificate, status::Status};
 
-/// Who is at the other end of a connection.
+/// The client of a connection.
 pub(crate) struct Peer {
     /// Where it is.
     pub(crate) address: SocketAddr,
     /// The user of its certificate, if it has one. A certificate that verified but names nobody is no identity, and no
     /// reason to treat its owner as anonymous.
     pub(super) user: Result<Option<Arc<User>>, Status>,
-    /// What its certificate is known by.
+    /// The key and issuer of its certificate.
     pub(super) certificate: Certificate,
 }
 
 impl Peer {
-    /// What its certificate is known by.
+    /// The key and issuer of its certificate.
     pub(crate) fn certificate(&self) -> &Certificate {
         &self.certificate
     }

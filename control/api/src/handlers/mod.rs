@@ -7,3 +7,4 @@ pub(crate) mod resource;
 mod review;
 pub(crate) mod snapshot;
 pub(crate) mod stream;
+mod websocket;

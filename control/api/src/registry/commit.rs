@@ -16,13 +16,13 @@ use crate::{
 /// Attempts of a write that keeps losing to other writers.
 pub(super) const RETRIES: usize = 32;
 
-/// What a write comes to: its answer `A` when there is nothing to write, or a transaction and what its answer is made of.
+/// A planned write: the response `A` if there is nothing to write, or a transaction and the data `W` for its response.
 pub(super) enum Plan<A, W> {
     Nothing(A),
     Write(Txn, W),
 }
 
-/// What became of a [`Plan`].
+/// The result of a [`Plan`].
 pub(super) enum Outcome<A, W> {
     Nothing(A),
     Written(Committed, W),
@@ -115,7 +115,7 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// What a write left behind.
+/// The result of a write.
 #[derive(Clone, Debug)]
 pub struct Written {
     /// The object as it goes on the wire.
@@ -166,7 +166,7 @@ impl Written {
         })
     }
 
-    /// What a dry run would have left behind.
+    /// The result of a dry run.
     pub(super) fn dry(resource: &Resource, object: &Value, created: bool, warnings: Vec<String>) -> Self {
         Self {
             bytes: wire(resource, object.clone()),

@@ -8,7 +8,7 @@ use crate::{
     storage::{Target, api_version_of, meta},
 };
 
-/// What must hold for a write, as the client said.
+/// The client's preconditions for a write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preconditions {
     /// The object's uid.

@@ -262,7 +262,7 @@ fn check_metadata(target: &Target<'_>, old: &Value, entry: &Entry, new: &mut Val
     refuse_new_finalizers(target, old, new)
 }
 
-/// What an update can't change: taken from the stored object.
+/// Restores the metadata that no update may change.
 fn carry_over(old: &Value, new: &mut Value) {
     let metadata = meta::metadata(new);
     metadata.remove("selfLink");

@@ -16,7 +16,7 @@ pub(crate) struct Call {
     pub(crate) row: Option<Arc<Resource>>,
     pub(crate) query: Query,
     pub(crate) user: Arc<User>,
-    /// What the user's certificate is known by.
+    /// The key and issuer of the user's certificate.
     pub(crate) certificate: Certificate,
     pub(crate) request: Request<RequestBody>,
     pub(crate) warnings: Warnings,

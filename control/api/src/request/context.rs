@@ -9,7 +9,7 @@ use super::query::FieldValidation;
 
 const MAX_WARNINGS: usize = 100;
 
-/// Who writes, and how.
+/// The user and options of a write.
 #[derive(Clone, Debug, Default)]
 pub struct RequestContext {
     /// The user (after impersonation).
@@ -18,11 +18,11 @@ pub struct RequestContext {
     pub field_manager: String,
     /// Everything but the write.
     pub dry_run: bool,
-    /// What happens to unknown fields.
+    /// The handling of unknown fields.
     pub field_validation: FieldValidation,
     /// `User-Agent`.
     pub user_agent: String,
-    /// What names the key of the user's certificate; empty without one.
+    /// The hash of the key in the user's certificate; empty without one.
     pub key: String,
     /// This write follows from a request that webhooks and policies have already seen, such as an eviction.
     pub is_nested: bool,

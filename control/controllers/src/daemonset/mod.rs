@@ -32,12 +32,15 @@ use backoff::Backoff;
 use placement::Placement;
 use plan::{Observed, Slot};
 
+/// A backoff, after the uid and generation of the set that it applies to.
+type ScopedBackoff = (String, Option<i64>, Backoff);
+
 /// The controller.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
-    /// The backoff of each set, with the uid and generation that it applies to.
-    backoffs: Mutex<HashMap<Key, (String, Option<i64>, Backoff)>>,
+    /// The backoff of each set.
+    backoffs: Mutex<HashMap<Key, ScopedBackoff>>,
 }
 
 impl machinery::Controller for Controller {

@@ -20,6 +20,7 @@ skiff_tests::cases! {
         exec_passes_input_output_and_exit_codes,
         exec_gives_a_terminal,
         attach_joins_the_output,
+        attach_ends_with_its_input_when_the_containers_stays_open,
         run_shows_the_output_once_and_ends_as_the_command_did,
         cp_copies_both_ways,
         port_forward_reaches_the_pod,
@@ -180,6 +181,22 @@ fn attach_joins_the_output(cluster: &Cluster) -> Result<()> {
         &ns.kubectl_with_input("attach -i cat", "through\n").ok()?,
         &["through"],
     )
+}
+
+fn attach_ends_with_its_input_when_the_containers_stays_open(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    let container = json!({"name": "main", "image": cluster.image("v1")?, "command": ["cat"], "stdin": true});
+    ns.apply(&[pod(
+        "cat",
+        json!({"terminationGracePeriodSeconds": 0, "containers": [container]}),
+    )])?;
+    ns.wait_ready("cat")?;
+    for line in ["first\n", "second\n"] {
+        ns.kubectl_with_input("attach -i cat", line).ok()?;
+    }
+    eventually("both lines", || {
+        has(&ns.kubectl("logs cat").ok()?, &["first\nsecond"])
+    })
 }
 
 /// An attachment that failed would make kubectl show the log as well.

@@ -119,7 +119,7 @@ pub(super) fn written(
     answer.into_response(&call_parts.headers, &call_parts.query)
 }
 
-/// What is left of a call when its body has been read.
+/// A call whose body has been read.
 pub(super) struct Parts {
     pub(super) headers: http::HeaderMap,
     pub(super) query: Query,

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt as _, stream};
 use http::Response;
 use skiff_resources::Resource;
 
 use super::exchange::{target, view};
 use crate::{
     app::App,
+    handlers::websocket::{Handshake, watch_events},
     redact,
     registry::api_version_of,
     request::{
@@ -70,7 +72,12 @@ pub(super) async fn list(app: &App, call: Call, resource: &Resource) -> Result<R
     Ok(answer.into_response(call.request.headers(), &call.query))
 }
 
-pub(super) async fn watch(app: &App, call: Call, resource: &Arc<Resource>) -> Result<Response<Body>, Status> {
+pub(super) async fn watch(
+    app: &Arc<App>,
+    mut call: Call,
+    resource: &Arc<Resource>,
+) -> Result<Response<Body>, Status> {
+    let handshake = Handshake::take(&mut call.request, &[])?;
     let (accepted, mut view) = view(&call, resource)?;
     if accepted.format == Format::Yaml {
         return Err(Status::not_acceptable());
@@ -99,5 +106,15 @@ pub(super) async fn watch(app: &App, call: Call, resource: &Arc<Resource>) -> Re
         _ => "application/json",
     };
     let watch = watch::start(&app.registry, &app.watches, request, app.stop.clone()).await?;
+    if let Some(handshake) = handshake {
+        let protobuf = accepted.format == Format::Protobuf;
+        let events = watch
+            .pieces
+            .flat_map(move |piece| stream::iter(watch_events(piece, protobuf)));
+        // An upgraded connection no longer ends with its certificate by itself.
+        let (owner, certificate) = (app.clone(), call.certificate);
+        let revoked = async move { owner.revoked(&certificate).await };
+        return handshake.send(events.take_until(revoked), app.stop.clone());
+    }
     Ok(response::stream(watch.pieces, content_type, watch.gzip))
 }

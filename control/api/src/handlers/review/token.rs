@@ -14,6 +14,10 @@ use crate::{
 const SHORTEST: i64 = 600;
 const DEFAULT: i64 = 3600;
 const LONGEST: i64 = 1 << 32;
+/// The lifetime that the automatically mounted token asks for. It marks a token for [`EXTENDED`].
+const MOUNTED: i64 = 3607;
+/// For programs that read their token only once. It still ends with its pod.
+const EXTENDED: i64 = 365 * 24 * 3600;
 
 fn strings(value: &Value) -> Vec<String> {
     value
@@ -91,10 +95,17 @@ pub(crate) fn request(
         ..token::Request::default()
     };
     bind(registry, user, target, &spec["boundObjectRef"], &mut request)?;
-    let (token, expires) = registry
-        .tokens()
-        .issue(&request, meta::now())
-        .map_err(Status::internal)?;
+    let is_for_this_server = request
+        .audiences
+        .iter()
+        .all(|audience| audience == registry.tokens().issuer());
+    if seconds == MOUNTED && request.pod.is_some() && is_for_this_server {
+        request.expiration_seconds = EXTENDED;
+    }
+    let now = meta::now();
+    let (token, _) = registry.tokens().issue(&request, now).map_err(Status::internal)?;
+    // The node renews the token by the lifetime that it asked for.
+    let expires = now + seconds;
     object["apiVersion"] = json!("authentication.k8s.io/v1");
     object["kind"] = json!("TokenRequest");
     let metadata = meta::metadata(&mut object);

@@ -3,16 +3,22 @@
 
 pub(crate) mod aggregated;
 mod forward;
+mod links;
 mod packets;
 mod proxy;
 mod tunnel;
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use http::{Method, Response};
+use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use skiff_auth::{Attributes, Decision};
 use skiff_resources::{FieldError, Resource};
+use tokio_tungstenite::tungstenite::Message;
 
 pub(crate) use forward::relay;
 pub(crate) use packets::{answer as carry_packets, packets_node};
@@ -21,6 +27,7 @@ pub(crate) use tunnel::{accept_tunnel, tunnel_node};
 use crate::{
     admission::Operation,
     app::App,
+    handlers::websocket::Handshake,
     registry::{Target, meta},
     request::Call,
     request::query::{Query, percent_decode},
@@ -123,7 +130,38 @@ pub(crate) async fn answer(
             info.name
         )));
     }
-    forward::send(app, &node, call.request, &path).await
+    if connect {
+        return forward::send(app, &node, call.request, &path).await;
+    }
+    log(app, &node, call, &path).await
+}
+
+/// Gets a log from the node, and passes it on over WebSocket if the client asks for that.
+async fn log(app: &Arc<App>, node: &str, mut call: Call, path: &str) -> Result<Response<Body>, Status> {
+    const BASE64: &str = "base64.binary.k8s.io";
+    let handshake = Handshake::take(&mut call.request, &["binary.k8s.io", BASE64])?;
+    let response = forward::send(app, node, call.request, path).await?;
+    let Some(handshake) = handshake.filter(|_| response.status().is_success()) else {
+        return Ok(response);
+    };
+    let is_base64 = handshake.protocol == Some(BASE64);
+    let message = move |bytes: Bytes| {
+        if is_base64 {
+            Message::text(STANDARD.encode(bytes))
+        } else {
+            Message::binary(bytes)
+        }
+    };
+    let pieces = response
+        .into_body()
+        .into_data_stream()
+        .take_while(|piece| ready(piece.is_ok()))
+        .filter_map(|piece| ready(piece.ok()));
+    // Kubernetes opens the stream with an empty message.
+    handshake.send(
+        stream::iter([Bytes::new()]).chain(pieces).map(message),
+        app.stop.clone(),
+    )
 }
 
 /// Lets webhooks and policies refuse a connection.

@@ -8,12 +8,12 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde_json::Value;
 use skiff_resources::Resource;
 
-use super::{forward, with_query};
+use super::{forward, links::Links, with_query};
 use crate::{
     app::App,
     dialer::{Backend, Trust, resolve},
     registry::Target,
-    request::Call,
+    request::{Call, accept},
     response::Body,
     status::Status,
 };
@@ -56,12 +56,23 @@ pub(super) async fn answer(
     let tls = (scheme == "https").then_some((host, &Trust::Anyone));
     let (stream, refusal) = app.dialer.connect(&backend, tls).await?;
     let mut request = call.request;
-    let own = HeaderValue::from_str(&format!("{own}{path}")).map_err(Status::internal)?;
-    request.headers_mut().insert(FORWARDED_URI, own);
+    let forwarded = HeaderValue::from_str(&format!("{own}{path}")).map_err(Status::internal)?;
+    request.headers_mut().insert(FORWARDED_URI, forwarded);
+    // A page must come uncompressed for its links to be rewritten.
+    if accept::header(request.headers()).contains("text/html") {
+        request.headers_mut().remove(header::ACCEPT_ENCODING);
+    }
     let path = with_query(if path.is_empty() { "/" } else { path }.to_owned(), uri.query());
-    let host = HeaderValue::from_str(&format!("{host}:{port}")).map_err(Status::internal)?;
+    let authority = format!("{host}:{port}");
+    let host = HeaderValue::from_str(&authority).map_err(Status::internal)?;
     let answered = forward::exchange(app, stream, &backend.to_string(), host, request, &path).await;
-    answered.map_err(|status| refusal.or(status))
+    let links = Links {
+        prefix: own,
+        host: &authority,
+    };
+    links
+        .rewrite(answered.map_err(|status| refusal.or(status))?)
+        .await
 }
 
 /// The path up to the proxy, and what comes after it, both as sent.
