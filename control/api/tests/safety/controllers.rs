@@ -6,7 +6,7 @@ use crate::{
     DEFAULT, cluster, create,
     in_process::{answers, start_controllers},
     named,
-    support::{Client, Cluster, eventually},
+    support::eventually,
     unreadable::{Damage, damage},
 };
 
