@@ -62,7 +62,9 @@ impl Warnings {
 
 /// Collects the audit annotations of one request. The default one discards them.
 #[derive(Clone, Debug, Default)]
-pub struct AuditAnnotations(Option<Arc<Mutex<BTreeMap<String, Vec<String>>>>>);
+pub struct AuditAnnotations(Option<Arc<Mutex<ValuesByKey>>>);
+
+type ValuesByKey = BTreeMap<String, Vec<String>>;
 
 impl AuditAnnotations {
     pub(crate) fn collecting() -> Self {
