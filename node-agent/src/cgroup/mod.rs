@@ -139,7 +139,7 @@ pub(crate) fn pod_resources(support: &Support, pod: &Pod) -> Value {
     )
 }
 
-/// What a pod asks for: millicores of `cpu`, or whole units of any other resource.
+/// A pod's resource request: millicores of `cpu`, or whole units of any other resource.
 pub(crate) fn requested(pod: &Pod, name: &str) -> i64 {
     sum(pod, false, name).unwrap_or(0)
 }

@@ -16,7 +16,7 @@ use crate::{
 
 /// For all attempts together.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Each attempt picks an endpoint anew, so that one bad pod seldom fails the check.
+/// Each attempt picks an endpoint again, so that one failing pod rarely fails the check.
 const ATTEMPTS: usize = 3;
 const MAX_DOCUMENT: usize = 16 << 20;
 

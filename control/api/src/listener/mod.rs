@@ -34,10 +34,10 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
     .with_retries(3);
-/// What a connection of HTTP/1 holds at most of what its client does not read; the head of a request must fit too. Of a watch it is mostly
-/// shared with others.
+/// Buffer limit of an HTTP/1 connection, for unsent response data and for a request's headers. Buffered watch events are mostly
+/// shared between connections.
 const HTTP1_BUFFER: usize = 128 << 10;
-/// What is encrypted already is this client's alone. Half of it costs a tenth more processor time where much is sent, and more saves nothing.
+/// Limit on unsent TLS records, which connections cannot share. Half the size costs 10 % more CPU on large responses; more saves nothing.
 const TLS_BUFFER: usize = 64 << 10;
 /// Pause after an accept that failed, or found too few descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -1,6 +1,6 @@
 //! Update: from a stored object and a change to a transaction.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{borrow::Cow, collections::HashSet, sync::Arc};
 
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Part};
@@ -164,14 +164,16 @@ impl Registry {
             Ok(allocation)
         };
         let mut allocation = self.retry_if_stale(allocate).await?;
-        let is_custom = resource.custom.is_some();
-        let is_unchanged = !is_custom && is_same(&old, &new);
-        if !is_custom {
+        let (is_unchanged, to_store) = if resource.custom.is_some() {
+            // Compared as stored: writing a custom object back unchanged moves it to the storage version and saves its defaults.
+            let to_store = self.in_storage_version(resource, &new).await?;
+            (is_same(&stored, &to_store), to_store)
+        } else {
+            let is_unchanged = is_same(&old, &new);
             canonical::keep_stored_template(&stored, &old, &mut new);
-        }
-        // Compared as stored: writing a custom object back unchanged moves it to the storage version and saves its defaults.
-        let to_store = self.in_storage_version(resource, &new).await?;
-        if is_unchanged || (is_custom && is_same(&stored, &to_store)) {
+            (is_unchanged, Cow::Borrowed(&new))
+        };
+        if is_unchanged {
             return Ok(Plan::Nothing(Written {
                 bytes: self.codec().bytes(resource, &entry, entry.mod_revision)?,
                 value: old,

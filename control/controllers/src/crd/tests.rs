@@ -22,9 +22,7 @@ async fn of_two_definitions_with_one_kind_one_is_established_whichever_write_fai
         cluster.api.die_after(Some(writes));
         cluster.start();
         cluster.settle(SETTLE).await;
-        cluster.stop().await;
-        cluster.api.die_after(None);
-        cluster.start();
+        cluster.restart().await;
         cluster.settle(SETTLE).await;
         let status = |name: &str| cluster.api.one::<Definition>("", name).unwrap().status;
         assert!(status("cats.example.com").holds("Established"));

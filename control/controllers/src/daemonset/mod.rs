@@ -80,16 +80,11 @@ impl Controller {
             &queue,
             Revisioned::selector,
         );
-        let (sets, caches) = (queue.clone(), Arc::downgrade(&client.caches));
-        client.caches.nodes.listen(move |old, new| {
-            if old.zip(new).is_none_or(|(old, new)| affects_placement(old, new))
-                && let Some(caches) = caches.upgrade()
-            {
-                caches
-                    .daemon_sets
-                    .keys()
-                    .into_iter()
-                    .for_each(|key| sets.add(key));
+        listen::related::<Node>(&client.caches, &queue, |caches, old, new| {
+            if old.zip(new).is_none_or(|(old, new)| affects_placement(old, new)) {
+                caches.daemon_sets.keys()
+            } else {
+                Vec::new()
             }
         });
         Self {

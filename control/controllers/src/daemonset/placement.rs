@@ -8,7 +8,7 @@ use skiff_resources::kinds::daemon_set::TEMPLATE_GENERATION;
 
 use crate::{
     machinery::{Object, history::REVISION_LABEL, podcontrol, pods},
-    scheduler::filter::{is_tolerated, matches_node, untolerated},
+    scheduler::filter::{is_tolerated, matches_node, required_terms, untolerated},
 };
 
 const NODE_NAME_FIELD: &str = "metadata.name";
@@ -106,11 +106,7 @@ pub fn target_node(pod: &Pod) -> Option<&str> {
     if !pods::node_name(pod).is_empty() {
         return Some(pods::node_name(pod));
     }
-    let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
-    let terms = &affinity
-        .required_during_scheduling_ignored_during_execution
-        .as_ref()?
-        .node_selector_terms;
+    let terms = required_terms(pod.spec.as_ref()?)?;
     let mut fields = terms.iter().flat_map(|term| term.match_fields.iter().flatten());
     let field = fields.find(|f| f.key == NODE_NAME_FIELD && f.operator == "In")?;
     match field.values.as_deref()? {

@@ -408,9 +408,7 @@ async fn killed_after_any_write_and_started_again_it_ends_in_the_same_state() {
         image(&cluster, "web", "v2");
         cluster.settle(Duration::from_secs(8)).await;
         survived = !cluster.api.is_dead();
-        cluster.stop().await;
-        cluster.api.die_after(None);
-        cluster.start();
+        cluster.restart().await;
         cluster.settle(MINUTE).await;
         assert_eq!(outcome(&cluster), expected, "killed after {writes} writes");
         cluster.stop().await;

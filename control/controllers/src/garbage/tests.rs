@@ -199,9 +199,7 @@ async fn foreground_deletion_of_a_cycle_ends_however_many_members_were_deleted_a
             }
             cluster.settle(MINUTE).await;
             if cluster.api.is_dead() {
-                cluster.stop().await;
-                cluster.api.die_after(None);
-                cluster.start();
+                cluster.restart().await;
                 cluster.settle(MINUTE).await;
             }
             assert_eq!(in_cycle(&cluster), 0, "{deleted} of {length}, {writes} writes");
@@ -247,9 +245,7 @@ async fn killed_after_any_write_and_started_again_the_collector_ends_in_the_same
                 .remove::<Deployment>("default", "web", &delete(propagation));
             cluster.settle(Duration::from_secs(8)).await;
             survived = !cluster.api.is_dead();
-            cluster.stop().await;
-            cluster.api.die_after(None);
-            cluster.start();
+            cluster.restart().await;
             cluster.settle(MINUTE).await;
             assert_eq!(
                 left(&cluster),

@@ -306,17 +306,11 @@ async fn a_finished_job_and_its_pods_are_deleted_after_the_ttl_despite_a_restart
         assert!(!job(&cluster).is_terminating());
         cluster.api.die_after(Some(writes));
         wait(&cluster, 3).await;
-        restart(&mut cluster).await;
+        cluster.restart().await;
         wait(&cluster, 3).await;
         assert!(cluster.api.all::<Job>().is_empty() && cluster.api.all::<Pod>().is_empty());
         cluster.stop().await;
     }
-}
-
-async fn restart(cluster: &mut Cluster) {
-    cluster.stop().await;
-    cluster.api.die_after(None);
-    cluster.start();
 }
 
 /// Kills the controllers after each write in turn. Pods that have finished by then are deleted while there is no leader.
@@ -341,7 +335,7 @@ async fn assert_exact(
         {
             delete(&cluster, pod, 0);
         }
-        restart(&mut cluster).await;
+        cluster.restart().await;
         run(&cluster, &mut code).await;
         assert_eq!(
             (summary(&cluster).as_str(), exits),

@@ -12,13 +12,18 @@ mod tests;
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::{
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
+    storage::v1::StorageClass,
+};
 use skiff_resources::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
 
 use self::plan::{Reclaim, Refusal};
 use crate::{
     DeleteOptions,
-    machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, runner::chain},
+    machinery::{
+        self, Caches, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, runner::chain,
+    },
     volume::matching::{self, SELECTED_NODE},
 };
 
@@ -28,10 +33,13 @@ pub struct Controller {
     queue: Arc<Queue<Key>>,
 }
 
+fn all_keys(caches: &Caches) -> Vec<Key> {
+    [caches.claims.keys(), caches.volumes.keys()].concat()
+}
+
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
-        let caches = &self.client.caches;
-        let all = || [caches.claims.keys(), caches.volumes.keys()].concat();
+        let all = || all_keys(&self.client.caches);
         worker
             .process(&self.queue, 16, all, |key| self.reconcile(key))
             .await;
@@ -45,25 +53,20 @@ impl Controller {
         let caches = &client.caches;
         listen::own_keys::<PersistentVolumeClaim>(caches, &queue);
         listen::own_keys::<PersistentVolume>(caches, &queue);
-        let q = queue.clone();
-        caches.volumes.listen(move |old, new| {
-            if let Some(claim) = new.or(old).and_then(|volume| matching::claim_ref(volume)) {
-                let (namespace, name) = (claim.namespace.clone(), claim.name.clone());
-                q.add(Key::new(namespace.unwrap_or_default(), name.unwrap_or_default()));
-            }
+        listen::related::<PersistentVolume>(caches, &queue, |_, old, new| {
+            let Some(claim) = new.or(old).and_then(matching::claim_ref) else {
+                return Vec::new();
+            };
+            let (namespace, name) = (claim.namespace.clone(), claim.name.clone());
+            vec![Key::new(namespace.unwrap_or_default(), name.unwrap_or_default())]
         });
-        let (q, weak) = (queue.clone(), Arc::downgrade(caches));
-        let add_all = move || {
-            let Some(caches) = weak.upgrade() else { return };
-            let keys = [caches.claims.keys(), caches.volumes.keys()].concat();
-            keys.into_iter().for_each(|key| q.add(key));
-        };
-        let on_class = add_all.clone();
-        caches.storage_classes.listen(move |_, _| on_class());
-        caches.nodes.listen(move |old, new| {
+        listen::related::<StorageClass>(caches, &queue, |caches, _, _| all_keys(caches));
+        listen::related::<Node>(caches, &queue, |caches, old, new| {
             let [before, after] = [old, new].map(|node| node.map(|node| node.annotations().get(VOLUME_DIR)));
-            if before != after {
-                add_all();
+            if before == after {
+                Vec::new()
+            } else {
+                all_keys(caches)
             }
         });
         Self { client, queue }

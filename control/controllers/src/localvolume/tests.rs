@@ -55,9 +55,7 @@ async fn killed(cluster: &mut Cluster, writes: i64, change: impl FnOnce(&Cluster
     change(cluster);
     cluster.settle(SETTLE).await;
     let survived = !cluster.api.is_dead();
-    cluster.stop().await;
-    cluster.api.die_after(None);
-    cluster.start();
+    cluster.restart().await;
     cluster.settle(SETTLE).await;
     survived
 }

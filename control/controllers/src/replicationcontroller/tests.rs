@@ -62,9 +62,7 @@ async fn killed_after_any_write_it_ends_with_the_wanted_pods() {
         cluster.start();
         cluster.settle(LIMIT).await;
         let survived = !cluster.api.is_dead();
-        cluster.stop().await;
-        cluster.api.die_after(None);
-        cluster.start();
+        cluster.restart().await;
         cluster.settle(LIMIT).await;
         assert_eq!(counts(&cluster), (3, 3, Some(3)), "killed after {writes} writes");
         cluster.stop().await;

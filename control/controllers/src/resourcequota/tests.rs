@@ -83,9 +83,7 @@ async fn killed_after_any_write_it_releases_what_was_deleted_meanwhile() {
             .api
             .remove::<ConfigMap>("default", "m", &DeleteOptions::default());
         tokio::time::sleep(SECOND).await;
-        cluster.stop().await;
-        cluster.api.die_after(None);
-        cluster.start();
+        cluster.restart().await;
         assert_eq!(used_after(&cluster, SECOND).await, usage("3", "1"));
         cluster.stop().await;
     }

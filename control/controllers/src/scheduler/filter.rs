@@ -235,7 +235,8 @@ pub fn matches_node(spec: &PodSpec, node: &Node) -> bool {
     selected && required_terms(spec).is_none_or(|terms| terms.iter().any(|t| matches_term(t, node)))
 }
 
-fn required_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
+/// The terms of the required node affinity, if there is one.
+pub fn required_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
     let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
     let required = affinity
         .required_during_scheduling_ignored_during_execution

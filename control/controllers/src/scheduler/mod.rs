@@ -57,7 +57,7 @@ struct Inbox {
     notify: Notify,
 }
 
-/// What changed since the last look.
+/// Changes that the scheduling loop has not processed yet.
 #[derive(Default)]
 struct Changes {
     /// uid → key.

@@ -16,7 +16,7 @@ use futures::future::join_all;
 use k8s_openapi::{
     api::{
         apps::v1::{ControllerRevision, StatefulSet},
-        core::v1::{Pod, PodTemplateSpec},
+        core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec},
     },
     apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
@@ -75,27 +75,24 @@ impl Controller {
             Revisioned::selector,
         );
         // A pod of another owner, such as an earlier set of the same name, may have held a name that the set needs.
-        let sets = queue.clone();
-        client.caches.pods.listen(move |old, new| {
-            if let (Some(pod), None) = (old, new)
-                && let Some((name, _)) = identity::split(pod.name())
-            {
-                sets.add(Key::new(pod.namespace(), name));
-            }
+        listen::related::<Pod>(&client.caches, &queue, |_, old, new| {
+            let (Some(pod), None) = (old, new) else {
+                return Vec::new();
+            };
+            Vec::from_iter(identity::split(pod.name()).map(|(name, _)| Key::new(pod.namespace(), name)))
         });
-        let (sets, caches) = (queue.clone(), Arc::downgrade(&client.caches));
-        client.caches.claims.listen(move |old, new| {
-            let (Some(claim), Some(caches)) = (new.or(old), caches.upgrade()) else {
-                return;
+        listen::related::<PersistentVolumeClaim>(&client.caches, &queue, |caches, old, new| {
+            let Some(claim) = new.or(old) else {
+                return Vec::new();
             };
             let Some((prefix, _)) = identity::split(claim.name()) else {
-                return;
+                return Vec::new();
             };
-            for set in caches.stateful_sets.in_namespace(claim.namespace()) {
-                if prefix.ends_with(set.name()) {
-                    sets.add(set.key());
-                }
-            }
+            let sets = caches.stateful_sets.in_namespace(claim.namespace());
+            sets.iter()
+                .filter(|set| prefix.ends_with(set.name()))
+                .map(|set| set.key())
+                .collect()
         });
         Self { client, queue }
     }

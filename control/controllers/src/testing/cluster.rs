@@ -73,6 +73,13 @@ impl Cluster {
         }
     }
 
+    /// Stops the controllers, revives an API that has died, and starts them again.
+    pub async fn restart(&mut self) {
+        self.stop().await;
+        self.api.die_after(None);
+        self.start();
+    }
+
     /// A node that is ready, with a fresh lease.
     pub fn node(&self, name: &str, cpu: &str) {
         self.api.put::<Node>(json!({

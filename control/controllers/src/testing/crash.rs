@@ -24,9 +24,7 @@ pub async fn kill_at_every_write<T: PartialEq + Debug>(
         change(&cluster);
         cluster.settle(Duration::from_secs(8)).await;
         let survived = !cluster.api.is_dead();
-        cluster.stop().await;
-        cluster.api.die_after(None);
-        cluster.start();
+        cluster.restart().await;
         cluster.settle(MINUTE).await;
         assert_eq!(outcome(&cluster), expected, "killed after {writes} writes");
         cluster.stop().await;

@@ -388,9 +388,7 @@ async fn interrupt(cluster: &mut Cluster, writes: i64) -> bool {
     cluster.start();
     cluster.settle(Duration::from_secs(3)).await;
     let survived = !cluster.api.is_dead();
-    cluster.stop().await;
-    cluster.api.die_after(None);
-    cluster.start();
+    cluster.restart().await;
     cluster.settle(MINUTE).await;
     cluster.stop().await;
     survived

@@ -14,7 +14,10 @@ pub use crate::kinds::pod::resources::Amounts;
 pub use pods::released_at;
 
 use crate::{
-    kinds::pod::resources::{add, amounts},
+    kinds::{
+        persistent_volume,
+        pod::resources::{add, amounts},
+    },
     quantity::Quantity,
     value::{entries, get, int, list, text},
 };
@@ -210,8 +213,7 @@ fn claim_usage(claim: &Value) -> Amounts {
         size if size.is_whole() => size,
         size => Quantity::units(size.to_units()),
     };
-    let annotation = claim["metadata"]["annotations"]["volume.beta.kubernetes.io/storage-class"].as_str();
-    let class = annotation.unwrap_or(text(claim, "spec.storageClassName"));
+    let class = persistent_volume::class(claim);
     let mut usage = Amounts::new();
     for (name, amount) in [(CLAIMS, Quantity::units(1)), (STORAGE, size)] {
         usage.insert(name.to_owned(), amount);

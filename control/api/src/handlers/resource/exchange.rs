@@ -10,7 +10,7 @@ use crate::{
     handlers::review,
     registry::{Patch, PatchFormat, RequestContext, Target, Written, api_version_of},
     request::{
-        Call,
+        Call, RequestInfo,
         accept::{self, Accepted, Offer},
         body::{self, Syntax},
         protobuf,
@@ -25,15 +25,11 @@ use crate::{
 const MANAGER_MAX: usize = 128;
 
 /// Where an object of a call is. A namespace is in no namespace, although its requests name one.
-pub(super) fn target<'a>(call: &'a Call, resource: &'a Resource) -> Target<'a> {
+pub(super) fn target<'a>(info: &'a RequestInfo, resource: &'a Resource) -> Target<'a> {
     Target {
         resource,
-        namespace: if resource.namespaced {
-            &call.info.namespace
-        } else {
-            ""
-        },
-        name: &call.info.name,
+        namespace: if resource.namespaced { &info.namespace } else { "" },
+        name: &info.name,
     }
 }
 
@@ -182,6 +178,13 @@ pub(super) fn parse_as(
         FieldValidation::Ignore,
     )?
     .0)
+}
+
+/// Whether the `DeleteOptions` in a request body ask for a dry run.
+pub(super) fn asks_dry_run(options: &Value) -> bool {
+    options["dryRun"]
+        .as_array()
+        .is_some_and(|d| d.iter().any(|v| v == "All"))
 }
 
 pub(super) fn patch_of(headers: &http::HeaderMap, query: &Query, body: Bytes) -> Result<Patch, Status> {

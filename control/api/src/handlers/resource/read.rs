@@ -25,7 +25,7 @@ use crate::{
 pub(super) async fn get(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
     let (accepted, mut view) = view(&call, resource)?;
     let at_least = parse_version(call.query.get("resourceVersion"))?;
-    let object = app.registry.get(&target(&call, resource), at_least).await?;
+    let object = app.registry.get(&target(&call.info, resource), at_least).await?;
     let value = || (*app.registry.parse(&object.entry).unwrap_or_default()).clone();
     if let Some(node) = redact::restricted_node(&app.registry, &call, resource) {
         view.redacted = value()["spec"]["nodeName"] != node;
@@ -88,14 +88,9 @@ pub(super) async fn watch(
         options.field_selector = format!("metadata.name={}", call.info.name);
     }
     view.redacted = redact::applies(&app.registry, &call, resource, &options.field_selector);
-    let namespace = if resource.namespaced {
-        call.info.namespace.clone()
-    } else {
-        String::new()
-    };
     let request = watch::Request {
         resource: resource.clone(),
-        namespace,
+        namespace: target(&call.info, resource).namespace.to_owned(),
         options,
         view,
         protobuf: accepted.format == Format::Protobuf,

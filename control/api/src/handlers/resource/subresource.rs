@@ -6,7 +6,7 @@ use http::{Method, Response};
 use skiff_resources::{Part, Resource};
 
 use super::{
-    exchange::{context, parse_as, patch_of, split},
+    exchange::{asks_dry_run, context, parse_as, patch_of, split, target},
     read::get,
     write::{patch, update},
 };
@@ -14,7 +14,7 @@ use crate::{
     admission::Operation,
     app::App,
     handlers::{review, stream},
-    registry::{self, Binding, DeleteOptions, Target},
+    registry::{self, Binding, DeleteOptions},
     request::Call,
     response::{Answer, Body},
     status::{Status, success},
@@ -55,13 +55,9 @@ pub(super) async fn subresource(
 async fn scale(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
     let ctx = context(&call)?;
     let method = call.request.method().clone();
-    let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
+    let info = call.info.clone();
+    let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
-    let target = Target {
-        resource,
-        namespace: &namespace,
-        name: &name,
-    };
     let scale = match method {
         Method::GET | Method::HEAD => app.registry.get_scale(&target).await?,
         Method::PUT => {
@@ -117,25 +113,19 @@ pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<R
 
 async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
     let mut ctx = context(&call)?;
-    let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
+    let info = call.info.clone();
+    let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
     let mut object = parse_as("policy/v1", "Eviction", &parts.headers, &bytes)?;
     let given = registry::meta::name(&object);
-    if !given.is_empty() && given != name {
+    if !given.is_empty() && given != target.name {
         return Err(Status::bad_request(
             "name in URL does not match name in Eviction object",
         ));
     }
     let options = &object["deleteOptions"];
-    ctx.dry_run |= options["dryRun"]
-        .as_array()
-        .is_some_and(|d| d.iter().any(|v| v == "All"));
+    ctx.dry_run |= asks_dry_run(options);
     let options = DeleteOptions::from_value(options)?;
-    let target = Target {
-        resource,
-        namespace: &namespace,
-        name: &name,
-    };
     let operation = (Operation::Create, "eviction");
     let ctx = app
         .registry
@@ -148,14 +138,10 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
 
 async fn token(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
     let ctx = call.context();
-    let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
+    let info = call.info.clone();
+    let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
     let mut object = parse_as("authentication.k8s.io/v1", "TokenRequest", &parts.headers, &bytes)?;
-    let target = Target {
-        resource,
-        namespace: &namespace,
-        name: &name,
-    };
     let operation = (Operation::Create, "token");
     app.registry
         .admit_payload(&ctx, &target, operation, &mut object, None)

@@ -3,11 +3,11 @@
 use http::Response;
 use skiff_resources::{Part, Resource};
 
-use super::exchange::{Parts, context, parse, parse_as, patch_of, split, target, written};
+use super::exchange::{Parts, asks_dry_run, context, parse, parse_as, patch_of, split, target, written};
 use crate::{
     app::App,
     handlers::review,
-    registry::{DeleteOptions, Target},
+    registry::DeleteOptions,
     request::{Call, accept::Accepted, query::ListOptions},
     response::{Answer, Body},
     status::Status,
@@ -15,15 +15,12 @@ use crate::{
 
 pub(super) async fn create(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
     let ctx = context(&call)?;
-    let namespace = if resource.namespaced {
-        call.info.namespace.clone()
-    } else {
-        String::new()
-    };
+    let info = call.info.clone();
+    let namespace = target(&info, resource).namespace;
     let (parts, bytes) = split(call, resource).await?;
     let (object, warnings) = parse(&ctx, resource, &parts.headers, &bytes)?;
     drop(bytes);
-    let done = app.registry.create(&ctx, resource, &namespace, object).await?;
+    let done = app.registry.create(&ctx, resource, namespace, object).await?;
     Ok(written(&parts, resource, done, warnings))
 }
 
@@ -34,18 +31,11 @@ pub(super) async fn update(
     part: Part,
 ) -> Result<Response<Body>, Status> {
     let ctx = context(&call)?;
-    let (namespace, name) = (
-        target(&call, resource).namespace.to_owned(),
-        call.info.name.clone(),
-    );
+    let info = call.info.clone();
+    let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
     let (object, warnings) = parse(&ctx, resource, &parts.headers, &bytes)?;
     drop(bytes);
-    let target = Target {
-        resource,
-        namespace: &namespace,
-        name: &name,
-    };
     let done = app.registry.update(&ctx, &target, part, object).await?;
     Ok(written(&parts, resource, done, warnings))
 }
@@ -57,17 +47,10 @@ pub(super) async fn patch(
     part: Part,
 ) -> Result<Response<Body>, Status> {
     let ctx = context(&call)?;
-    let (namespace, name) = (
-        target(&call, resource).namespace.to_owned(),
-        call.info.name.clone(),
-    );
+    let info = call.info.clone();
+    let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
     let patch = patch_of(&parts.headers, &parts.query, bytes)?;
-    let target = Target {
-        resource,
-        namespace: &namespace,
-        name: &name,
-    };
     let done = app.registry.patch(&ctx, &target, part, &patch).await?;
     Ok(written(&parts, resource, done, Vec::new()))
 }
@@ -84,26 +67,16 @@ fn delete_options(parts: &Parts, bytes: &[u8]) -> Result<(DeleteOptions, bool), 
     if let Some(orphan) = parts.query.choice("orphanDependents") {
         value["orphanDependents"] = orphan.into();
     }
-    let dry = value["dryRun"]
-        .as_array()
-        .is_some_and(|d| d.iter().any(|v| v == "All"));
-    Ok((DeleteOptions::from_value(&value)?, dry))
+    Ok((DeleteOptions::from_value(&value)?, asks_dry_run(&value)))
 }
 
 pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
     let mut ctx = context(&call)?;
-    let (namespace, name) = (
-        target(&call, resource).namespace.to_owned(),
-        call.info.name.clone(),
-    );
+    let info = call.info.clone();
+    let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
     let (options, dry) = delete_options(&parts, &bytes)?;
     ctx.dry_run |= dry;
-    let target = Target {
-        resource,
-        namespace: &namespace,
-        name: &name,
-    };
     let deleted = app.registry.delete(&ctx, &target, &options).await?;
     // As Kubernetes does for those who ask in the old way, and for no others.
     let code = if options.asks_dependents_deleted && !deleted.gone {
@@ -130,17 +103,14 @@ pub(super) async fn delete_collection(
 ) -> Result<Response<Body>, Status> {
     let mut ctx = context(&call)?;
     let list = ListOptions::from_query(&call.query, false)?;
-    let namespace = if resource.namespaced {
-        call.info.namespace.clone()
-    } else {
-        String::new()
-    };
+    let info = call.info.clone();
+    let namespace = target(&info, resource).namespace;
     let (parts, bytes) = split(call, resource).await?;
     let (options, dry) = delete_options(&parts, &bytes)?;
     ctx.dry_run |= dry;
     let (bytes, warning) = app
         .registry
-        .delete_collection(&ctx, resource, &namespace, &list, &options)
+        .delete_collection(&ctx, resource, namespace, &list, &options)
         .await?;
     let mut answer = Answer::new(200, bytes, parts.accepted);
     answer.warnings.extend(warning);

@@ -33,9 +33,17 @@ pub(in crate::storage) struct Definitions {
 struct Loaded {
     revision: Revision,
     terminating: bool,
-    /// The uid, generation and accepted names that the resources were made from; null until it is established.
-    source: Value,
+    /// None until it is established.
+    source: Option<Source>,
     resources: Vec<Arc<Resource>>,
+}
+
+/// Identifies the state of a definition that its resources were built from.
+#[derive(PartialEq)]
+struct Source {
+    uid: String,
+    generation: Value,
+    accepted_names: Value,
 }
 
 fn definition_key(group: &str, plural: &str) -> Bytes {
@@ -83,9 +91,10 @@ impl Storage {
             return Ok(None);
         };
         let key = definition_key(&resource.group, &resource.plural);
+        let is_same = |source: &Source| source.uid == *custom.definition.uid;
         let loaded = self
             .definition(&key)
-            .filter(|loaded| loaded.source[0] == *custom.definition.uid);
+            .filter(|loaded| loaded.source.as_ref().is_some_and(is_same));
         let loaded = loaded.ok_or_else(Status::no_such_path)?;
         if loaded.terminating {
             return Err(Status::new(
@@ -121,6 +130,18 @@ impl Storage {
         let Ok(page) = self.store().range(&range) else {
             return;
         };
+        let is_current = {
+            let loaded = definitions.loaded.read();
+            let is_loaded = |entry: &Entry| {
+                loaded
+                    .get(&entry.key)
+                    .is_some_and(|known| known.revision == entry.mod_revision)
+            };
+            loaded.len() == page.entries.len() && page.entries.iter().all(is_loaded)
+        };
+        if is_current {
+            return;
+        }
         let before = definitions.loaded.read().clone();
         let load = |entry: &Entry| match before.get(&entry.key) {
             Some(known) if known.revision == entry.mod_revision => known.clone(),
@@ -153,10 +174,11 @@ impl Storage {
         let is_served = custom::is_established(&crd)
             && entry.key == definition_key(group, plural)
             && self.any_version(group, plural).is_none();
-        let source = match is_served {
-            true => serde_json::json!([meta::uid(&crd), crd["metadata"]["generation"], names]),
-            false => Value::Null,
-        };
+        let source = is_served.then(|| Source {
+            uid: meta::uid(&crd).to_owned(),
+            generation: crd["metadata"]["generation"].clone(),
+            accepted_names: names.clone(),
+        });
         let terminating = meta::deleting(&crd);
         let resources = match known {
             _ if !is_served => Vec::new(),

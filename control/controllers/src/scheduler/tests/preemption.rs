@@ -364,9 +364,7 @@ async fn killed_at_any_write_preemption_ends_with_the_same_victims() {
         cluster.api.put::<Pod>(pending("urgent", "2", 9));
         cluster.settle(Duration::from_secs(3)).await;
         let survived = !cluster.api.is_dead();
-        cluster.stop().await;
-        cluster.api.die_after(None);
-        cluster.start();
+        cluster.restart().await;
         cluster.settle(Duration::from_secs(10)).await;
 
         let left = cluster.api.all::<Pod>();
