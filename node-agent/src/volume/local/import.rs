@@ -145,6 +145,13 @@ fn resolve(root: &Path, name: &Path) -> io::Result<PathBuf> {
 /// Creates one entry. A later entry replaces an earlier one of the same name, but never a directory.
 fn create(root: &Path, path: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
     let kind = entry.header().entry_type();
+    // The parser would return such a file's map of holes as content, under a made-up name.
+    let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
+    if records.any(|record| record.key_bytes().starts_with(b"GNU.sparse.")) {
+        return Err(invalid(
+            "sparse files in pax format are not imported; create the archive with `tar --format=gnu`",
+        ));
+    }
     match fs::symlink_metadata(path) {
         Ok(earlier) if earlier.is_dir() && kind == EntryType::Directory => return Ok(()),
         Ok(_) => fs::remove_file(path)?,
