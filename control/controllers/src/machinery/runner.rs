@@ -85,6 +85,10 @@ impl Worker {
             Some(error) if (error.is_conflict() || matches!(error, Error::Wait(_))) && failures < 5 => {
                 tracing::debug!(error = chain(&error), "will retry");
             }
+            // The object is about to be deleted with its namespace, which ends the retries.
+            Some(error) if error.is_namespace_terminating() => {
+                tracing::debug!(error = chain(&error), "namespace is terminating");
+            }
             Some(error) => tracing::warn!(error = chain(&error), failures, "reconcile failed"),
         }
     }
