@@ -20,7 +20,7 @@ const SCRIPT: &str = r#"
 cd "$(dirname "$0")"; mkdir -p out; exec >out/log 2>&1
 export PATH=$PWD:$PATH:/usr/sbin SKIFF_DATA_DIR=$HOME/data SKIFF_RUN_DIR=/tmp/run KUBECONFIG=$HOME/data/kubeconfig
 skiff check
-skiff up
+skiff up --eviction-hard 'memory.available<600Mi'
 skiff status
 skiff image import layout --name example.test/hello:v1
 pod() {
@@ -39,6 +39,20 @@ kill -9 "$(sed 's/.*"pid":\([0-9]*\).*/\1/' $SKIFF_RUN_DIR/agent.json)"
 pod second "$files" Succeeded
 pod greedy 'x=0123456789abcdef; while true; do x=$x$x; done' Failed
 kubectl get pod greedy -o 'jsonpath={.status.containerStatuses[0].state.terminated.reason}'
+pod resized 'sleep 1000' Running
+kubectl patch pod resized --subresource resize -p '{"spec": {"containers": [{"name": "main", "resources": {
+    "limits": {"memory": "64Mi", "cpu": "750m"}, "requests": {"memory": "64Mi", "cpu": "750m"}}}]}}'
+kubectl wait pod/resized --for=jsonpath='{.status.containerStatuses[0].resources.limits.memory}=64Mi' --timeout=120s
+kubectl exec resized -- sh -c "$files"
+# Without a limit, a pod can put the guest under memory pressure.
+kubectl apply --validate=false -f - <<POD
+{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "hog"}, "spec": {
+    "volumes": [{"name": "m", "emptyDir": {"medium": "Memory"}}],
+    "containers": [{"name": "main", "image": "example.test/hello:v1", "volumeMounts": [{"name": "m", "mountPath": "/m"}],
+    "command": ["sh", "-c", "dd if=/dev/zero of=/m/f bs=1M count=680; sleep 1000"]}]}}
+POD
+kubectl wait pod/hog --for=jsonpath='{.status.phase}=Failed' --timeout=120s
+kubectl get pod hog resized -o 'jsonpath={range .items[*]}{.metadata.name}: {.status.phase} {.status.reason}{"\n"}{end}'
 skiff down --purge
 find /sys/fs/cgroup -name 'kubepods*' | sed 's/^/left: /'
 "#;
@@ -83,6 +97,9 @@ fn an_ordinary_user_has_limits_where_systemd_delegates() -> Result<()> {
             "version 2, delegated to you",
             "limits of cpu, memory and pids are enforced",
             "OOMKilled",
+            "limits: 67108864 75000 100000",
+            "hog: Failed Evicted",
+            "resized: Running",
         ],
     )?;
     same(log.matches("limits: 33554432 50000 100000").count(), 2)?;
