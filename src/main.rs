@@ -40,7 +40,7 @@ fn main() -> ExitCode {
     }
     skiff_sys::names::without_modules();
     skiff_control::set_commit(env!("SKIFF_COMMIT"));
-    let cli = Cli::parse();
+    let cli = Cli::try_parse().unwrap_or_else(|error| exit_with_usage(&error));
     let paths = match paths::Paths::resolve(cli.data_dir, cli.run_dir) {
         Ok(paths) => paths,
         Err(error) => return failed(&error),
@@ -100,6 +100,19 @@ fn oci_arguments() -> Option<Vec<std::ffi::OsString>> {
         return Some(args.collect());
     }
     (args.next()? == "oci").then(|| args.collect())
+}
+
+/// Exits as clap does. An engine that resolved a `skiff-oci` symlink ends up here, and is told why.
+fn exit_with_usage(error: &clap::Error) -> ! {
+    let _ = error.print();
+    let args: Vec<_> = std::env::args_os().skip(1).collect();
+    if error.use_stderr() && skiff_runtime::cli::is_runtime_command(&args) {
+        eprintln!(
+            "\nThese are arguments of the OCI runtime, `skiff oci`. Give a container engine the `skiff-oci` binary or a hard \
+             link of that name: a symlink loses its name when the engine resolves it."
+        );
+    }
+    std::process::exit(error.exit_code())
 }
 
 /// Prints the whole chain of an error once, here where it is handled.

@@ -37,25 +37,9 @@ impl Query {
 
 /// Text with its percent escapes resolved.
 pub fn unescape(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let escaped = || u8::from_str_radix(text.get(at + 1..at + 3)?, 16).ok();
-        match bytes[at] {
-            b'%' => {
-                if let Some(byte) = escaped() {
-                    out.push(byte);
-                    at += 2;
-                } else {
-                    out.push(b'%');
-                }
-            }
-            byte => out.push(byte),
-        }
-        at += 1;
-    }
-    String::from_utf8(out).unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned())
+    percent_encoding::percent_decode_str(text)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 #[cfg(test)]
@@ -72,5 +56,6 @@ mod tests {
         assert!(query.is_set("tty"));
         assert!(!query.is_set("stdin"));
         assert_eq!(Query::parse("a=%zz%4").get("a"), Some("%zz%4"));
+        assert_eq!(unescape("%+1%c3%bc%ff"), "%+1\u{fc}\u{fffd}");
     }
 }

@@ -186,7 +186,7 @@ impl Cgroup {
         if let Some(pids) = resources.pids_mut()
             && pids.limit() == 0
         {
-            // As on v1 that is no limit: older versions of Podman write it for `--pids-limit -1`.
+            // No limit, as on v1. `skiff oci` has replaced it by 1 where the configuration's version makes it a limit.
             pids.set_limit(-1);
         }
         let rest = ControllerOpt {

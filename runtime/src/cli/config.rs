@@ -6,8 +6,8 @@ use std::{
 };
 
 use oci_spec::runtime::{
-    Hook, Linux, LinuxIdMapping, LinuxNamespaceType, LinuxSchedulerPolicy, MemoryPolicyFlagType,
-    MemoryPolicyModeType, PosixRlimitType, Process, Spec,
+    Hook, Linux, LinuxIdMapping, LinuxNamespaceType, LinuxResources, LinuxSchedulerPolicy,
+    MemoryPolicyFlagType, MemoryPolicyModeType, PosixRlimitType, Process, Spec,
 };
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ pub fn read_config(path: &Path) -> io::Result<Box<Spec>> {
 }
 
 fn parse(text: &[u8], told: &mut Vec<String>) -> io::Result<Box<Spec>> {
-    let mut value = spelling::parse(text)?;
+    let mut value = spelling::parse(text, told)?;
     // The rest is input that runc accepts and our types do not.
     if let Some(process) = value.get_mut("process") {
         relax_process(process, told);
@@ -66,21 +66,39 @@ fn parse(text: &[u8], told: &mut Vec<String>) -> io::Result<Box<Spec>> {
     {
         resources.remove("pids");
     }
-    if let Some(linux) = value.get_mut("linux").and_then(Value::as_object_mut)
-        && let Some(policy) = linux.get("memoryPolicy").and_then(Value::as_object)
-    {
-        if policy.is_empty() {
-            linux.remove("memoryPolicy");
-        } else {
-            memory_policy(policy)?;
-        }
+    if let Some(policy) = value.pointer("/linux/memoryPolicy").and_then(Value::as_object) {
+        memory_policy(policy)?;
     }
-    Ok(spelling::typed(value, text)?)
+    let mut spec: Box<Spec> = spelling::typed(value, text)?;
+    let version = spec.version().clone();
+    if let Some(resources) = spec.linux_mut().as_mut().and_then(|l| l.resources_mut().as_mut()) {
+        resolve_zero_pids(resources, &version);
+    }
+    Ok(spec)
+}
+
+/// Gives `pids.limit: 0` the meaning that it has in `oci_version`. Since 1.3 it is a limit, which runc writes as 1 because systemd
+/// refuses 0. Before, it meant no limit, and engines of that time write it for `--pids-limit -1`.
+pub(super) fn resolve_zero_pids(resources: &mut LinuxResources, oci_version: &str) {
+    let minor = oci_version
+        .split('.')
+        .nth(1)
+        .and_then(|minor| minor.parse::<u64>().ok());
+    if let Some(pids) = resources.pids_mut()
+        && pids.limit() == 0
+        && minor >= Some(3)
+    {
+        pids.set_limit(1);
+    }
 }
 
 /// Refuses words that our types do not know, as runc does.
 fn memory_policy(policy: &serde_json::Map<String, Value>) -> io::Result<()> {
-    let mode = policy.get("mode").unwrap_or(&Value::Null);
+    let Some(mode) = policy.get("mode") else {
+        return Err(invalid(
+            "invalid memory policy mode: linux.memoryPolicy has no mode",
+        ));
+    };
     if serde_json::from_value::<MemoryPolicyModeType>(mode.clone()).is_err() {
         return Err(invalid(format!("invalid memory policy mode: {mode}")));
     }
@@ -96,7 +114,7 @@ fn memory_policy(policy: &serde_json::Map<String, Value>) -> io::Result<()> {
 /// Reads the process of `exec --process`.
 pub(super) fn read_process(path: &Path, told: &mut Vec<String>) -> io::Result<Process> {
     let text = fs::read(path).context(|| format!("read {path:?}"))?;
-    let mut value = spelling::parse(&text).context(|| format!("read {path:?}"))?;
+    let mut value = spelling::parse(&text, told).context(|| format!("read {path:?}"))?;
     relax_process(&mut value, told);
     spelling::typed(value, &text).context(|| format!("read {path:?}"))
 }
@@ -513,6 +531,14 @@ mod tests {
         let cases: Vec<(&str, Edit)> = vec![
             ("ociVersion", |v| v["ociVersion"] = "2.0.0".into()),
             ("ociVersion", |v| v["ociVersion"] = "1.0".into()),
+            ("memoryPolicy has no mode", |v| {
+                v["linux"]["memoryPolicy"] = json!({})
+            }),
+            ("expected a non-negative integer", |v| {
+                v["process"]["user"]["uid"] = "0".into()
+            }),
+            ("found an object, expected a list", |v| v["mounts"] = json!({})),
+            ("expected an object", |v| v["root"] = "rootfs".into()),
             ("root must", |v| drop(v.as_object_mut().unwrap().remove("root"))),
             ("process property", |v| {
                 drop(v.as_object_mut().unwrap().remove("process"));
@@ -652,7 +678,6 @@ mod tests {
         value["process"]["capabilities"] = json!({"bounding": ["CAP_KILL", "CAP_OF_TOMORROW"]});
         value["process"]["scheduler"] =
             json!({"policy": "SCHED_OTHER", "flags": ["SCHED_FLAG_RESET_ON_FORK"]});
-        value["linux"]["memoryPolicy"] = json!({});
         value["linux"]["resources"] = json!({"pids": {"limit": null}});
         let mut told = Vec::new();
         let spec = parse(&serde_json::to_vec(&value).unwrap(), &mut told).unwrap();
@@ -663,6 +688,24 @@ mod tests {
         assert_eq!(process.args().as_deref().unwrap(), ["sleep", "5"]);
         let resources = spec.linux().as_ref().unwrap().resources().as_ref().unwrap();
         assert!(resources.pids().is_none());
+    }
+
+    #[test]
+    fn zero_pids_is_a_limit_since_version_1_3() {
+        for (version, asked, limit) in [
+            ("1.0.2-dev", 0, 0),
+            ("1.2.1", 0, 0),
+            ("1.3.0", 0, 1),
+            ("1.10.0", 0, 1),
+            ("1.3.0", -1, -1),
+        ] {
+            let mut value = config();
+            value["ociVersion"] = version.into();
+            value["linux"]["resources"] = json!({"pids": {"limit": asked}});
+            let spec = parse(value.to_string().as_bytes(), &mut Vec::new()).unwrap();
+            let resources = container::linux(&spec).resources().clone().unwrap();
+            assert_eq!(resources.pids().unwrap().limit(), limit, "{version}");
+        }
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(super) fn check_own() -> io::Result<()> {
     opened.map(drop).context(|| "open /dev/tty".into())
 }
 
-/// Our own terminal in raw mode; as it was when this is dropped.
+/// Our own terminal with raw input; as it was when this is dropped.
 #[derive(Debug)]
 pub(super) struct Raw {
     before: Option<Termios>,
@@ -51,6 +51,8 @@ impl Raw {
         };
         let mut raw = before.clone();
         raw.make_raw();
+        // The container's terminal leaves newlines to ours.
+        raw.output_modes = before.output_modes;
         let _ = termios::tcsetattr(&stdin, OptionalActions::Flush, &raw);
         Raw { before: Some(before) }
     }

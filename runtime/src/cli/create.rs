@@ -28,6 +28,10 @@ use crate::{
     supervisor::RootFs,
 };
 
+/// Warning for a container whose processes cannot all be found.
+const UNTRACKED: &str = "the container has no cgroup and no private pid namespace, so kill and delete reach only its first \
+                         process; add a pid namespace to config.json, or run in a delegated cgroup";
+
 /// A container that waits for its start.
 struct Made {
     entry: Entry,
@@ -112,8 +116,12 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
     let bundle = straight_directory(&args.bundle)
         .map_or_else(|| args.bundle.canonicalize(), Ok)
         .context(|| format!("open the bundle {:?}", args.bundle))?;
+    let mut warnings = Vec::new();
+    let spec = config::load(&bundle.join(&args.config), &mut warnings);
+    // Before any error, which they may explain.
+    super::warn(all, &warnings);
+    let mut spec = spec?;
     let mut told = Vec::new();
-    let mut spec = config::load(&bundle.join(&args.config), &mut told)?;
     super::step(all, || format!("loaded {:?}", bundle.join(&args.config)));
     check_terminal(&spec, args, detached)?;
     if keep.listening > 0 {
@@ -128,6 +136,9 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
         }
         done => Some(done?),
     };
+    if cgroup.is_none() && !lifecycle::own_pids(&spec) {
+        super::tell(all, "warning", UNTRACKED);
+    }
     let keyring = keyring::unique_name(&args.id)?;
     let entry = store.make(&args.id)?;
     super::step(all, || format!("created state directory {:?}", entry.dir()));
@@ -310,7 +321,7 @@ impl Making<'_> {
             resources: Some(resources(&linux)),
             device_filters: Some(self.entry.device_filters()),
             seccomp,
-            stdio: stdio(spec.process().as_ref()),
+            stdio: stdio(spec.process().as_ref(), self.args.console_socket.is_none()),
             die_with_parent: false,
             no_pivot: self.args.no_pivot,
             keyring: (!self.args.no_new_keyring).then(|| self.keyring.clone()),
@@ -435,8 +446,8 @@ fn lead_inside(spec: &mut Arc<Spec>, rootfs: &Path) {
     Arc::make_mut(spec).set_mounts(Some(mounts));
 }
 
-/// Streams as the process asks for them.
-pub(super) fn stdio(process: Option<&Process>) -> Stdio {
+/// Streams as the process asks for them. A terminal is `relayed` to our own streams, or sent to a console socket.
+pub(super) fn stdio(process: Option<&Process>, relayed: bool) -> Stdio {
     let Some(process) = process.filter(|p| p.terminal().unwrap_or(false)) else {
         return Stdio::Inherit;
     };
@@ -445,6 +456,7 @@ pub(super) fn stdio(process: Option<&Process>) -> Stdio {
         size: size
             .map(|s| (s.width() as u16, s.height() as u16))
             .filter(|s| *s != (0, 0)),
+        relayed,
     }
 }
 

@@ -43,7 +43,9 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
     }
     let spec = entry.spec()?;
     let mut told = Vec::new();
-    let process = process(args, spec.process().as_ref(), &mut told)?;
+    let process = process(args, spec.process().as_ref(), &mut told);
+    super::warn(all, &told);
+    let process = process?;
     config::process(Some(&process))?;
     config::user(&process, &container::linux(&spec))?;
     let terminal = process.terminal().unwrap_or(false);
@@ -79,11 +81,11 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
     super::step(all, || {
         format!("joining the container of init process {}", saved.pid)
     });
-    let mut running = exec::exec(Request {
+    let running = exec::exec(Request {
         target: saved.pid,
         target_started: saved.start_time,
         namespaces,
-        stdio: stdio(Some(&process)),
+        stdio: stdio(Some(&process), !args.detach),
         process,
         cgroup,
         exact_cgroup: !args.cgroup.is_empty(),
@@ -96,8 +98,7 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         agent: Agent::of(&spec, state),
     })
     .context(|| "unable to start container process".into())?;
-    told.append(&mut running.notes);
-    super::notes(all, &told);
+    super::notes(all, &running.notes);
     let pid = running.child.pid;
     if let Err(e) = announce(args, &running) {
         // Nobody would know of it.

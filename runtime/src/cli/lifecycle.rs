@@ -8,8 +8,9 @@ use std::{
 };
 
 use oci_spec::runtime::{LinuxNamespaceType, Spec};
+use regex::Regex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use skiff_sys::{pattern::Pattern, process::pidfd_signal};
+use skiff_sys::process::pidfd_signal;
 
 use super::{
     args::{Delete, Kill},
@@ -74,6 +75,7 @@ pub(super) fn begin(
     let gate = gate.map_or_else(open_gate, Ok)?;
     let annotations = spec.annotations();
     let state = |status| hooks::state(&saved.id, status, Some(saved.pid), &saved.bundle, annotations);
+    // A container created by 0.1.0 sends its seccomp listener only now.
     let agent = Agent::of(spec, || state("created"));
     let agent = agent.as_ref().map(|agent| (agent, saved.pid));
     if let_go {
@@ -117,7 +119,7 @@ pub(super) fn kill(store: &Store, args: &Kill) -> io::Result<i32> {
     Ok(0)
 }
 
-fn own_pids(spec: &Spec) -> bool {
+pub(super) fn own_pids(spec: &Spec) -> bool {
     container::has_new_namespace(&container::linux(spec), LinuxNamespaceType::Pid)
 }
 
@@ -179,15 +181,20 @@ pub(super) fn delete(store: &Store, args: &Delete, by_systemd: bool) -> io::Resu
         }
         return Ok(0);
     }
-    let pattern = Pattern::new(&args.id)?;
+    let pattern = id_pattern(&args.id)?;
     for (entry, saved) in store
         .all()?
         .iter()
-        .filter(|(entry, _)| pattern.matches(&entry.id))
+        .filter(|(entry, _)| pattern.is_match(&entry.id))
     {
         delete_one(entry, saved, args.force)?;
     }
     Ok(0)
+}
+
+/// Compiles the operand of `delete --regex`, which matches any part of an id.
+fn id_pattern(text: &str) -> io::Result<Regex> {
+    Regex::new(text).map_err(|_| invalid(format!("{text:?} is not a regular expression")))
 }
 
 fn delete_one(entry: &Entry, saved: &Saved, force: bool) -> io::Result<()> {
@@ -314,6 +321,15 @@ mod tests {
         let saved = serde_json::from_value(saved).unwrap();
         let refused = begin(&entry, &saved, &Spec::default(), None, false).unwrap_err();
         assert_eq!(refused.to_string(), "cannot start an already running container");
+    }
+
+    #[test]
+    fn a_pattern_matches_any_part_of_an_id_unless_anchored() {
+        let pattern = id_pattern("^test-[[:digit:]]{2}(x|y)?").unwrap();
+        assert!(pattern.is_match("test-12z") && !pattern.is_match("a-test-12"));
+        assert!(id_pattern("st-*").unwrap().is_match("test-x"));
+        let error = id_pattern("(").unwrap_err();
+        assert_eq!(error.to_string(), r#""(" is not a regular expression"#);
     }
 
     #[test]

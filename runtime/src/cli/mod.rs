@@ -80,6 +80,11 @@ pub fn is_runtime_name(name: &str) -> bool {
     matches!(name, "skiff-oci" | "runc" | "crun")
 }
 
+/// Whether `args` (without the program) are a valid command of the runtime.
+pub fn is_runtime_command(args: &[OsString]) -> bool {
+    Args::read("", args).is_ok()
+}
+
 fn run(args: &Args) -> io::Result<i32> {
     if matches!(
         args.command,
@@ -174,6 +179,13 @@ fn notes(args: &Args, notes: &[String]) {
         if args.log.is_some() || args.debug || note.starts_with(crate::container::UNRAISED) {
             tell(args, "warning", &words(note));
         }
+    }
+}
+
+/// Logs warnings about the user's input, which are shown with or without `--debug`.
+fn warn(args: &Args, warnings: &[String]) {
+    for warning in warnings {
+        tell(args, "warning", warning);
     }
 }
 

@@ -3,13 +3,15 @@
 //! Field names match case-insensitively; keys of maps do not. Unknown fields are skipped. When a field occurs twice, objects merge and
 //! any other value replaces the earlier one.
 
-use std::fmt;
+use std::{borrow::Cow, fmt, io};
 
 use serde::{
     Deserialize,
     de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
 use serde_json::{Map, Value};
+
+use crate::error::invalid;
 
 /// Every field name of the configuration for Linux. No two differ only in case, so one list serves all levels.
 /// `cli::fields` compares it with the types.
@@ -172,12 +174,63 @@ pub(super) const FIELDS: &[&str] = &[
 ];
 
 /// Parses a configuration or a part of one. The result spells every field as the specification does.
-pub(super) fn parse(text: &[u8]) -> serde_json::Result<Value> {
+///
+/// As in Go, bytes that are not UTF-8 become U+FFFD, and only the first value is read. Both are added to `warnings`.
+pub(super) fn parse(bytes: &[u8], warnings: &mut Vec<String>) -> io::Result<Value> {
+    if bytes.iter().take(4).any(|byte| *byte == 0) {
+        return Err(invalid("the file is binary, UTF-16 or UTF-32; save it as UTF-8"));
+    }
+    let text = String::from_utf8_lossy(bytes);
+    if matches!(text, Cow::Owned(_)) {
+        warnings.push("the JSON file is not UTF-8; invalid bytes are replaced by U+FFFD".into());
+    }
+    let text = text.trim_start_matches('\u{feff}');
+    if text.trim().is_empty() {
+        return Err(invalid("the file is empty"));
+    }
     let mut value = Value::Null;
-    let mut deserializer = serde_json::Deserializer::from_slice(text);
-    Target(&mut value, Shape::Struct).deserialize(&mut deserializer)?;
-    deserializer.end()?;
+    let mut deserializer = serde_json::Deserializer::from_str(text);
+    Target(&mut value, Shape::Struct)
+        .deserialize(&mut deserializer)
+        .map_err(|error| invalid(format!("invalid JSON: {}", plain_words(&error))))?;
+    if let Err(error) = deserializer.end() {
+        warnings.push(format!(
+            "ignoring text after the JSON value, from line {}",
+            error.line()
+        ));
+    }
     Ok(value)
+}
+
+/// Rewrites serde's message in the terms of JSON.
+fn plain_words(error: &serde_json::Error) -> String {
+    const TERMS: [(&str, &str); 12] = [
+        ("EOF while parsing", "the file ends inside"),
+        ("invalid type: map", "found an object"),
+        ("invalid type: sequence", "found a list"),
+        ("invalid type:", "found"),
+        ("invalid value:", "found"),
+        ("unknown variant", "unknown value"),
+        ("expected a sequence", "expected a list"),
+        ("expected a map", "expected an object"),
+        ("expected path string", "expected a string"),
+        ("expected usize", "expected a non-negative integer"),
+        ("expected ident", "expected a value"),
+        ("expected struct", "expected an object of type"),
+    ];
+    let mut text = error.to_string();
+    for (term, plain) in TERMS {
+        text = text.replace(term, plain);
+    }
+    for bits in [8, 16, 32, 64] {
+        for (sign, plain) in [('u', "a non-negative integer"), ('i', "an integer")] {
+            text = text.replace(
+                &format!("expected {sign}{bits}"),
+                &format!("expected {plain} of {bits} bits"),
+            );
+        }
+    }
+    text
 }
 
 /// The meaning of an object's keys.
@@ -314,10 +367,11 @@ fn read_field<'de, A: MapAccess<'de>>(
 }
 
 /// Converts the result of [`parse`]. An error gets its line and column if reading `text` directly fails in the same way.
-pub(super) fn typed<T: for<'de> Deserialize<'de>>(value: Value, text: &[u8]) -> serde_json::Result<T> {
-    serde_json::from_value(value).map_err(|error| match serde_json::from_slice::<T>(text) {
-        Err(located) if located.to_string().starts_with(&error.to_string()) => located,
-        _ => error,
+pub(super) fn typed<T: for<'de> Deserialize<'de>>(value: Value, text: &[u8]) -> io::Result<T> {
+    serde_json::from_value(value).map_err(|error| {
+        let located = serde_json::from_slice::<T>(text).err();
+        let located = located.filter(|located| located.to_string().starts_with(&error.to_string()));
+        invalid(plain_words(&located.unwrap_or(error)))
     })
 }
 
@@ -328,7 +382,30 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Value {
-        parse(text.as_bytes()).unwrap()
+        parse(text.as_bytes(), &mut Vec::new()).unwrap()
+    }
+
+    #[test]
+    fn other_encodings_and_trailing_text_are_read_or_explained() {
+        let cases: [(&[u8], &str, usize); 3] = [
+            (b"\xef\xbb\xbf{\"cwd\":\r\n\"/\"}\r\n", "/", 0),
+            (b"{\"cwd\": \"/\xfc\"}", "/\u{fffd}", 1),
+            (b"{\"cwd\": \"/\"}\n}\x1a", "/", 1),
+        ];
+        for (text, cwd, count) in cases {
+            let mut warnings = Vec::new();
+            assert_eq!(parse(text, &mut warnings).unwrap(), json!({"cwd": cwd}));
+            assert_eq!(warnings.len(), count, "{warnings:?}");
+        }
+        let cases: [(&[u8], &str); 3] = [
+            (b"\xff\xfe{\0}\0", "save it as UTF-8"),
+            (b"\n", "is empty"),
+            (b"{\"cwd\": 1", "the file ends inside an object at line 1"),
+        ];
+        for (text, words) in cases {
+            let error = parse(text, &mut Vec::new()).unwrap_err().to_string();
+            assert!(error.contains(words), "{error}");
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     args::{self, Args},
-    pause, spelling,
+    config, pause, spelling,
     store::Store,
 };
 use crate::error::{Context, invalid};
@@ -26,28 +26,32 @@ pub(super) fn update(store: &Store, args: &args::Update, all: &Args) -> io::Resu
     if args.mem_bw_schema.is_some() {
         return Err(invalid("Intel RDT/MBA: memory bandwidth schema is not enabled"));
     }
+    let mut warnings = Vec::new();
     let change = match &args.resources {
         Some(path) if path.as_os_str() == "-" => {
             let mut text = Vec::new();
             io::stdin().read_to_end(&mut text)?;
-            spelling::parse(&text).context(|| "read the resources from stdin".into())?
+            spelling::parse(&text, &mut warnings).context(|| "read the resources from stdin".into())?
         }
         Some(path) => fs::read(path)
-            .and_then(|text| Ok(spelling::parse(&text)?))
+            .and_then(|text| spelling::parse(&text, &mut warnings))
             .context(|| format!("read {path:?}"))?,
         None => from_flags(args)?,
     };
+    super::warn(all, &warnings);
     let mut change = compact(change);
     if let Some(change) = change.as_object_mut() {
         // As with runc, device rules stay as they are: while they were written anew nothing would be allowed.
         change.remove("devices");
     }
-    let resources: LinuxResources =
-        serde_json::from_value(change.clone()).context(|| "read the resources".into())?;
+    let mut resources: LinuxResources =
+        spelling::typed(change.clone(), b"").context(|| "read the resources".into())?;
+    let spec = entry.spec()?;
+    config::resolve_zero_pids(&mut resources, spec.version());
     let notes = pause::cgroup(&saved)?.apply(&resources, false)?;
     super::notes(all, &notes);
     // What holds from now on, for a later look at the configuration.
-    let mut spec = serde_json::to_value(entry.spec()?)?;
+    let mut spec = serde_json::to_value(spec)?;
     merge(&mut spec["linux"]["resources"], change);
     entry.save_config(&serde_json::from_value(spec).context(|| "change the configuration".into())?)?;
     Ok(0)

@@ -13,7 +13,7 @@ use skiff_sys::{
 };
 
 use super::{
-    FromChild, Plan, ToChild,
+    Agent, FromChild, Plan, ToChild,
     fork::{fork_after, make_child},
     hooks, init,
     net_devices::Given,
@@ -271,7 +271,10 @@ fn ready(
                 return Ok((console, notes));
             }
             FromChild::Failed(failure) => return Err(failure.into()),
-            FromChild::Listener => return Err(io::Error::other("the filter is loaded too early")),
+            FromChild::Listener => match (Agent::of(&plan.spec, || creating(plan, child)), fds.first()) {
+                (Some(agent), Some(listener)) => agent.tell(child.pid, listener)?,
+                _ => return Err(io::Error::other("there is no seccomp agent")),
+            },
         }
     }
 }

@@ -310,9 +310,10 @@ fn become_process(
         keyring::join(name, &mut notes)?;
     }
     let console = match &request.stdio {
-        Stdio::Terminal { size } => {
+        Stdio::Terminal { size, relayed } => {
             let root = rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-            let (ours, theirs) = process::terminal(root.as_fd(), *size, request.process.user().uid())?;
+            let (ours, theirs) =
+                process::terminal(root.as_fd(), *size, *relayed, request.process.user().uid())?;
             wire::send(socket, &FromChild::Console, &[ours.as_fd()])?;
             Some(theirs)
         }

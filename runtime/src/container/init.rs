@@ -299,8 +299,8 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
         hooks::run("createContainer", &hooks, &state)?;
     }
     let console = match &plan.stdio {
-        Stdio::Terminal { size } => {
-            let (ours, theirs) = process::terminal(root.as_fd(), *size, process.user().uid())?;
+        Stdio::Terminal { size, relayed } => {
+            let (ours, theirs) = process::terminal(root.as_fd(), *size, *relayed, process.user().uid())?;
             wire::send(socket, &FromChild::Console, &[ours.as_fd()])?;
             let path = format!("/proc/self/fd/{}", theirs.as_raw_fd());
             root.console(Path::new(&path))
@@ -333,7 +333,7 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
         creator: socket.as_fd(),
         gate: plan.gate.as_ref().map(AsFd::as_fd),
     };
-    let program = process::prepare(process, &setting, &mut notes)?;
+    let mut program = process::prepare(process, &setting, &mut notes)?;
     if plan.shares_mounts() && !plan.die_with_parent {
         rustix::process::set_parent_process_death_signal(None)?;
     }
@@ -341,6 +341,7 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
         // Who waits for long may be told to end.
         skiff_sys::process::end_by_signals();
     }
+    program.attach_agent(socket.as_fd())?;
     wire::send(socket, &FromChild::Ready(notes), &[])?;
     Ok(program)
 }

@@ -9,6 +9,7 @@
 //!   prestart, createRuntime hooks ◄── NeedHooks ────────
 //!   ───────────────────────── HooksDone ───────────────►  createContainer hooks, pivot_root, terminal,
 //!                              ◄── Console (descriptor)   user, capabilities, rlimits
+//!   seccomp agent ◄──────────── Listener (descriptor)     the rules that notify, if any
 //!                              ◄── Ready or Failed ─────
 //!   state is written ───────────── Kept ───────────────►  waits at its gate (`skiff oci`)
 //!   start ─────────────────────── Start ───────────────►  seccomp, startContainer hooks, execve
@@ -110,6 +111,8 @@ pub(crate) enum Stdio {
     Terminal {
         /// Columns and rows; `None`: as the kernel makes it.
         size: Option<(u16, u16)>,
+        /// Newlines stay LF, because the creator copies the output to its own stdout, which translates them if it is a terminal.
+        relayed: bool,
     },
     /// Descriptors; a missing one is `/dev/null`.
     Files {

@@ -12,6 +12,7 @@ use std::{
 use oci_spec::runtime::Process;
 use rustix::{
     fs::{FileType, Mode, OFlags, Uid},
+    termios::{self, OptionalActions, OutputModes},
     thread::CapabilitySet,
 };
 
@@ -275,14 +276,23 @@ fn home(uid: u32) -> String {
 /// A field of a user's line in /etc/passwd: 0 is the name, 5 the home directory. (The C library would load modules of this host's, for which
 /// a static program has no room.)
 pub(crate) fn passwd(uid: u32, field: usize) -> Option<String> {
-    let passwd = fs::read_to_string("/etc/passwd").ok()?;
-    passwd.lines().find_map(|line| {
+    let passwd = fs::read("/etc/passwd").ok()?;
+    String::from_utf8_lossy(&passwd).lines().find_map(|line| {
         let fields: Vec<_> = line.split(':').collect();
         (fields.len() >= 6 && fields[2].parse() == Ok(uid)).then(|| fields[field].to_owned())
     })
 }
 
 impl Program {
+    /// Loads only the rules that notify a seccomp agent, and sends the listener to `creator`. [`Program::confine`] loads the rest.
+    pub fn attach_agent(&mut self, creator: BorrowedFd<'_>) -> io::Result<()> {
+        let Some((notifying, rest)) = self.seccomp.as_ref().and_then(Filter::split_notifying) else {
+            return Ok(());
+        };
+        self.seccomp = Some(rest);
+        load(&notifying, creator)
+    }
+
     /// Loads the system call filter; `starter`, who let the program run, is given the listener.
     pub fn confine(&self, starter: BorrowedFd<'_>) -> io::Result<()> {
         match &self.seccomp {
@@ -320,6 +330,7 @@ const DEVPTS_SUPER_MAGIC: i64 = 0x1cd1;
 pub(super) fn terminal(
     root: BorrowedFd<'_>,
     size: Option<(u16, u16)>,
+    relayed: bool,
     uid: u32,
 ) -> io::Result<(OwnedFd, OwnedFd)> {
     let ours = skiff_sys::path::open_in_root(
@@ -334,13 +345,18 @@ pub(super) fn terminal(
     }
     let theirs = skiff_sys::pty::open_peer(ours.as_fd()).context(|| "open the terminal".into())?;
     if let Some((columns, rows)) = size {
-        let size = rustix::termios::Winsize {
+        let size = termios::Winsize {
             ws_col: columns,
             ws_row: rows,
             ws_xpixel: 0,
             ws_ypixel: 0,
         };
-        rustix::termios::tcsetwinsize(&ours, size)?;
+        termios::tcsetwinsize(&ours, size)?;
+    }
+    if relayed {
+        let mut modes = termios::tcgetattr(&theirs)?;
+        modes.output_modes.remove(OutputModes::ONLCR);
+        termios::tcsetattr(&theirs, OptionalActions::Now, &modes)?;
     }
     // A process of another user opens it again by name (/dev/stdout and so on).
     let _ = rustix::fs::fchown(&theirs, Some(Uid::from_raw(uid)), None);

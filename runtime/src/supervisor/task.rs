@@ -251,7 +251,7 @@ pub(super) fn streams(
             .map(|s| (s.width() as u16, s.height() as u16))
             .filter(|s| *s != (0, 0));
         return Ok((
-            Stdio::Terminal { size },
+            Stdio::Terminal { size, relayed: false },
             Ours {
                 stdin: None,
                 stdout: None,

@@ -12,7 +12,6 @@ pub mod mount;
 pub mod names;
 pub mod net;
 pub mod path;
-pub mod pattern;
 pub mod process;
 pub mod pty;
 pub mod random;

@@ -31,6 +31,25 @@ pub struct MountAttr<'fd> {
 /// # Errors
 /// `EPERM` when a user namespace may not change a locked attribute; `EINVAL` when `mount` is not the root of a mount.
 pub fn mount_setattr(mount: BorrowedFd<'_>, change: &MountAttr<'_>) -> io::Result<()> {
+    with_old_kernels(change, |change| setattr(mount, change))
+}
+
+/// Linux before 5.14 rejects `MOUNT_ATTR_NOSYMFOLLOW` even where it is only to be cleared, as for every read-only bind mount.
+/// There a mount keeps that restriction if its source has it.
+fn with_old_kernels(
+    change: &MountAttr<'_>,
+    apply: impl Fn(&MountAttr<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    match apply(change) {
+        Err(e) if e.raw_os_error() == Some(libc::EINVAL) && change.clear & MOUNT_ATTR_NOSYMFOLLOW != 0 => {
+            let clear = change.clear & !MOUNT_ATTR_NOSYMFOLLOW;
+            apply(&MountAttr { clear, ..*change })
+        }
+        done => done,
+    }
+}
+
+fn setattr(mount: BorrowedFd<'_>, change: &MountAttr<'_>) -> io::Result<()> {
     let attr = libc::mount_attr {
         attr_set: change.set,
         attr_clr: change.clear,
@@ -54,5 +73,33 @@ pub fn mount_setattr(mount: BorrowedFd<'_>, change: &MountAttr<'_>) -> io::Resul
         Ok(())
     } else {
         Err(io::Error::last_os_error())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn a_kernel_without_nosymfollow_fails_only_mounts_that_ask_for_it() {
+        let applied = Cell::new(None);
+        let linux_5_13 = |change: &MountAttr<'_>| {
+            if (change.set | change.clear) & MOUNT_ATTR_NOSYMFOLLOW != 0 {
+                return Err(io::Error::from_raw_os_error(libc::EINVAL));
+            }
+            applied.set(Some((change.set, change.clear)));
+            Ok(())
+        };
+        let mut change = MountAttr {
+            set: MOUNT_ATTR_RDONLY,
+            clear: MOUNT_ATTR_NODEV | MOUNT_ATTR_NOSYMFOLLOW,
+            ..MountAttr::default()
+        };
+        with_old_kernels(&change, linux_5_13).unwrap();
+        assert_eq!(applied.get(), Some((MOUNT_ATTR_RDONLY, MOUNT_ATTR_NODEV)));
+        change.set |= MOUNT_ATTR_NOSYMFOLLOW;
+        assert!(with_old_kernels(&change, linux_5_13).is_err());
     }
 }

@@ -517,18 +517,30 @@ fn agent(listener: &UnixListener) -> anyhow::Result<(Value, OwnedFd)> {
 fn notify(world: &World) -> Outcome {
     let socket = world.dir.path().join("agent.sock");
     let listener = UnixListener::bind(&socket)?;
-    for no_new_privileges in [true, false] {
-        let path = bundle(world, &["sh", "-c", "mkdir /tmp/x; echo $?"], |v| {
-            v["process"]["noNewPrivileges"] = no_new_privileges.into();
-            v["annotations"] = json!({"k": "v"});
-            v["linux"]["seccomp"] = json!({
-                "defaultAction": "SCMP_ACT_ALLOW", "listenerPath": socket, "listenerMetadata": "about it",
-                "architectures": ["SCMP_ARCH_X86_64", "SCMP_ARCH_AARCH64"],
-                "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_NOTIFY"}],
-            });
-        })?;
+    for (command, no_new_privileges) in [("run", true), ("run", false), ("create", true), ("create", false)] {
+        let path = bundle(
+            world,
+            &[
+                "sh",
+                "-c",
+                "mkdir /tmp/x; echo $?; ln -s x /dev/shm/y 2>&- || echo denied",
+            ],
+            |v| {
+                v["process"]["noNewPrivileges"] = no_new_privileges.into();
+                v["annotations"] = json!({"k": "v"});
+                v["linux"]["seccomp"] = json!({
+                    "defaultAction": "SCMP_ACT_ALLOW", "listenerPath": socket, "listenerMetadata": "about it",
+                    "architectures": ["SCMP_ARCH_X86_64", "SCMP_ARCH_AARCH64"],
+                    "syscalls": [
+                        {"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_NOTIFY"},
+                        // The runtime needs the first while it waits for the start.
+                        {"names": ["accept4", "symlink", "symlinkat"], "action": "SCMP_ACT_ERRNO"},
+                    ],
+                });
+            },
+        )?;
         let mut child = world
-            .oci(&["run", "--bundle", &path, "a"])
+            .oci(&[command, "--bundle", &path, "a"])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -538,10 +550,15 @@ fn notify(world: &World) -> Outcome {
             told["fds"] == json!(["seccompFd"])
                 && told["metadata"] == "about it"
                 && told["state"]["id"] == "a"
+                && told["state"]["status"] == "creating"
                 && told["state"]["annotations"]["k"] == "v"
                 && told["pid"].as_u64().is_some_and(|pid| alive(pid as u32)),
             "{told}"
         );
+        if command == "create" {
+            ensure!(child.wait()?.success());
+            detached(&mut world.oci(&["start", "a"]))?;
+        }
         let request = libseccomp::ScmpNotifReq::receive(fd.as_raw_fd())?;
         ensure!(u64::from(request.pid) != 0, "{request:?}");
         // EDQUOT, which mkdir would hardly meet here by itself.
@@ -557,9 +574,10 @@ fn notify(world: &World) -> Outcome {
             .read_to_string(&mut error)?;
         ensure!(child.wait()?.success(), "{error}");
         ensure!(
-            text == "1\n" && error.to_lowercase().contains("quota"),
+            text == "1\ndenied\n" && error.to_lowercase().contains("quota"),
             "{text}{error}"
         );
+        detached(&mut world.oci(&["delete", "--force", "a"]))?;
     }
     // Nobody there to ask: the container does not run.
     let text = refused(world, |v| {
@@ -569,6 +587,16 @@ fn notify(world: &World) -> Outcome {
         });
     })?;
     ensure!(text.contains("seccomp agent"), "{text}");
+    let mut create = world.oci(&["create", "a"]);
+    create.current_dir(world.dir.path().join("bundle"));
+    ensure!(
+        !create
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status()?
+            .success()
+    );
+    ensure!(ok(&mut world.oci(&["list", "-q"]))?.is_empty());
     Ok(None)
 }
 

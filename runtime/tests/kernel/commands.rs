@@ -274,6 +274,8 @@ fn update(world: &World) -> Outcome {
     fs::write(&file, r#"{"memory":{"limit":67108864}}"#)?;
     detached(world.oci(&["update", "-r"]).arg(&file).arg("a"))?;
     ensure!(memory()? == (64 << 20).to_string());
+    detached(&mut world.oci(&["update", "--pids-limit", "0", "a"]))?;
+    ensure!(pids()? == "1");
     detached(&mut world.oci(&["update", "--pids-limit", "-1", "a"]))?;
     ensure!(pids()? == "max");
     refused(

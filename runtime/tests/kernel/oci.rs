@@ -28,6 +28,8 @@ pub const TESTS: &[Test] = &[
         "oci_terminal_in_the_foreground_needs_one_of_ours",
         without_terminal,
     ),
+    ("oci_terminal_adds_carriage_returns_only_on_a_terminal", newlines),
+    ("oci_warnings_are_shown_without_debug", warnings),
     ("oci_namespaces_are_joined_by_path", join),
     ("oci_container_without_pivot_root_runs", no_pivot),
     ("oci_limits_are_in_the_cgroup", limits),
@@ -469,7 +471,7 @@ fn terminal(world: &World) -> Outcome {
     let done = run.stdin(fs::File::open(&typed)?).output()?;
     let shown = String::from_utf8_lossy(&done.stdout);
     ensure!(
-        done.status.success() && shown.ends_with("done\r\n"),
+        done.status.success() && shown.ends_with("done\n"),
         "{} {}",
         done.status,
         shown.len()
@@ -500,6 +502,61 @@ fn no_pivot(world: &World) -> Outcome {
             "{no_pivot:?}: {text}"
         );
     }
+    Ok(None)
+}
+
+fn newlines(world: &World) -> Outcome {
+    let ours = nix::pty::openpty(None, None)?;
+    let path = bundle(world, &["sleep", "1000"], |_| ())?;
+    detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "a"]))?;
+    bundle(world, &["echo", "hi"], |v| v["process"]["terminal"] = true.into())?;
+    for args in [
+        &["run", "--bundle", &path, "b"][..],
+        &["exec", "--tty", "a", "echo", "hi"],
+    ] {
+        let piped = world.oci(args).stdin(ours.slave.try_clone()?).output()?;
+        ensure!(piped.stdout == b"hi\n", "{args:?}: {piped:?}");
+        let mut command = world.oci(args);
+        command
+            .stdin(ours.slave.try_clone()?)
+            .stdout(ours.slave.try_clone()?);
+        ensure!(command.status()?.success());
+        rustix::io::write(&ours.slave, b".")?;
+        let mut shown = [0; 5];
+        fs::File::from(ours.master.try_clone()?).read_exact(&mut shown)?;
+        ensure!(&shown == b"hi\r\n.", "{args:?}: {shown:?}");
+    }
+    detached(&mut world.oci(&["delete", "-f", "a"]))?;
+    Ok(None)
+}
+
+fn warnings(world: &World) -> Outcome {
+    let stderr = |path: &str| -> anyhow::Result<(bool, String)> {
+        let done = output(&mut world.oci(&["--cgroup-manager", "disabled", "run", "--bundle", path, "a"]))?;
+        Ok((done.status.success(), String::from_utf8(done.stderr)?))
+    };
+    let (ran, text) = stderr(&bundle(world, &["true"], |_| ())?)?;
+    ensure!(ran && text.is_empty(), "{text}");
+    let (ran, text) = stderr(&bundle(world, &["true"], |v| {
+        v["process"]["capabilities"] =
+            json!({"bounding": ["CAP_KIL"], "permitted": ["CAP_KILL"], "inheritable": ["CAP_KILL"]});
+    })?)?;
+    let (warning, error) = text.split_once('\n').context("two lines")?;
+    ensure!(
+        !ran && warning.contains("CAP_KIL\\") && error.contains("unable to apply caps"),
+        "{text}"
+    );
+    let (ran, text) = stderr(&bundle(world, &["true"], |v| {
+        // Without a PID namespace a user may not mount /proc.
+        for (list, unwanted) in [("/linux/namespaces", "pid"), ("/mounts", "proc")] {
+            let list = v.pointer_mut(list).and_then(Value::as_array_mut).expect("a list");
+            list.retain(|item| item["type"] != unwanted);
+        }
+    })?)?;
+    ensure!(
+        ran && text.contains("no cgroup and no private pid namespace"),
+        "{text}"
+    );
     Ok(None)
 }
 
