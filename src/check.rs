@@ -170,20 +170,8 @@ fn id_ranges() -> Finding {
         "apt-get install uidmap && usermod --add-subuids 100000-165535 --add-subgids 100000-165535 {user}"
     );
     let without = "pods run with a single user id: images that switch users will fail";
-    let has_range = |path: &str| {
-        let text = std::fs::read_to_string(path).unwrap_or_default();
-        text.lines().any(|line| {
-            let mut fields = line.split(':');
-            let owner = fields.next().unwrap_or_default();
-            owner == user || owner == getuid().to_string()
-        })
-    };
-    if !has_range("/etc/subuid") || !has_range("/etc/subgid") {
-        return Finding::less(
-            what,
-            format!("no range for {user} in /etc/subuid and /etc/subgid: {without}"),
-            remedy,
-        );
+    if let Err(reason) = skiff_node_agent::check_subordinate_ids() {
+        return Finding::less(what, format!("{reason}: {without}"), remedy);
     }
     let helpers = ["/usr/bin/newuidmap", "/usr/bin/newgidmap"];
     if helpers.iter().any(|h| !is_executable(h)) {

@@ -29,6 +29,9 @@ use crate::{cli::API_PORT, cluster::Fixed, paths::Paths, server};
 /// How long a server may take to answer: one that hangs is as good as none.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// Length of a SHA-256 hash in hexadecimal.
+const PIN_DIGITS: usize = 64;
+
 /// Prints the token for nodes, or that for servers.
 pub fn print_token(paths: &Paths, server: bool) -> Result<()> {
     ensure!(
@@ -122,9 +125,19 @@ pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<I
 
 /// The hash of the CA's certificate in a token that begins with this letter.
 pub fn pin(token: &str, letter: char) -> Result<&str> {
-    let rest = token.strip_prefix(letter).and_then(|rest| rest.split_once("::"));
-    rest.map(|(pin, _)| pin)
-        .ok_or_else(|| anyhow!("this is not the right token"))
+    let (head, secret) = token.split_once("::").unwrap_or((token, ""));
+    let Some(pin) = head.strip_prefix(letter) else {
+        match head.chars().next() {
+            Some('K') if !secret.is_empty() => bail!("this is the token of nodes"),
+            Some('S') if !secret.is_empty() && !head.contains('=') => bail!("this is the token of servers"),
+            _ => bail!("this is not a join token, which starts with {letter}"),
+        }
+    };
+    ensure!(
+        !secret.is_empty() && pin.len() == PIN_DIGITS && pin.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        "the token is incomplete or damaged; copy it again"
+    );
+    Ok(pin)
 }
 
 /// Host and port of a server's URL; the port is the usual one if it names none.
@@ -137,7 +150,8 @@ pub fn authority(url: &str) -> Result<String> {
         };
         Some(format!("{}:{port}", authority.host()))
     };
-    url.strip_prefix("https://")
+    url.trim()
+        .strip_prefix("https://")
         .and_then(parse)
         .ok_or_else(|| anyhow!("{url:?} is not the URL of a server: https://host:port"))
 }
@@ -187,7 +201,13 @@ async fn ask(
     let tls = tokio_rustls::TlsConnector::from(Arc::new(config))
         .connect(name, tcp)
         .await
-        .context("TLS")?;
+        .map_err(
+            |error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                // Our verifier's own message, which rustls would call an "unexpected error".
+                Some(Error::General(reason)) => anyhow!("{reason}"),
+                _ => anyhow!(error).context("TLS"),
+            },
+        )?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
     tokio::spawn(connection);
     let request = Request::post(path)
@@ -252,6 +272,25 @@ mod tests {
             "https://a@first",
         ] {
             assert!(authority(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_token_is_described_and_never_quoted() {
+        let hash = "ab".repeat(32);
+        assert_eq!(pin(&format!("K{hash}::secret"), 'K').unwrap(), hash);
+        for (token, letter, words) in [
+            (format!("S{hash}::secret"), 'K', "token of servers"),
+            (format!("K{hash}::secret"), 'S', "token of nodes"),
+            (format!("K{hash}"), 'K', "incomplete"),
+            (format!("K{}::secret", &hash[1..]), 'K', "incomplete"),
+            (format!("SKIFF_TOKEN=K{hash}::secret"), 'K', "starts with K"),
+        ] {
+            let message = pin(&token, letter).unwrap_err().to_string();
+            assert!(
+                message.contains(words) && !message.contains("secret"),
+                "{message}"
+            );
         }
     }
 

@@ -39,7 +39,12 @@ impl JoinTokenArgs {
     pub fn read(&self) -> Result<String> {
         match (&self.token_file, &self.token) {
             (Some(path), _) => read_file(path).with_context(|| format!("read the join token from {path:?}")),
-            (None, Some(token)) => Ok(token.clone()),
+            (None, Some(pasted)) => match clean(pasted) {
+                token if token.is_empty() => {
+                    bail!("--token or SKIFF_TOKEN is empty; set it to the output of `skiff token`")
+                }
+                token => Ok(token),
+            },
             (None, None) => bail!("--join needs --token-file or --token"),
         }
     }
@@ -59,20 +64,31 @@ fn read_file(path: &Path) -> Result<String> {
 
 /// Extracts the token from a file's content. Errors never quote the content, which may end up in a log.
 fn parse(bytes: &[u8]) -> Result<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    // PowerShell's `>` writes UTF-16.
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
-    };
-    match text.split_whitespace().collect::<Vec<_>>()[..] {
-        [] => bail!("the file is empty; write the output of `skiff token` to it"),
-        [token] if token.chars().all(|c| c.is_ascii_alphanumeric() || c == ':') => Ok(token.to_owned()),
-        _ => bail!("the file must hold only the token, as `skiff token` prints it"),
+    // A token is ASCII, so UTF-16, which PowerShell's `>` writes, only adds a byte order mark and the NUL bytes that `clean` drops.
+    let ([0xff, 0xfe, bytes @ ..] | [0xfe, 0xff, bytes @ ..] | bytes) = bytes;
+    let token = clean(&String::from_utf8_lossy(bytes));
+    ensure!(
+        !token.is_empty(),
+        "the file is empty; write the output of `skiff token` to it"
+    );
+    ensure!(
+        token.chars().all(|c| c.is_ascii_alphanumeric() || c == ':'),
+        "the file must hold only the token, as `skiff token` prints it"
+    );
+    Ok(token)
+}
+
+/// Removes what copying adds to a token: invisible characters, space or quotes around it, and line breaks inside it.
+fn clean(pasted: &str) -> String {
+    let visible = pasted.replace(['\0', '\u{1a}', '\u{ad}', '\u{200b}', '\u{2060}', '\u{feff}'], "");
+    let token = visible
+        .trim_matches(|c: char| c.is_whitespace() || "\"'`\u{2018}\u{2019}\u{201c}\u{201d}".contains(c));
+    let unwrapped: String = token.lines().map(str::trim).collect();
+    // Only if the lines make up one token: a second token or a comment must not become part of the secret.
+    let is_hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match unwrapped.get(1..).and_then(|rest| rest.split_once("::")) {
+        Some((pin, secret)) if is_hex(pin) && is_hex(secret) => unwrapped,
+        _ => token.to_owned(),
     }
 }
 
@@ -85,6 +101,7 @@ mod tests {
         let utf16 = |unit: fn(u16) -> [u8; 2]| "\u{feff}Ka1::b2\r\n".encode_utf16().flat_map(unit).collect();
         let mut files: Vec<Vec<u8>> = vec![utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)];
         files.extend(["Ka1::b2", "Ka1::b2\n", "\n Ka1::b2 \r\n\r\n", "\u{feff}Ka1::b2\n"].map(Vec::from));
+        files.push(b"K\0a\x001\0:\0:\0b\x002\0\n\0".into());
         for file in files {
             assert_eq!(parse(&file).unwrap(), "Ka1::b2", "{file:?}");
         }
@@ -101,6 +118,27 @@ mod tests {
         }
         let endless = read_file(Path::new("/dev/zero")).unwrap_err().to_string();
         assert!(endless.contains("larger than 4096"), "{endless}");
+    }
+
+    #[test]
+    fn a_pasted_token_is_cleaned_in_flag_and_file() {
+        let read = |text: &str| {
+            let (token, token_file) = (Some(text.to_owned()), None);
+            JoinTokenArgs { token, token_file }.read()
+        };
+        for text in [
+            " Ka1::b2\r",
+            "\"Ka1::b2\"\r\n",
+            "'Ka1::b2'",
+            "\u{201c}Ka1::b2\u{201d}",
+            "\u{feff}Ka1::\u{200b}b2\u{a0}",
+            "Ka\r\n  1::b\n2\n",
+        ] {
+            assert_eq!(read(text).unwrap(), "Ka1::b2", "{text:?}");
+            assert_eq!(parse(text.as_bytes()).unwrap(), "Ka1::b2", "{text:?}");
+        }
+        assert_eq!(read("Ka1::my own-secret").unwrap(), "Ka1::my own-secret");
+        assert!(read(" \r").unwrap_err().to_string().contains("is empty"));
     }
 
     #[test]

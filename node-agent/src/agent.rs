@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    fs, io,
+    io,
     net::{IpAddr, SocketAddr, ToSocketAddrs as _},
     sync::{Arc, OnceLock},
     time::Duration,
@@ -173,8 +173,8 @@ impl Agent {
         let cluster = etc::Cluster {
             domain: &self.config.cluster_domain,
             dns: self.config.cluster_dns,
-            host_resolv_conf: &fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
-            host_hosts: &fs::read_to_string("/etc/hosts").unwrap_or_default(),
+            host_resolv_conf: &etc::read_host_file("/etc/resolv.conf"),
+            host_hosts: &etc::read_host_file("/etc/hosts"),
             node_name: &self.config.node_name,
         };
         etc::write(&places.data, pod, ip, &cluster)

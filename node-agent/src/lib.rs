@@ -44,7 +44,7 @@ pub mod volumes {
     pub use crate::volume::local::{Info, Store, StoreError, Usage, Volume};
 }
 
-pub use enter::ids::login;
+pub use enter::ids::{check_subordinate_ids, login};
 pub use eviction::{EvictionConfig, ThresholdError, Thresholds};
 pub use pod::admit::is_namespaced;
 pub use skiff_netns_proxy::Handover;

@@ -123,21 +123,9 @@ pub(crate) fn new_user_namespace() -> Result<(), Error> {
 }
 
 fn map_helper(uid: Uid, gid: Gid) -> Result<std::process::Child, String> {
-    let name = ids::login(uid).unwrap_or_default();
-    let read = |path: &str| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
-    let uids = ids::ranges(&read("/etc/subuid")?, &name, uid.as_raw());
-    let gids = ids::ranges(&read("/etc/subgid")?, &name, uid.as_raw());
-    if uids.is_empty() || gids.is_empty() {
-        return Err(format!(
-            "user {name} ({uid}) has no line in /etc/subuid or /etc/subgid"
-        ));
-    }
+    let [uids, gids] = ids::maps(uid, gid)?;
     let pid = getpid();
-    let script = format!(
-        "read go && newuidmap {pid} {} && newgidmap {pid} {}",
-        ids::arguments(uid.as_raw(), &uids),
-        ids::arguments(gid.as_raw(), &gids),
-    );
+    let script = format!("read go && newuidmap {pid} {uids} && newgidmap {pid} {gids}");
     Command::new("/bin/sh")
         .args(["-c", &script])
         .stdin(Stdio::piped())

@@ -23,6 +23,11 @@ pub(crate) struct Cluster<'a> {
     pub node_name: &'a str,
 }
 
+/// Reads a configuration file of the host, in which glibc allows any encoding. A missing file is empty.
+pub(crate) fn read_host_file(path: impl AsRef<Path>) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}
+
 /// Host name of a pod: its own, with its domain if it wants that, or the node's.
 pub(crate) fn hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> String {
     if host_network(pod) {
@@ -125,10 +130,16 @@ impl Resolver {
     fn parse(text: &str) -> Self {
         let mut resolver = Self::default();
         for line in text.lines() {
-            let mut words = line.split_whitespace();
+            let mut words = line
+                .split_whitespace()
+                .take_while(|word| !word.starts_with(['#', ';']))
+                .peekable();
             match words.next() {
+                // As in glibc, a keyword without a value leaves the earlier one in force.
+                _ if words.peek().is_none() => {}
                 Some("nameserver") => resolver.servers.extend(words.next().map(Into::into)),
-                Some("search" | "domain") => resolver.search = words.map(Into::into).collect(),
+                Some("search") => resolver.search = words.map(Into::into).collect(),
+                Some("domain") => resolver.search = words.take(1).map(Into::into).collect(),
                 Some("options") => resolver.options.extend(words.map(Into::into)),
                 _ => {}
             }
@@ -259,6 +270,26 @@ mod tests {
             "search lan\nnameserver 10.96.0.10\nnameserver 192.0.2.53\n"
         );
         assert_eq!(of(true), host.host_resolv_conf);
+    }
+
+    #[test]
+    fn the_hosts_file_may_have_any_encoding_comments_and_empty_values() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let texts: [&[u8]; 4] = [
+            b"# B\xfcro\nnameserver 192.0.2.53\nsearch a.test\n",
+            b"\xef\xbb\xbf# x\r\nnameserver\t192.0.2.53\r\nsearch a.test\r\n",
+            b"search old.test\nsearch a.test a.test # B\xfcro\nsearch\ndomain \nnameserver\noptions\nnameserver 192.0.2.53 ; x",
+            b"search old.test\ndomain a.test b.test\nnameserver 192.0.2.53\nnameserver 192.0.2.53\n",
+        ];
+        for text in texts {
+            fs::write(&file, text).unwrap();
+            let host = Cluster {
+                host_resolv_conf: &read_host_file(&file),
+                ..cluster()
+            };
+            let written = resolv_conf(&pod(json!({"containers": [], "dnsPolicy": "Default"})), &host);
+            assert_eq!(written, "search a.test\nnameserver 192.0.2.53\n", "{text:?}");
+        }
     }
 
     #[test]
