@@ -10,7 +10,7 @@ use std::{
     env,
     io::{self, Read, Write},
     os::unix::net::UnixStream,
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -68,7 +68,8 @@ impl Manager {
     pub fn connect(system: bool) -> io::Result<Self> {
         let mut failed = invalid("XDG_RUNTIME_DIR does not say where the user's systemd is");
         for (path, is_bus) in sockets(system) {
-            match Self::open(&path, is_bus).context(|| format!("connect to {path:?}")) {
+            let manager = UnixStream::connect(&path).and_then(|stream| Self::handshake(stream, is_bus));
+            match manager.context(|| format!("connect to {path:?}")) {
                 Err(e) => failed = e,
                 done => return done,
             }
@@ -76,8 +77,8 @@ impl Manager {
         Err(failed)
     }
 
-    fn open(path: &Path, is_bus: bool) -> io::Result<Self> {
-        let mut stream = UnixStream::connect(path)?;
+    /// Authenticates on a connected socket.
+    pub fn handshake(mut stream: UnixStream, is_bus: bool) -> io::Result<Self> {
         stream.set_read_timeout(Some(PATIENCE))?;
         // Who we are the socket says: within a user namespace we know only another number. All at once: systemd would not look
         // at a call that it reads together with the last of these lines.
@@ -524,7 +525,7 @@ mod tests {
             message(ERROR, 3, "", &refused),
         ];
         let served = manager(listener, answers);
-        let mut manager = Manager::open(&path, false).unwrap();
+        let mut manager = Manager::handshake(UnixStream::connect(&path).unwrap(), false).unwrap();
         let properties = vec![("PIDs", Value::Pids(vec![5])), ("MemoryMax", Value::Number(9))];
         manager.start("a.scope", &properties).unwrap();
         manager.ended.clear();
