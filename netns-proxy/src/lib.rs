@@ -22,6 +22,7 @@ mod pump;
 pub mod relay;
 pub mod remote;
 pub mod share;
+mod source;
 pub mod udp;
 mod worker;
 
@@ -223,6 +224,31 @@ impl Proxy {
             }
         }
         outcome
+    }
+
+    /// Checks that one of the services `names` listens on an address of the host, or could.
+    ///
+    /// # Errors
+    /// As bind(2): `AddrInUse`, `PermissionDenied`.
+    pub async fn can_listen(
+        &self,
+        names: &[String],
+        protocol: Protocol,
+        address: SocketAddr,
+    ) -> io::Result<()> {
+        let Environment {
+            listened,
+            listeners,
+            host,
+            ..
+        } = &*self.environment;
+        let holder = listened.port_at(protocol, address, false);
+        if holder.is_some_and(|port| names.contains(&port.service))
+            || protocol == Protocol::Tcp && listeners.is_unclaimed(host, address)
+        {
+            return Ok(());
+        }
+        host.try_bind(protocol, address).await
     }
 
     /// Removes a service and its listeners. Established TCP connections stay.

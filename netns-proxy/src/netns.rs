@@ -25,6 +25,8 @@ use nix::sched::{CloneFlags, setns};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::net::{TcpSocket, TcpStream};
 
+use crate::source::{keep_client, kept};
+
 /// Jobs make sockets, talk netlink and write sysctls; nothing of it needs a deep stack.
 const STACK_BYTES: usize = 128 * 1024;
 
@@ -311,6 +313,31 @@ impl Namespace {
     /// # Errors
     /// As connect(2).
     pub async fn tcp_connect(&self, to: SocketAddr, from: Option<SocketAddr>) -> io::Result<TcpStream> {
+        self.connect_with(to, move |socket| {
+            from.map_or(Ok(()), |from| socket.bind(&from.into()))
+        })
+        .await
+    }
+
+    /// Connects to a server in this pod's namespace, which sees the address of `client` where that is possible.
+    ///
+    /// # Errors
+    /// As connect(2).
+    pub async fn tcp_connect_as(&self, to: SocketAddr, client: SocketAddr) -> io::Result<TcpStream> {
+        let prepare = move |socket: &Socket| {
+            if let Some(from) = kept(client, to) {
+                keep_client(socket, from);
+            }
+            Ok(())
+        };
+        self.connect_with(to, prepare).await
+    }
+
+    async fn connect_with(
+        &self,
+        to: SocketAddr,
+        prepare: impl FnOnce(&Socket) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<TcpStream> {
         let socket: std::net::TcpStream = self
             .run(move || {
                 let socket = Socket::new(
@@ -318,15 +345,27 @@ impl Namespace {
                     Type::STREAM.nonblocking(),
                     Some(Protocol::TCP),
                 )?;
-                if let Some(from) = from {
-                    socket.bind(&SockAddr::from(from))?;
-                }
+                prepare(&socket)?;
                 settle(&socket)?;
                 io::Result::Ok(socket.into())
             })
             .await??;
         // On loopback and veth the whole handshake happens inside connect(2): let the caller's thread do that.
         TcpSocket::from_std_stream(socket).connect(to).await
+    }
+
+    /// Tests whether a listener could have `address`, without accepting anything.
+    pub(crate) async fn try_bind(&self, protocol: crate::Protocol, address: SocketAddr) -> io::Result<()> {
+        if protocol == crate::Protocol::Udp {
+            return self.udp(address, true).await.map(drop);
+        }
+        self.run(move || {
+            let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+            socket.set_reuse_address(true)?;
+            set_free_bind(&socket, address)?;
+            socket.bind(&address.into())
+        })
+        .await?
     }
 
     /// A bound UDP socket, non-blocking.

@@ -14,10 +14,13 @@ use std::{
     sync::Arc,
 };
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{Protocol, netns};
+
+pub use upstream::name_servers;
 
 /// The records, replaced as a whole or by name; all names without the cluster domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,7 +81,8 @@ pub struct Config {
 pub struct Dns {
     zone: Arc<RwLock<zone::Zone>>,
     listen: SocketAddr,
-    _servers: [AbortOnDropHandle<()>; 2],
+    server: Arc<server::Server>,
+    tasks: Mutex<Vec<AbortOnDropHandle<()>>>,
 }
 
 impl Dns {
@@ -89,22 +93,39 @@ impl Dns {
     pub async fn start(config: Config) -> io::Result<Self> {
         let zone = zone::Zone::new(&config.domain)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let udp = tokio::net::UdpSocket::from_std(config.node.udp_socket(config.listen).await?)?;
-        // The same port for TCP, also where the kernel chose it.
-        let listen = udp.local_addr()?;
-        let tcp = tokio::net::TcpListener::from_std(config.node.tcp_listener(listen).await?)?;
+        let (listen, udp, tcp) = bind(&config.node, config.listen).await?;
         let zone = Arc::new(RwLock::new(zone));
         let upstream = upstream::Upstream::new(config.upstream, config.resolv_conf, listen);
-        let server = Arc::new(server::Server::new(Arc::clone(&zone), upstream));
-        let servers = [
-            AbortOnDropHandle::new(tokio::spawn(Arc::clone(&server).serve_udp(udp))),
-            AbortOnDropHandle::new(tokio::spawn(server.serve_tcp(tcp))),
-        ];
-        Ok(Self {
+        let dns = Self {
+            server: Arc::new(server::Server::new(Arc::clone(&zone), upstream)),
             zone,
             listen,
-            _servers: servers,
-        })
+            tasks: Mutex::default(),
+        };
+        dns.serve(udp, tcp);
+        Ok(dns)
+    }
+
+    /// Serves at a further address, in any namespace, and returns it.
+    ///
+    /// # Errors
+    /// As bind(2).
+    pub async fn listen_also(
+        &self,
+        namespace: &netns::Namespace,
+        address: SocketAddr,
+    ) -> io::Result<SocketAddr> {
+        let (address, udp, tcp) = bind(namespace, address).await?;
+        self.serve(udp, tcp);
+        Ok(address)
+    }
+
+    fn serve(&self, udp: UdpSocket, tcp: TcpListener) {
+        let tasks = [
+            tokio::spawn(Arc::clone(&self.server).serve_udp(udp)),
+            tokio::spawn(Arc::clone(&self.server).serve_tcp(tcp)),
+        ];
+        self.tasks.lock().extend(tasks.map(AbortOnDropHandle::new));
     }
 
     /// Where it listens.
@@ -121,4 +142,15 @@ impl Dns {
     pub fn replace(&self, services: BTreeMap<String, ServiceRecord>) {
         self.zone.write().replace(services);
     }
+}
+
+async fn bind(
+    namespace: &netns::Namespace,
+    address: SocketAddr,
+) -> io::Result<(SocketAddr, UdpSocket, TcpListener)> {
+    let udp = UdpSocket::from_std(namespace.udp_socket(address).await?)?;
+    // The same port for TCP, also where the kernel chose it.
+    let address = udp.local_addr()?;
+    let tcp = TcpListener::from_std(namespace.tcp_listener(address).await?)?;
+    Ok((address, udp, tcp))
 }

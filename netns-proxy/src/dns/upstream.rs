@@ -3,9 +3,9 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6},
     num::NonZeroUsize,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -141,9 +141,12 @@ impl Upstream {
             .and_then(|meta| Ok((meta.len(), meta.modified()?)))
             .ok();
         let mut servers = self.servers.lock();
-        if servers.version != version || version.is_none() {
-            let text = std::fs::read_to_string(&self.resolv_conf).unwrap_or_default();
-            servers.addresses = name_servers(&text)
+        // An interface that is made anew, as a VPN's is, keeps its name and gets another index.
+        let has_zone =
+            |server: &SocketAddr| matches!(server, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local());
+        if servers.version != version || version.is_none() || servers.addresses.iter().any(has_zone) {
+            servers.addresses = name_servers(&self.resolv_conf)
+                .into_iter()
                 .filter(|&address| address != self.own)
                 .collect();
             servers.version = version;
@@ -270,17 +273,32 @@ fn keep_for(message: &Message) -> Option<Duration> {
         .map(|seconds| Duration::from_secs(seconds.into()).min(LONGEST_KEPT))
 }
 
-/// The `nameserver` lines. Source: resolv.conf(5).
-fn name_servers(text: &str) -> impl Iterator<Item = SocketAddr> {
-    text.lines().filter_map(|line| {
+/// Returns the name servers that the C library would ask, given this file. Zones are looked up in the calling thread's network
+/// namespace. Source: resolv.conf(5).
+pub fn name_servers(resolv_conf: &Path) -> Vec<SocketAddr> {
+    parse_servers(&String::from_utf8_lossy(
+        &std::fs::read(resolv_conf).unwrap_or_default(),
+    ))
+}
+
+fn parse_servers(text: &str) -> Vec<SocketAddr> {
+    let server = |line: &str| {
         let mut words = line.split_whitespace();
-        let address = words
-            .next()
-            .filter(|&word| word == "nameserver")
-            .and_then(|_| words.next())?;
-        // With a zone (fe80::1%eth0) it would need that interface's number; the others are asked.
-        Some(SocketAddr::new(address.parse().ok()?, 53))
-    })
+        words.next().filter(|&word| word == "nameserver")?;
+        let word = words.next()?;
+        let Some((address, zone)) = word.split_once('%') else {
+            return Some(SocketAddr::new(word.parse().ok()?, 53));
+        };
+        let index = nix::net::if_::if_nametoindex(zone)
+            .ok()
+            .or_else(|| zone.parse().ok());
+        Some(SocketAddrV6::new(address.parse().ok()?, 53, 0, index.unwrap_or(0)).into())
+    };
+    let mut servers: Vec<SocketAddr> = text.lines().filter_map(server).collect();
+    if servers.is_empty() {
+        servers.push((Ipv4Addr::LOCALHOST, 53).into());
+    }
+    servers
 }
 
 #[cfg(test)]
@@ -290,11 +308,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_servers_are_read_past_comments_options_and_zones() {
+    fn name_servers_are_read_with_their_zones_and_default_to_this_machine() {
+        let servers = |text| Vec::from_iter(parse_servers(text).iter().map(ToString::to_string));
         let text = "# nameserver 1.1.1.1\nsearch example.org\nnameserver 127.0.0.53\n nameserver\t::1 # x\n\
-                    nameserver fe80::1%eth0\noptions edns0\n";
-        let servers: Vec<_> = name_servers(text).map(|server| server.to_string()).collect();
-        assert_eq!(servers, ["127.0.0.53:53", "[::1]:53"]);
+                    nameserver fe80::1%lo\nnameserver fe80::2%7\noptions edns0\n";
+        assert_eq!(
+            servers(text),
+            ["127.0.0.53:53", "[::1]:53", "[fe80::1%1]:53", "[fe80::2%7]:53"]
+        );
+        assert_eq!(
+            servers("search example.org\nnameserver nonsense\n"),
+            ["127.0.0.1:53"]
+        );
     }
 
     #[test]

@@ -8,10 +8,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nix::sys::socket::{setsockopt, sockopt};
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, Type};
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::{
     Command, Entry, Pair, Side, Token, Worker,
@@ -21,8 +20,9 @@ use super::{
 use crate::{
     accept::is_exhaustion,
     metrics::add,
-    netns::{KEPT_CLIENT, Namespace, settle},
+    netns::{Namespace, settle},
     port::Shared,
+    source::{keep_client, kept},
 };
 
 /// How long one backend may take to accept before the next one is tried. Where there is none, how often is looked whether the client
@@ -66,29 +66,6 @@ fn make_socket(to: SocketAddr) -> io::Result<Socket> {
     )?;
     settle(&socket)?;
     Ok(socket)
-}
-
-/// The address a pod's connection from `client` shall seem to come from: the client's own, unless it means something else
-/// in the pod.
-fn kept(client: SocketAddr, backend: SocketAddr) -> Option<SocketAddr> {
-    let ip = client.ip().to_canonical();
-    let is_of_a_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    let means_the_client = !ip.is_loopback() && !ip.is_unspecified() && !is_of_a_link && backend.ip() != ip;
-    (means_the_client && ip.is_ipv4() == backend.is_ipv4()).then(|| (ip, 0).into())
-}
-
-/// Gives a socket in a pod's namespace the client's address, with a port of its own. Answers find their way back by the
-/// mark, which the server's socket takes over from the connection (see [`KEPT_CLIENT`]).
-fn keep_client(socket: &Socket, from: SocketAddr) -> io::Result<()> {
-    if from.is_ipv4() {
-        socket.set_ip_transparent_v4(true)?;
-    } else {
-        socket.set_ip_transparent_v6(true)?;
-    }
-    socket.set_mark(KEPT_CLIENT)?;
-    // The port is chosen when it is known where to: one client may have 28 000 connections to each backend.
-    setsockopt(socket, sockopt::IpBindAddressNoPort, &true)?;
-    socket.bind(&from.into())
 }
 
 impl Worker {
@@ -141,8 +118,8 @@ impl Worker {
             return Some(Err(error));
         }
         let socket = make_socket(to).map(|socket| {
-            if let Some(error) = from.and_then(|from| keep_client(&socket, from).err()) {
-                debug!(%error, "a client's address was not kept");
+            if let Some(from) = from {
+                keep_client(&socket, from);
             }
             socket.into()
         });

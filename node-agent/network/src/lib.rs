@@ -22,6 +22,7 @@ mod node;
 mod pod;
 pub mod policy;
 mod policy_file;
+mod routes;
 mod translate;
 mod tunnel;
 pub mod versioned;
@@ -52,9 +53,10 @@ use tracing::warn;
 
 pub use address::{DualRange, PodAddress};
 pub use between::public_key;
-pub use egress::Way as EgressWay;
+pub use egress::{Obstacle as EgressObstacle, Status as EgressStatus, Way as EgressWay};
 pub use hold::HostAddresses;
 pub use node::mount_point;
+pub use routes::{HostNetwork, HostRoutes};
 pub use translate::Translation;
 pub use tunnel::{Kind as TunnelKind, Peer};
 
@@ -152,7 +154,7 @@ pub struct PodNetwork {
     addresses: tokio::sync::Mutex<Addresses>,
     pods: Pods,
     egress: tokio::sync::Mutex<Option<Egress>>,
-    egress_way: EgressWay,
+    egress_status: watch::Receiver<EgressStatus>,
     between: between::Between,
     /// Shared with what relays outbound connections.
     rules: policy::Shared,
@@ -222,6 +224,7 @@ impl PodNetwork {
         };
         let hopper = |name| Hopper::start(name, &node).map_err(at("start a thread for pods"));
         let (dialers, builders) = (hopper("pods")?, hopper("attach")?);
+        let is_world_routed = egress.status().borrow().way != EgressWay::Sockets;
         let network = Self {
             node,
             host,
@@ -230,8 +233,8 @@ impl PodNetwork {
             builders,
             addresses: tokio::sync::Mutex::new(addresses),
             pods,
-            egress_way: egress.way(),
-            between: between::Between::new(egress.way() != EgressWay::Sockets),
+            egress_status: egress.status(),
+            between: between::Between::new(is_world_routed),
             egress: tokio::sync::Mutex::new(Some(egress)),
             rules,
             rules_file,
@@ -284,7 +287,12 @@ impl PodNetwork {
 
     /// How pods reach the world; IPv6 always through sockets.
     pub fn egress(&self) -> EgressWay {
-        self.egress_way
+        self.egress_status.borrow().way
+    }
+
+    /// Follows the same, which changes when a firewall appears on the host.
+    pub fn egress_status(&self) -> watch::Receiver<EgressStatus> {
+        self.egress_status.clone()
     }
 
     /// The node's own addresses in the pod ranges: where connections of [`PodNetwork::connect`] come from.

@@ -2,23 +2,22 @@
 //!
 //! Source of the numbers: linux/netfilter/nf_tables.h, linux/netfilter/nfnetlink.h.
 
+mod chains;
 mod holding;
 mod translation;
 
-use std::{
-    io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 
+pub(crate) use chains::{BaseChain, base_chains};
 pub(crate) use holding::{replace_owned, try_out};
 pub(crate) use translation::{Changes, Counter, Direction, Key, counters, take_spans};
 
 use crate::{
     address::after,
-    netlink::{Attributes, Netlink, Refused, Request, attribute, number},
+    netlink::{Attributes, Netlink, Refused, Request},
 };
 
 const SUBSYSTEM: u16 = 10;
@@ -528,25 +527,4 @@ fn fill(mut changes: Changes<'_>, table: &Table<'_>) -> Vec<Request> {
 /// Removes the table of this name and family from the calling thread's namespace. Idempotent.
 pub(crate) fn remove(name: &str, family: Family) -> Result<(), Refused> {
     transact(Vec::from(remove_requests(name, family)))
-}
-
-/// Whether a chain on the forward hook drops what no rule of it accepts, as firewalls and Docker have it: then no rule
-/// of ours, in a table of its own, can let a packet through.
-pub(crate) fn forwarding_is_dropped() -> io::Result<bool> {
-    let mut request = message(
-        "list nftables chains",
-        Family::V4,
-        GETCHAIN,
-        0,
-        Attributes::default(),
-    );
-    request.flags = NLM_F_REQUEST | NLM_F_DUMP;
-    let chains = Netlink::netfilter()?.query(&request)?;
-    Ok(chains.iter().any(|chain| {
-        let attributes = chain.body.get(4..).unwrap_or_default();
-        let hook = attribute(attributes, 4)
-            .and_then(|hook| attribute(hook, 1))
-            .and_then(number);
-        hook == Some(2) && attribute(attributes, 5).and_then(number) == Some(DROP)
-    }))
 }

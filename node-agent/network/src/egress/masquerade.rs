@@ -5,7 +5,7 @@
 //! routes (`host`), they are for the host's own processes: the table keeps out what it forwards.
 
 use std::{
-    fs, io,
+    fs,
     net::{IpAddr, Ipv4Addr},
     os::fd::{AsFd, OwnedFd},
     path::Path,
@@ -15,13 +15,14 @@ use std::{
 use ipnet::Ipv4Net;
 use netlink_packet_route::address::AddressScope;
 use skiff_netns_proxy::netns::Namespace;
+use tracing::warn;
 
 use super::{TABLE, table};
 use crate::{
     Config, Error,
     hold::Groups,
     link::{self, Route},
-    nftables::{self, Chain, Family, Hook, Rule, Table},
+    nftables::{self, BaseChain, Chain, Family, Hook, Rule, Table},
 };
 
 /// The node namespace's end of the pair.
@@ -32,6 +33,13 @@ const PREFIX: &str = "skiff-";
 /// Note at a host interface: the last such interface to go switches forwarding off again. It is kept there because it
 /// must live exactly as long, whatever becomes of the agent and its directory.
 const WAS_OFF: &str = "forwarding was off";
+/// Replaces that note once somebody else, such as Docker, may rely on forwarding.
+const IS_SHARED: &str = "forwarding is shared";
+
+/// Whether an interface or nftables table of the host is that of a node network.
+pub(crate) fn is_own_name(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
 
 /// Names and addresses of one node network on this host: several may run side by side.
 #[derive(Clone, Debug)]
@@ -100,7 +108,7 @@ impl Names {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Masquerade {
     names: Names,
 }
@@ -138,17 +146,10 @@ impl Masquerade {
         hold: Option<Groups>,
     ) -> Result<(), Error> {
         let at = |operation: &'static str| move |source| Error::new(operation, source);
-        let firewall = host.run(nftables::forwarding_is_dropped).await;
-        if firewall
-            .and_then(|dropped| dropped)
-            .map_err(at("look at the host's firewall"))?
-        {
-            let text = "the host's firewall drops forwarded packets";
-            return Err(Error::new("masquerade", io::Error::other(text)));
-        }
         self.names.connect(node, host).await?;
-        let names = self.names.clone();
+        let ours = self.clone();
         host.run(move || -> Result<(), Error> {
+            let names = &ours.names;
             let index = link::index_of(&names.host)?;
             link::ensure(&[link::add_address(
                 index,
@@ -157,21 +158,7 @@ impl Masquerade {
                 AddressScope::Link,
             )])?;
             forward(index)?;
-            let ours = Rule::new().from(IpAddr::V4(names.node_address)).masquerade();
-            let inwards = || Rule::new().out_by(&names.host);
-            Ok(nftables::replace(&[Table {
-                name: &names.host,
-                family: Family::V4,
-                sets: Vec::new(),
-                chains: vec![
-                    Chain::at(Hook::SourceNat, "postrouting", vec![ours]),
-                    Chain::at(
-                        Hook::Forward,
-                        "forward",
-                        vec![inwards().answers().accept(), inwards().drop()],
-                    ),
-                ],
-            }])?)
+            ours.write_rules()
         })
         .await
         .map_err(at("enter the host namespace"))??;
@@ -181,6 +168,41 @@ impl Masquerade {
             .await
             .map_err(at("enter the node namespace"))??;
         Ok(link::wait_until_running(host, &self.names.host).await?)
+    }
+
+    /// Writes our table in the calling thread's namespace, the host's.
+    pub(super) fn write_rules(&self) -> Result<(), Error> {
+        let names = &self.names;
+        let ours = Rule::new().from(IpAddr::V4(names.node_address)).masquerade();
+        let inwards = || Rule::new().out_by(&names.host);
+        let forward = vec![inwards().answers().accept(), inwards().drop()];
+        Ok(nftables::replace(&[Table {
+            name: &names.host,
+            family: Family::V4,
+            sets: Vec::new(),
+            chains: vec![
+                Chain::at(Hook::SourceNat, "postrouting", vec![ours]),
+                Chain::at(Hook::Forward, "forward", forward),
+            ],
+        }])?)
+    }
+
+    /// Whether both chains of [`Self::write_rules`] are there with rules.
+    pub(super) fn is_among(&self, chains: &[BaseChain]) -> bool {
+        let ours = |chain: &&BaseChain| chain.table == self.names.host && chain.has_rules;
+        chains.iter().filter(ours).count() >= 2
+    }
+
+    /// Gives up turning forwarding off at the end.
+    pub(super) async fn leave_forwarding_on(&self, host: &Namespace) {
+        let name = self.names.host.clone();
+        let noted = host.run(move || match link::find(&name) {
+            Ok(Some(interface)) => link::ensure(&[link::set_alias(interface.index, IS_SHARED)]),
+            _ => Ok(()),
+        });
+        if let Ok(Err(error)) = noted.await {
+            warn!(%error, "forwarding will be turned off when this node is removed");
+        }
     }
 
     /// Removes everything of ours from both namespaces. Idempotent.
@@ -229,22 +251,29 @@ pub(super) fn lead_out(interface: &str, names: &Names, hold: Option<Groups>) -> 
 /// The host interfaces of all networks on this host.
 fn others() -> Result<Vec<link::Interface>, Error> {
     let mut all = link::list().map_err(|source| Error::new("list interfaces", source))?;
-    all.retain(|interface| interface.name.starts_with(PREFIX));
+    all.retain(|interface| is_own_name(&interface.name));
     Ok(all)
 }
 
 /// Switches forwarding on in the calling thread's namespace, and notes at our interface `index` if that, or another
 /// network's interface before, is what switched it on.
 fn forward(index: u32) -> Result<(), Error> {
-    let value =
-        fs::read_to_string(FORWARDING).map_err(|source| Error::new("read the host's ip_forward", source))?;
-    let off = value.trim() != "1";
+    let off = !is_forwarding()?;
     let noted = |interface: &link::Interface| interface.alias.as_deref() == Some(WAS_OFF);
     if off || others()?.iter().any(noted) {
         // The note first: switched on without it, forwarding would stay on for ever.
         link::ensure(&[link::set_alias(index, WAS_OFF)])?;
     }
     if off { switch_forwarding("1") } else { Ok(()) }
+}
+
+/// Whether the calling thread's namespace forwards IPv4.
+pub(super) fn is_forwarding() -> Result<bool, Error> {
+    let value = fs::read_to_string(FORWARDING);
+    Ok(value
+        .map_err(|source| Error::new("read the host's ip_forward", source))?
+        .trim()
+        == "1")
 }
 
 fn switch_forwarding(value: &str) -> Result<(), Error> {

@@ -9,6 +9,7 @@
 //!
 //! And the other way round, from the host's own processes to pods and services: `host`.
 
+mod firewall;
 pub(crate) mod host;
 mod icmp;
 mod masquerade;
@@ -27,6 +28,7 @@ use ipnet::Ipv4Net;
 use netlink_packet_route::route::RouteType;
 use skiff_netns_proxy::netns::Namespace;
 use socket2::Socket;
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
@@ -39,6 +41,8 @@ use crate::{
     policy,
 };
 
+pub use firewall::Obstacle;
+pub(crate) use masquerade::is_own_name;
 pub(crate) use tcp::{Outbound, metrics};
 
 const TABLE: &str = "skiff";
@@ -64,9 +68,21 @@ impl fmt::Display for Way {
     }
 }
 
+/// How IPv4 leaves the cluster now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// The way in use.
+    pub way: Way,
+    /// With masquerading, what may block it now; with another way, why that one was chosen.
+    pub obstacle: Option<Obstacle>,
+}
+
 /// The running egress; stops carrying anything when dropped.
 pub(crate) struct Egress {
     first: First,
+    status: watch::Receiver<Status>,
+    /// Watches the host's firewall if `first` is masquerading.
+    watcher: Option<AbortOnDropHandle<()>>,
     /// Of the second family.
     families: &'static [Family],
     /// Of the link by which root's host comes in.
@@ -104,7 +120,19 @@ impl Egress {
             outbound: Arc::new(Outbound::new(host, inside, rules, config.families().len())),
             hold,
         };
-        let first = First::start(config, &relay).await?;
+        let (first, obstacle) = First::start(config, &relay).await?;
+        let (sender, status) = watch::channel(Status {
+            way: first.way(),
+            obstacle,
+        });
+        let watcher = match &first {
+            First::Masquerade(masquerade) => {
+                let watching =
+                    firewall::watch(masquerade.clone(), relay.clone(), config.egress.is_none(), sender);
+                Some(AbortOnDropHandle::new(tokio::spawn(watching)))
+            }
+            _ => None,
+        };
         let families = config.families();
         let tasks = if families.contains(&Family::V6) {
             second::start(&relay).await?
@@ -120,6 +148,8 @@ impl Egress {
         }
         Ok(Self {
             first,
+            status,
+            watcher,
             families,
             way_in,
             outbound: relay.outbound,
@@ -132,17 +162,18 @@ impl Egress {
         Arc::clone(&self.outbound)
     }
 
-    /// Which way IPv4 goes.
-    pub fn way(&self) -> Way {
-        match self.first {
-            First::Sockets { .. } => Way::Sockets,
-            First::Masquerade(_) => Way::Masquerade,
-            First::Pasta(_) => Way::Pasta,
-        }
+    /// Follows how IPv4 leaves.
+    pub fn status(&self) -> watch::Receiver<Status> {
+        self.status.clone()
     }
 
     /// Removes what it left in the two namespaces.
     pub async fn stop(self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
+        if let Some(watcher) = self.watcher {
+            // It must not restore what is removed below.
+            watcher.abort();
+            let _ = watcher.await;
+        }
         let mut outcome = match self.first {
             First::Sockets { .. } => forget(node, Family::V4).await,
             First::Masquerade(masquerade) => masquerade.stop(node, host).await,
@@ -181,10 +212,27 @@ async fn forget(node: &Namespace, family: Family) -> Result<(), Error> {
 }
 
 impl First {
-    async fn start(config: &Config, relay: &Relay) -> Result<Self, Error> {
+    fn way(&self) -> Way {
+        match self {
+            Self::Sockets { .. } => Way::Sockets,
+            Self::Masquerade(_) => Way::Masquerade,
+            Self::Pasta(_) => Way::Pasta,
+        }
+    }
+
+    async fn start(config: &Config, relay: &Relay) -> Result<(Self, Option<Obstacle>), Error> {
         let (node, host) = (&relay.node, &relay.host);
+        let mut obstacle = None;
+        if !config.rootless && config.egress.is_none_or(|way| way == Way::Masquerade) {
+            // A kernel that cannot list chains cannot masquerade either, and says so below.
+            obstacle = host.run(firewall::find).await.ok().and_then(Result::ok).flatten();
+        }
         let ways: &[Way] = match (&config.egress, config.rootless) {
             (Some(way), _) => &[*way],
+            (None, false) if obstacle.is_some() => {
+                masquerade::Masquerade::of(config).leave_forwarding_on(host).await;
+                &[Way::Sockets, Way::Pasta, Way::Masquerade]
+            }
             (None, false) => &[Way::Masquerade, Way::Sockets, Way::Pasta],
             (None, true) => &[Way::Sockets, Way::Pasta],
         };
@@ -202,7 +250,7 @@ impl First {
                 Err(error) => Err(error),
             };
             match started {
-                Ok(egress) => return Ok(egress),
+                Ok(egress) => return Ok((egress, obstacle)),
                 Err(error) => {
                     let cause = std::error::Error::source(&error).map(ToString::to_string);
                     warn!(%error, cause, "no egress by {way}");

@@ -161,7 +161,7 @@ pub(crate) struct Hold {
 /// The state that all held handshakes share.
 struct Gate {
     config: Config,
-    egress: EgressWay,
+    egress: watch::Receiver<egress::Status>,
     outbound: Arc<Outbound>,
     proxy: watch::Receiver<Option<Predialer>>,
     hosts: RwLock<HashMap<HostAddresses, BTreeSet<IpAddr>>>,
@@ -181,7 +181,7 @@ impl Hold {
         let most = usize::try_from(descriptors / 2).map_or(MAX_HELD, |most| most.min(MAX_HELD));
         let gate = Arc::new(Gate {
             config: config.clone(),
-            egress: egress.way(),
+            egress: egress.status(),
             outbound: egress.outbound(),
             proxy,
             hosts: RwLock::default(),
@@ -189,9 +189,10 @@ impl Hold {
             raw: sockets.raw,
         });
         let read = |log| AbortOnDropHandle::new(tokio::spawn(Arc::clone(&gate).read(log)));
+        let is_forwarded = gate.egress.borrow().way != EgressWay::Sockets;
         Self {
             _readers: sockets.logs.into_iter().map(read).collect(),
-            forward: (gate.egress != EgressWay::Sockets).then(|| Arc::new(Mutex::new(sockets.forward))),
+            forward: is_forwarded.then(|| Arc::new(Mutex::new(sockets.forward))),
             gate,
         }
     }
@@ -306,10 +307,11 @@ impl Gate {
                 None => Verdict::Ignore,
             };
         }
-        if to.is_ipv6() || self.egress == EgressWay::Sockets {
+        let way = self.egress.borrow().way;
+        if to.is_ipv6() || way == EgressWay::Sockets {
             return self.outbound.dial(from, to, self.dial_host(to, None)).await;
         }
-        let masqueraded = self.egress == EgressWay::Masquerade;
+        let masqueraded = way == EgressWay::Masquerade;
         let source = masqueraded.then(|| egress::uplink_address(&self.config));
         self.dial_host(to, source).await
     }

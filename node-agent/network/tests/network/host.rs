@@ -4,7 +4,7 @@ use skiff_pod_network::{DualRange, Peer};
 
 use super::*;
 
-fn of_root(dir: &Path) -> Config {
+pub fn of_root(dir: &Path) -> Config {
     Config {
         rootless: false,
         ..config(dir)
@@ -153,7 +153,10 @@ pub async fn as_root_a_route_that_the_host_has_is_left_alone() -> Result<()> {
     Ok(())
 }
 
-pub async fn as_root_nobody_else_comes_in_or_out_by_the_way_of_the_host() -> Result<()> {
+pub const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
+
+/// A machine on the host's interface `lan`, whose own is `far`, with the host as its router.
+pub async fn neighbour() -> Result<Arc<Namespace>> {
     let neighbour = Namespace::create("neighbour")?;
     ip("link set lo up")?;
     ip("link add lan type veth peer name far")?;
@@ -170,6 +173,11 @@ pub async fn as_root_nobody_else_comes_in_or_out_by_the_way_of_the_host() -> Res
         Ok(())
     });
     joined.await??;
+    Ok(neighbour)
+}
+
+pub async fn as_root_nobody_else_comes_in_or_out_by_the_way_of_the_host() -> Result<()> {
+    let neighbour = neighbour().await?;
     std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
     greet(TcpListener::bind("0.0.0.0:80").await?, "host");
     let from_neighbour = |to: Ipv4Addr| neighbour.tcp_connect((to, 80).into(), None);

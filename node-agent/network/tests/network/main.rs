@@ -2,6 +2,7 @@
 
 mod dual;
 mod egress;
+mod firewall;
 mod harness;
 mod hold;
 mod host;
@@ -86,6 +87,11 @@ fn main() -> ExitCode {
             pods_are_kept_from_the_hosts_loopback_and_that_of_others,
             as_root_the_kernel_masquerades_and_leaves_the_host_as_it_was needs RootAndNft,
             pasta_carries_what_leaves_and_is_started_again needs Pasta;
+        firewall:
+            as_root_a_firewall_of_any_family_is_found_at_the_start needs RootAndNft,
+            as_root_egress_moves_to_sockets_when_a_firewall_starts needs RootAndNft,
+            as_root_egress_moves_to_sockets_when_iptables_legacy_is_used needs Root,
+            as_root_demanded_masquerading_outlives_a_flush_and_reports_a_firewall needs RootAndNft;
         hold:
             connect_fails_when_a_policy_or_every_backend_refuses,
             connect_is_retried_on_other_backends_before_it_succeeds,
@@ -103,7 +109,8 @@ fn main() -> ExitCode {
             as_root_nobody_else_comes_in_or_out_by_the_way_of_the_host needs Root;
         names:
             cluster_names_resolve_from_a_pod,
-            names_of_the_world_are_asked_of_the_hosts_name_servers;
+            names_of_the_world_are_asked_of_the_hosts_name_servers,
+            a_link_local_name_server_is_asked_by_its_interface;
         dual:
             pods_reach_each_other_and_a_service_in_both_families,
             a_pod_has_no_other_ipv6_address_than_its_own,

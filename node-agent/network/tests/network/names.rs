@@ -132,3 +132,33 @@ pub async fn names_of_the_world_are_asked_of_the_hosts_name_servers() -> Result<
     network.destroy().await?;
     Ok(())
 }
+
+pub async fn a_link_local_name_server_is_asked_by_its_interface() -> Result<()> {
+    let (dir, network) = start().await?;
+    let router = host::neighbour().await?;
+    host::ip("address add fe80::2/64 dev lan nodad")?;
+    let socket = router.run(|| -> Result<_> {
+        host::ip("address add fe80::53/64 dev far nodad")?;
+        let index = nix::net::if_::if_nametoindex("far")?;
+        let socket = std::net::UdpSocket::bind(format!("[fe80::53%{index}]:53"))?;
+        socket.set_nonblocking(true)?;
+        Ok(socket)
+    });
+    name_server(UdpSocket::from_std(socket.await??)?);
+    let resolv_conf = dir.path().join("resolv.conf");
+    std::fs::write(&resolv_conf, "nameserver fe80::53%lan\n")?;
+    let _dns = cluster_dns(&network, resolv_conf).await?;
+    let one = pod(&network, "one").await?;
+    let socket = one.udp(0).await?;
+    socket
+        .send_to(&question(3, &["printer", "test"]), "10.43.0.2:53")
+        .await?;
+    let mut answer = [0; 512];
+    let length = timeout(SOON, socket.recv(&mut answer)).await??;
+    ensure!(
+        answer[..length].ends_with(&[192, 0, 2, 7]),
+        "{:?}",
+        &answer[..length]
+    );
+    Ok(network.destroy().await?)
+}
