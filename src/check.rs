@@ -4,8 +4,14 @@ use std::{io::ErrorKind, net::TcpListener, os::unix::fs::PermissionsExt, path::P
 
 use anyhow::{Result, bail, ensure};
 use nix::unistd::getuid;
+use skiff_node_agent::OverlayError;
 
-use crate::{cli::CheckArgs, paths::Paths, scope};
+use crate::{
+    cli::{CheckArgs, UpArgs},
+    cluster::Fixed,
+    paths::Paths,
+    scope,
+};
 
 /// How a finding matters.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,11 +66,12 @@ pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
         kernel(),
         namespaces(UNSHARE),
         id_ranges(),
-        overlay(),
+        overlay(paths),
         cgroups(),
         tun(),
     ];
     findings.push(port(args.port));
+    findings.push(address_ranges(paths)?);
     findings.push(disk(paths));
     for finding in &findings {
         let mark = match finding.level {
@@ -184,19 +191,42 @@ fn is_executable(path: &str) -> bool {
     std::fs::metadata(path).is_ok_and(|m| m.permissions().mode() & 0o111 != 0)
 }
 
-fn overlay() -> Finding {
-    let listed = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
-    if listed
-        .lines()
-        .any(|l| l.split_whitespace().last() == Some("overlay"))
-    {
-        return Finding::ok("overlay", "in the kernel");
+fn overlay(paths: &Paths) -> Finding {
+    let what = "overlay";
+    match skiff_node_agent::check_overlay(&paths.data.join("agent")) {
+        Ok(true) => Finding::ok(what, format!("works under {}", paths.data.display())),
+        Ok(false) => Finding::ok(
+            what,
+            format!("not tried: cannot mount under {}", paths.data.display()),
+        ),
+        Err(error @ OverlayError::Unsupported) => {
+            Finding::missing(what, error.to_string(), "modprobe overlay")
+        }
+        Err(error) => Finding {
+            level: Level::Missing,
+            what,
+            text: error.to_string(),
+            remedy: None,
+        },
     }
-    Finding::missing(
-        "overlay",
-        "the kernel does not have overlayfs loaded",
-        "modprobe overlay",
-    )
+}
+
+/// The ranges of the cluster, or those that a new one would get.
+fn address_ranges(paths: &Paths) -> Result<Finding> {
+    let what = "address ranges";
+    let limited = |text| Finding {
+        level: Level::Less,
+        what,
+        text,
+        remedy: None,
+    };
+    let fixed = match Fixed::read(&paths.data) {
+        Ok(Some(fixed)) => fixed,
+        Ok(None) => Fixed::proposed(&UpArgs::of(&[])?.server, &paths.data),
+        Err(error) => return Ok(limited(error.to_string())),
+    };
+    let ranges = format!("pods {}, services {}", fixed.cluster_cidr, fixed.service_cidr);
+    Ok(fixed.overlap().map_or_else(|| Finding::ok(what, ranges), limited))
 }
 
 fn cgroups() -> Finding {

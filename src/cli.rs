@@ -288,11 +288,11 @@ pub struct ServerArgs {
     /// Further names and addresses for the server's certificate
     #[arg(long, value_name = "NAME")]
     pub tls_san: Vec<String>,
-    /// Addresses of pods; each node gets a /24 of it, and a /64 of the IPv6 range where one is given [default: 10.244.0.0/16, or
-    /// what the cluster has]
+    /// Addresses of pods; each node gets a /24 of it, and a /64 of the IPv6 range where one is given [default: what the cluster
+    /// has; for a new one 10.244.0.0/16, unless the host uses that]
     #[arg(long, value_name = "CIDR[,IPV6-CIDR]")]
     pub cluster_cidr: Option<DualRange>,
-    /// Addresses of services [default: 10.96.0.0/16, or what the cluster has]
+    /// Addresses of services [default: what the cluster has; for a new one 10.96.0.0/16, unless the host uses that]
     #[arg(long, value_name = "CIDR[,IPV6-CIDR]")]
     pub service_cidr: Option<DualRange>,
     /// Domain of the cluster's DNS names [default: cluster.local, or what the cluster has]

@@ -6,17 +6,19 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use skiff_control::{
     DualRange, Pool,
     versioned::{Format, FormatError},
 };
+use skiff_node_agent::HostRoutes;
 
 use crate::{
     cli::{AgentArgs, NodeArgs, ServerArgs},
     join::Joined,
     paths::Paths,
+    ranges::{PODS, SERVICES, choose},
 };
 
 /// Settings that objects in the store depend on: a later start with others would strand them.
@@ -42,7 +44,7 @@ impl Fixed {
     /// Compares the settings with those of the first start, or records them at the first.
     pub fn check(args: &ServerArgs, data: &Path) -> Result<Self> {
         let first = Self::read(data)?;
-        let known = first.clone().unwrap_or_default();
+        let known = first.clone().unwrap_or_else(|| Self::proposed(args, data));
         let now = Self {
             cluster_cidr: args.cluster_cidr.map_or(known.cluster_cidr, |cidr| cidr.trunc()),
             service_cidr: args.service_cidr.map_or(known.service_cidr, |cidr| cidr.trunc()),
@@ -72,6 +74,36 @@ impl Fixed {
         }
         now.record(data)?;
         Ok(now)
+    }
+
+    /// Returns the defaults for a data directory without recorded settings. Its ranges avoid the host's networks and name servers,
+    /// unless it holds a restored store, whose objects may have addresses of the usual ones.
+    pub fn proposed(args: &ServerArgs, data: &Path) -> Self {
+        if data.join("store").exists() {
+            return Self::default();
+        }
+        let host = HostRoutes::read().unwrap_or_default();
+        let servers = skiff_node_agent::name_servers(Path::new("/etc/resolv.conf"));
+        let pick = |candidates: [Ipv4Net; 4], other: Option<DualRange>| {
+            // A given range that overlaps the default is reported as an error, not worked around.
+            let other = other.map(|other| IpNet::from(other.v4));
+            let mut taken: Vec<IpNet> = servers.iter().map(|server| server.ip().into()).collect();
+            if choose(candidates, &host, &taken) != candidates[0] {
+                taken.extend(other);
+            }
+            choose(candidates, &host, &taken).into()
+        };
+        Self {
+            cluster_cidr: pick(PODS, args.service_cidr),
+            service_cidr: pick(SERVICES, args.cluster_cidr),
+            ..Self::default()
+        }
+    }
+
+    /// Describes how the ranges overlap networks of this host, if they do.
+    pub fn overlap(&self) -> Option<String> {
+        let host = HostRoutes::read().ok()?;
+        host.describe_overlap(ranges(self.cluster_cidr), ranges(self.service_cidr))
     }
 
     fn are_sound(&self) -> Result<()> {
@@ -164,8 +196,8 @@ fn meets((first, last): (Ipv4Addr, Ipv4Addr), network: Ipv4Net) -> bool {
 impl Default for Fixed {
     fn default() -> Self {
         Self {
-            cluster_cidr: Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16).into(),
-            service_cidr: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16).into(),
+            cluster_cidr: PODS[0].into(),
+            service_cidr: SERVICES[0].into(),
             cluster_domain: "cluster.local".into(),
         }
     }

@@ -53,6 +53,8 @@ struct NodeState {
     ready: bool,
     /// Conditions other than that, as far as they are true: what each says.
     conditions: BTreeMap<String, String>,
+    /// The messages of conditions that should be true and are not.
+    problems: BTreeMap<String, String>,
 }
 
 #[derive(Serialize)]
@@ -134,19 +136,24 @@ impl NodeState {
     fn of(node: Node) -> Self {
         let ready = node_is_ready(&node, None);
         let conditions = node.status.and_then(|status| status.conditions);
-        let others = conditions
-            .into_iter()
-            .flatten()
-            .filter(|condition| condition.type_ != "Ready" && condition.status == "True");
+        let (mut holding, mut problems) = (BTreeMap::new(), BTreeMap::new());
+        for condition in conditions.into_iter().flatten() {
+            let list = match (condition.type_.as_str(), condition.status == "True") {
+                ("Ready", true) => continue,
+                (_, true) => &mut holding,
+                ("Ready" | "NodeEgress" | "NodeTunnel" | "CgroupLimits", false) => &mut problems,
+                (_, false) => continue,
+            };
+            list.insert(
+                condition.type_,
+                condition.message.or(condition.reason).unwrap_or_default(),
+            );
+        }
         Self {
             name: node.metadata.name.unwrap_or_default(),
             ready,
-            conditions: others
-                .map(|condition| {
-                    let text = condition.message.or(condition.reason).unwrap_or_default();
-                    (condition.type_, text)
-                })
-                .collect(),
+            conditions: holding,
+            problems,
         }
     }
 }
@@ -183,7 +190,7 @@ fn print_cluster(cluster: &Cluster) {
             node.name,
             if node.ready { "ready" } else { "not ready" }
         );
-        for (kind, text) in &node.conditions {
+        for (kind, text) in node.conditions.iter().chain(&node.problems) {
             say!("         {kind}: {text}");
         }
     }

@@ -42,9 +42,12 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     let [monitor, server, agent] = process::ROLES.map(running);
     if monitor.is_none() && server.is_none() {
         ports_are_free(args)?;
+        skiff_node_agent::check_overlay(&paths.data.join("agent"))?;
     }
     paths.create()?;
+    let is_new = cluster::Fixed::read(&paths.data)?.is_none();
     let fixed = cluster::Fixed::check(&args.server, &paths.data)?;
+    report_ranges(&fixed, args, is_new);
     let args = &{
         let mut args = args.clone();
         fixed.spell_out(&mut args.server);
@@ -112,6 +115,32 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     }
     crate::output::say!("  kubectl get nodes\nStop with\n  {} down", paths.command());
     Ok(())
+}
+
+/// Says when a new cluster got other ranges than the defaults, and warns of ranges that hide a network of the host.
+fn report_ranges(fixed: &cluster::Fixed, args: &UpArgs, is_new: bool) {
+    let usual = cluster::Fixed::default();
+    for (option, given, usual, chosen) in [
+        (
+            "--cluster-cidr",
+            args.server.cluster_cidr,
+            usual.cluster_cidr,
+            fixed.cluster_cidr,
+        ),
+        (
+            "--service-cidr",
+            args.server.service_cidr,
+            usual.service_cidr,
+            fixed.service_cidr,
+        ),
+    ] {
+        if is_new && given.is_none() && chosen != usual {
+            crate::output::say!("using {option} {chosen}, because this host uses addresses of {usual}");
+        }
+    }
+    if let Some(overlap) = fixed.overlap() {
+        eprintln!("skiff: warning: {overlap}");
+    }
 }
 
 fn is_in_path(program: &str) -> bool {

@@ -62,6 +62,8 @@ pub(crate) struct Agent {
     host_ips: watch::Sender<Vec<IpAddr>>,
     /// The API server that this node joined.
     server: http::Uri,
+    /// The loopback address that leads to a living API server.
+    pub forwarder: SocketAddr,
     /// The resources and host ports that pods hold.
     pub allocations: Allocations,
     /// The pressure conditions that are true.
@@ -248,6 +250,7 @@ pub(crate) async fn run(
         cgroups,
         host_ips: watch::Sender::new(host_ips),
         server,
+        forwarder,
         renewals: identity.renewals(),
         config,
     });
@@ -287,7 +290,7 @@ pub(crate) async fn run(
     outcome
 }
 
-/// The network, the proxy and DNS; the node is ready after them. Services come last.
+/// The network, the proxy and DNS; the node is ready after them. Services come last. Then it reports changes of egress.
 async fn bring_up(
     agent: Arc<Agent>,
     state: watch::Sender<node::State>,
@@ -298,15 +301,18 @@ async fn bring_up(
     loop {
         match try_bring_up(&agent, &state, &mut handover).await {
             Ok((outputs, peers)) => {
-                let egress = agent.network_now().map(|network| network.egress());
+                let mut egress = agent.network().await.egress_status();
                 state.send_modify(|state| {
                     state.network = Ok(());
-                    state.egress = egress;
+                    state.egress = Some(egress.borrow_and_update().clone());
                 });
                 info!("pod network is up");
                 // Clients that have waited for the next listener may want backends of other nodes.
                 let _ = tokio::time::timeout(LONGEST_WAIT_FOR_PEERS, peers).await;
                 let _ = proxy_up.send(Some(outputs));
+                while egress.changed().await.is_ok() {
+                    state.send_modify(|state| state.egress = Some(egress.borrow_and_update().clone()));
+                }
                 return;
             }
             Err(error) => {

@@ -46,9 +46,10 @@ pub mod volumes {
 
 pub use enter::ids::{check_subordinate_ids, login};
 pub use eviction::{EvictionConfig, ThresholdError, Thresholds};
+pub use node::overlay::{OverlayError, check_overlay};
 pub use pod::admit::is_namespaced;
-pub use skiff_netns_proxy::Handover;
-pub use skiff_pod_network::DualRange;
+pub use skiff_netns_proxy::{Handover, dns::name_servers};
+pub use skiff_pod_network::{DualRange, HostNetwork, HostRoutes};
 
 use std::path::PathBuf;
 

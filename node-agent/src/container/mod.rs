@@ -148,7 +148,7 @@ pub(crate) async fn start(agent: &Agent, plan: Plan) -> Result<ContainerState, F
     let config_maps = fetch(api, maps, &plan.seen.config_maps).await.map_err(config)?;
     let api = Api::namespaced(agent.client.clone(), namespace);
     let secrets = fetch(api, secrets, &plan.seen.secrets).await.map_err(config)?;
-    let links = agent.services.links(pod).await;
+    let links = crate::services::links(agent, pod).await;
     let facts = agent.facts(plan.pod_ips.clone());
     let process = match &plan.source {
         Source::Image(image) => image.process.clone(),

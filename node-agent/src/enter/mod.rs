@@ -151,6 +151,19 @@ fn finish_map(mut child: std::process::Child) -> Result<(), String> {
     ))
 }
 
+/// Enters a new mount namespace, for an ordinary user with a user namespace that maps that user alone.
+pub(crate) fn scratch_namespace() -> Result<(), Error> {
+    let (uid, gid) = (geteuid(), getegid());
+    let mut flags = CloneFlags::CLONE_NEWNS;
+    flags.set(CloneFlags::CLONE_NEWUSER, !uid.is_root());
+    let what = "a mount namespace";
+    unshare(flags).map_err(|source| Error::Unshare { what, source })?;
+    if !uid.is_root() {
+        single_map(uid, gid)?;
+    }
+    detach_mounts()
+}
+
 fn single_map(uid: Uid, gid: Gid) -> Result<(), Error> {
     let write = |path: &'static str, text: String| {
         fs::write(path, text).map_err(|source| Error::Map { path, source })

@@ -1,6 +1,8 @@
 //! This node's Node object, its status and its lease.
 
 mod extended;
+mod network;
+pub(crate) mod overlay;
 mod status;
 
 use std::{
@@ -26,7 +28,7 @@ use kube::{
     runtime::watcher,
 };
 use serde_json::json;
-use skiff_pod_network::DualRange;
+use skiff_pod_network::{DualRange, HostRoutes};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -41,7 +43,7 @@ const LEASE_SECONDS: i32 = 40;
 const LEASES: &str = "kube-node-lease";
 /// The status is sent at least this often.
 const REPORT: Duration = Duration::from_secs(300);
-/// The list of images is refreshed this often.
+/// The images and the host's routes are read this often.
 const MEASURE: Duration = Duration::from_secs(60);
 
 /// Keeps the Node and its lease until `stop`.
@@ -88,6 +90,8 @@ async fn watch_node(agent: Arc<Agent>) {
 async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
     let api: Api<Node> = Api::all(agent.client.clone());
     let mut pause = Duration::from_millis(100);
+    let (dir, rootless) = (agent.config.data_dir.clone(), agent.entered.rootless);
+    let refusal = tokio::task::spawn_blocking(move || overlay::refusal(&dir, rootless));
     let mut node = loop {
         match register(&agent, &api).await {
             Ok(node) => break node,
@@ -103,18 +107,24 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
     let mut sent: Option<k8s_openapi::api::core::v1::NodeStatus> = None;
     let mut pause = Duration::from_millis(200);
     let mut pressure = agent.pressure.subscribe();
+    let refusal = refusal.await.ok().flatten().map(|refusal| refusal.to_string());
     loop {
         let now_state = state.borrow_and_update().clone();
         let images = agent.images.clone();
-        let images = tokio::task::spawn_blocking(move || images.list()).await;
-        let images = images.ok().and_then(Result::ok).unwrap_or_default();
+        let storage = refusal.clone();
+        let measure = move || status::Machine {
+            images: images.list().unwrap_or_default(),
+            routes: HostRoutes::read().ok(),
+            storage,
+        };
+        let machine = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
         let old = sent.as_ref().or(node.status.as_ref());
-        let status = status::status(&agent, &now_state, old, &images, Timestamp::now());
+        let status = status::status(&agent, &now_state, old, &machine, Timestamp::now());
         let changed = sent.as_ref().is_none_or(|sent| !status::same(sent, &status));
         let due = reported.is_none_or(|at| at.elapsed() >= REPORT);
         let mut wait = MEASURE;
         if changed || due {
-            let body = status::patch(&status);
+            let body = status::patch(&status, node.status.as_ref());
             match api
                 .patch_status(
                     &agent.config.node_name,
@@ -228,7 +238,7 @@ async fn register(agent: &Agent, api: &Api<Node>) -> anyhow::Result<Node> {
             agent,
             &State::default(),
             None,
-            &[],
+            &status::Machine::default(),
             Timestamp::now(),
         )),
         ..Node::default()

@@ -12,8 +12,9 @@ use k8s_openapi::{
 };
 use serde_json::json;
 use skiff_image::Image;
-use skiff_pod_network::EgressWay;
+use skiff_pod_network::{EgressStatus, HostRoutes};
 
+use super::network;
 use crate::{Config, agent::Agent, eviction::Condition, pod::allocation::Amounts};
 
 /// The Kubernetes version whose API this is.
@@ -25,7 +26,7 @@ pub(crate) struct State {
     /// The network, or why there is none.
     pub network: Result<(), String>,
     /// How pods reach the world; none before the network is up.
-    pub egress: Option<EgressWay>,
+    pub egress: Option<EgressStatus>,
     /// The ways to other nodes, in words; none while there is no other node.
     pub tunnel: Option<Result<String, String>>,
     /// The host's address, when it has changed.
@@ -41,6 +42,15 @@ impl Default for State {
             address: None,
         }
     }
+}
+
+/// Facts about the machine that take blocking calls to find.
+#[derive(Default)]
+pub(super) struct Machine {
+    pub images: Vec<Image>,
+    pub routes: Option<HostRoutes>,
+    /// Why the data directory cannot hold containers.
+    pub storage: Option<String>,
 }
 
 /// What the machine has.
@@ -126,7 +136,7 @@ pub(super) fn status(
     agent: &Agent,
     state: &State,
     old: Option<&NodeStatus>,
-    images: &[Image],
+    machine: &Machine,
     now: Timestamp,
 ) -> NodeStatus {
     let capacity = agent.capacity;
@@ -172,25 +182,28 @@ pub(super) fn status(
         pressure(Condition::Disk),
         pressure(Condition::Pid),
         limits,
-        match &state.network {
-            Ok(()) => Observed::new("Ready", true, "KubeletReady", "kubelet is posting ready status"),
-            Err(message) => Observed::new("Ready", false, "KubeletNotReady", message),
+        match machine.storage.as_ref().or(state.network.as_ref().err()) {
+            None => Observed::new("Ready", true, "KubeletReady", "kubelet is posting ready status"),
+            Some(message) => Observed::new("Ready", false, "KubeletNotReady", message),
         },
     ];
-    let tunnel = state.tunnel.as_ref().map(|tunnel| match tunnel {
-        Ok(text) => Observed::new("NodeTunnel", true, "TunnelOpen", text),
-        Err(text) => Observed::new("NodeTunnel", false, "TunnelFailed", text),
-    });
-    let egress = state.egress.map(|way| {
-        let text = format!("pods reach the world by {way}");
-        Observed::new("NodeEgress", true, "EgressWorks", &text)
-    });
+    let (config, routes) = (&agent.config, machine.routes.as_ref());
     let conditions = observed
         .into_iter()
-        .chain(egress)
-        .chain(tunnel)
+        .chain(
+            state
+                .egress
+                .as_ref()
+                .map(|egress| network::egress(egress, routes)),
+        )
+        .chain(state.tunnel.as_ref().map(network::tunnel))
+        .chain(routes.and_then(|routes| network::overlap(routes, config.cluster_cidr, config.service_cidr)))
         .map(|observed| {
-            let status = if observed.is { "True" } else { "False" };
+            let status = match observed.is {
+                Some(true) => "True",
+                Some(false) => "False",
+                None => "Unknown",
+            };
             let before = old
                 .iter()
                 .flat_map(|old| old.conditions.iter().flatten())
@@ -225,26 +238,41 @@ pub(super) fn status(
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: 0 }),
         }),
-        images: Some(images.iter().take(50).map(container_image).collect()),
+        images: Some(machine.images.iter().take(50).map(container_image).collect()),
         ..NodeStatus::default()
     }
 }
 
 /// The patch that makes `status` a node's status. Addresses are replaced as a whole: a node may have several of a type, by which
-/// lists of them are merged.
-pub(super) fn patch(status: &NodeStatus) -> serde_json::Value {
+/// lists of them are merged. Conditions are merged too, so those of `stored` that no longer apply are deleted by name.
+pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_json::Value {
     let mut body = json!({ "status": status });
     if let Some(addresses) = body["status"]["addresses"].as_array_mut() {
         addresses.push(json!({"$patch": "replace"}));
     }
+    let has = |status: &NodeStatus, kind| {
+        status
+            .conditions
+            .iter()
+            .flatten()
+            .any(|known| known.type_ == kind)
+    };
+    let stale = [network::EGRESS, network::TUNNEL, network::OVERLAP]
+        .into_iter()
+        .filter(|kind| stored.is_some_and(|stored| has(stored, *kind)) && !has(status, *kind));
+    if let Some(conditions) = body["status"]["conditions"].as_array_mut() {
+        conditions.extend(stale.map(|kind| json!({"type": kind, "$patch": "delete"})));
+    }
     body
 }
 
-struct Observed {
+/// A condition without its times.
+pub(super) struct Observed {
     kind: &'static str,
-    is: bool,
+    /// `None` is `Unknown`.
+    pub is: Option<bool>,
     reason: &'static str,
-    message: String,
+    pub message: String,
 }
 
 impl Observed {
@@ -260,10 +288,10 @@ impl Observed {
         Self::new(condition.name(), is, reason, &format!("kubelet has {has}"))
     }
 
-    fn new(kind: &'static str, is: bool, reason: &'static str, message: &str) -> Self {
+    pub fn new(kind: &'static str, is: impl Into<Option<bool>>, reason: &'static str, message: &str) -> Self {
         Self {
             kind,
-            is,
+            is: is.into(),
             reason,
             message: message.to_owned(),
         }

@@ -23,7 +23,8 @@ use super::{
     worker::Msg,
 };
 use crate::{
-    agent::Agent, causes::chain, cgroup, container::Places, policy, probe, runtime_class, stream, volume,
+    agent::Agent, causes::chain, cgroup, container::Places, policy, probe, runtime_class,
+    services::host_network, stream, volume,
 };
 
 /// Makes the sandbox and reports it. `leaving`: nobody wants it any more.
@@ -110,6 +111,7 @@ async fn make(
             .events
             .pod(pod, None, true, cgroup::LIMITS_NOT_ENFORCED, message);
     }
+    host_network::warn_of_limits(agent, pod);
     let host_network = model::host_network(pod);
     let sysctls = spec
         .security_context
@@ -201,6 +203,10 @@ async fn connect(
     agent
         .write_etc(&places, pod, ip)
         .map_err(|error| format!("{:?}: {error}", places.data))?;
+    let adapted = host_network::adapt_names(agent, pod, &places.data);
+    if let Some(Err(error)) = leaving.run_until_cancelled(adapted).await {
+        return Err(format!("{:?}: {error}", places.data));
+    }
     Ok(ip)
 }
 

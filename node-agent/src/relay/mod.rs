@@ -239,7 +239,7 @@ impl Ways {
         }
     }
 
-    /// Connects to a backend of this node from inside its own namespace. Whoever asked gives up sooner if there are other backends.
+    /// Connects to a backend of this node from inside its own namespace, with the client's address. Whoever asked gives up sooner if there are other backends.
     async fn dial(&self, node: &str, question: Question) -> io::Result<TcpStream> {
         let Question { backend, client, .. } = question;
         if !self.may_speak_for(node, client.ip()) {
@@ -252,7 +252,7 @@ impl Ways {
         let Some(pod) = self.network.pod(backend.ip()) else {
             return Err(io::Error::from_raw_os_error(libc::EHOSTUNREACH));
         };
-        timeout(LONGEST_CONNECT, pod.tcp_connect(backend, None)).await?
+        timeout(LONGEST_CONNECT, pod.tcp_connect_as(backend, client)).await?
     }
 
     /// A node may name its own pods as clients, and anybody outside of the cluster.

@@ -202,7 +202,7 @@ pub(super) fn service(name: &str, service: &Service, slices: &[&EndpointSlice], 
 /// Where pods reach the cluster's only API server, if it runs on this machine. It has published the address that the machine had at its
 /// start: since then that may be another, or none without a network.
 fn own_server(name: &str, slices: &[&EndpointSlice], place: &Place) -> Option<SocketAddr> {
-    let server = place.server.filter(|_| name == "default/kubernetes")?;
+    let server = place.server.filter(|_| name == super::API_SERVICE)?;
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let published: Vec<IpAddr> = endpoints
         .flat_map(|endpoint| &endpoint.addresses)
@@ -242,7 +242,7 @@ pub(super) fn external_addresses(service: &Service) -> Vec<IpAddr> {
 }
 
 /// Addresses of the load balancer that are not handled elsewhere.
-fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
+pub(super) fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
     service
         .status
         .iter()
@@ -253,17 +253,23 @@ fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
         .filter_map(|ingress| ingress.ip.as_ref()?.parse().ok())
 }
 
+/// Whether its address is one of the cluster's pool. Only controllers write the status: nobody else has addresses answered for.
+pub(super) fn is_from_pool(service: &Service) -> bool {
+    let mut conditions = service
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|known| known.type_ == FROM_POOL && known.status == "True")
+}
+
 /// The address from the cluster's pool that nodes with endpoints for its clients answer for, if this is one of them.
 pub(super) fn announced(service: &Service, slices: &[&EndpointSlice], place: &Place) -> Option<Ipv4Addr> {
     let status = service.status.as_ref()?;
-    // Only controllers write the status: nobody else has addresses answered for.
-    let mut conditions = status.conditions.iter().flatten();
-    let is_from_pool = conditions.any(|known| known.type_ == FROM_POOL && known.status == "True");
     let spec = service.spec.as_ref()?;
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
     let is_fit = !place.is_excluded && (!is_local || local_endpoints(slices, place) > 0);
     let ingress = status.load_balancer.as_ref()?.ingress.as_ref()?.first()?;
-    (is_from_pool && is_fit).then(|| ingress.ip.as_ref()?.parse().ok())?
+    (is_from_pool(service) && is_fit).then(|| ingress.ip.as_ref()?.parse().ok())?
 }
 
 /// Whether it has ports of a protocol that nobody serves (SCTP).
@@ -273,7 +279,7 @@ pub(super) fn has_unserved_ports(service: &Service) -> bool {
     ports.any(|port| protocol(port.protocol.as_deref()).is_none())
 }
 
-fn protocol(text: Option<&str>) -> Option<Protocol> {
+pub(super) fn protocol(text: Option<&str>) -> Option<Protocol> {
     match text.unwrap_or("TCP") {
         "TCP" => Some(Protocol::Tcp),
         "UDP" => Some(Protocol::Udp),

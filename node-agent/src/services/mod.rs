@@ -1,13 +1,15 @@
 //! Services: watches Services and EndpointSlices of all namespaces and hands them to the proxy and to DNS as plain values.
 
 mod announce;
+mod balancer;
 mod convert;
 mod health;
+pub(crate) mod host_network;
 mod retry;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -32,11 +34,14 @@ use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use self::{announce::Announcer, convert::Place, health::Healths, retry::Retries};
+use self::{announce::Announcer, balancer::Balancers, convert::Place, health::Healths, retry::Retries};
 use crate::{agent::Agent, env::links, pod::model};
 
 /// Label of a slice with the name of its service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
+
+/// The service of the API servers.
+const API_SERVICE: &str = "default/kubernetes";
 
 /// Label of a node with its zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -49,6 +54,7 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 pub(crate) struct Table {
     services: RwLock<BTreeMap<String, Arc<Service>>>,
     synced: watch::Sender<bool>,
+    host_pods: host_network::Requests,
 }
 
 impl Default for Table {
@@ -56,13 +62,14 @@ impl Default for Table {
         Self {
             services: RwLock::default(),
             synced: watch::Sender::new(false),
+            host_pods: host_network::Requests::default(),
         }
     }
 }
 
 impl Table {
-    /// Service links of a pod. Waits for the first list of services.
-    pub async fn links(&self, pod: &Pod) -> BTreeMap<String, String> {
+    /// Service links of a pod. Waits for the first list of services. `api` replaces the cluster address of the API server.
+    async fn links(&self, pod: &Pod, api: Option<SocketAddr>) -> BTreeMap<String, String> {
         let mut synced = self.synced.subscribe();
         let _ = synced.wait_for(|synced| *synced).await;
         let all = pod
@@ -71,8 +78,28 @@ impl Table {
             .and_then(|spec| spec.enable_service_links)
             .unwrap_or(true);
         let services = self.services.read();
-        links::variables(services.values().map(AsRef::as_ref), model::namespace(pod), all)
+        let moved = api.zip(services.get(API_SERVICE)).map(|(api, service)| {
+            let mut service = Service::clone(service);
+            let spec = service.spec.get_or_insert_default();
+            spec.cluster_ip = Some(api.ip().to_string());
+            spec.ports
+                .iter_mut()
+                .flatten()
+                .for_each(|port| port.port = api.port().into());
+            service
+        });
+        let listed = services.iter().map(|(name, service)| match &moved {
+            Some(moved) if name == API_SERVICE => moved,
+            _ => service,
+        });
+        links::variables(listed, model::namespace(pod), all)
     }
+}
+
+/// Returns the service links of a pod, with an address of the API server that it can reach.
+pub(crate) async fn links(agent: &Agent, pod: &Pod) -> BTreeMap<String, String> {
+    let api = host_network::is_outside(agent, pod).then_some(agent.forwarder);
+    agent.services.links(pod, api).await
 }
 
 /// Where services go.
@@ -114,6 +141,7 @@ struct Made {
     /// Services with ports nobody serves, which have been told so.
     warned: BTreeSet<String>,
     announcer: Announcer,
+    balancers: Balancers,
 }
 
 async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, announcer: Announcer) {
@@ -142,7 +170,9 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
         healths: Healths::default(),
         warned: BTreeSet::new(),
         announcer,
+        balancers: Balancers::start(Arc::clone(&agent)),
     };
+    let mut names = host_network::Names::default();
     let mut retries = Retries::default();
     let mut waiting = true;
     let mut is_first = true;
@@ -215,6 +245,7 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
                 dirty.extend(retries.due(tokio::time::Instant::now()));
             }
+            () = agent.services.host_pods.arrived.notified() => {}
             changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
         }
         let ready = known.services_listed && known.slices_listed;
@@ -225,7 +256,8 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
             // In one step: a name that is missing would be taken for one that does not exist.
             outputs.dns.replace(known.records());
         }
-        if let Some(network) = agent.network_now().filter(|_| is_first || !dirty.is_empty()) {
+        let changed = is_first || !dirty.is_empty();
+        if let Some(network) = agent.network_now().filter(|_| changed) {
             network
                 .set_host_addresses(HostAddresses::Services, known.host_addresses())
                 .await;
@@ -234,6 +266,12 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
             let listening = carry_over(&agent, &known, &name, &outputs, &mut made).await;
             retries.note(&name, listening, tokio::time::Instant::now());
         }
+        if changed {
+            made.balancers.publish(&agent);
+        }
+        names
+            .update(&agent, &outputs.dns, changed, || known.records())
+            .await;
         if std::mem::take(&mut is_first) {
             let proxy = Arc::clone(&outputs.proxy);
             tokio::spawn(async move { proxy.close_unwanted().await });
@@ -276,12 +314,19 @@ async fn carry_over(agent: &Agent, known: &Known, name: &str, outputs: &Outputs,
         }
     }
     let mut failures = Vec::new();
+    let balanced = service.filter(|service| balancer::wants_node_addresses(service));
+    let ports = proxied.services.iter().filter(|_| balanced.is_some());
+    let ports = balancer::merge(ports.flat_map(|service| &service.ports));
     for service in proxied.services {
         made.proxied.insert(service.name.clone());
         if let Err(error) = outputs.proxy.set(service).await {
             failures.push(crate::causes::chain(&error));
         }
     }
+    let obstacle = balancer::obstacle(agent, &outputs.proxy, &known.services, name, &ports).await;
+    let uid = balanced.and_then(|service| service.uid());
+    made.balancers.set(name, uid.filter(|_| obstacle.is_none()));
+    failures.extend(obstacle);
     if let Err((address, error)) = made.healths.set(name, proxied.health).await {
         failures.push(format!(
             "listen on {address} for health checks of service {name}: {error}"

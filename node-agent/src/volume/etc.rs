@@ -147,15 +147,18 @@ impl Resolver {
         resolver
     }
 
-    /// A server on the host's loopback is another one there, or none: the cluster's asks it.
+    /// A server on the host's loopback or link is another one there, or none: the cluster's asks it. No server means the loopback.
     fn seen_from_a_pod(mut self, cluster_dns: std::net::Ipv4Addr) -> Self {
+        let is_local = |ip: IpAddr| {
+            ip.to_canonical().is_loopback() || matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+        };
         for server in &mut self.servers {
-            if server
-                .parse::<IpAddr>()
-                .is_ok_and(|ip| ip.to_canonical().is_loopback())
-            {
+            if server.contains('%') || server.parse().is_ok_and(is_local) {
                 *server = cluster_dns.to_string();
             }
+        }
+        if self.servers.is_empty() {
+            self.servers.push(cluster_dns.to_string());
         }
         self
     }
@@ -270,6 +273,14 @@ mod tests {
             "search lan\nnameserver 10.96.0.10\nnameserver 192.0.2.53\n"
         );
         assert_eq!(of(true), host.host_resolv_conf);
+        for host_resolv_conf in ["nameserver fe80::1%eth0\n", ""] {
+            let host = Cluster {
+                host_resolv_conf,
+                ..cluster()
+            };
+            let spec = json!({"containers": [], "dnsPolicy": "Default"});
+            assert_eq!(resolv_conf(&pod(spec), &host), "nameserver 10.96.0.10\n");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //!
 //! A service with a `loadBalancerClass` belongs to somebody else. Without a pool, only nodes that have an endpoint are named where others
 //! do not lead to one: with `externalTrafficPolicy: Local`, and for pods that have the service's port on the hosts' network.
+//! Agents say in annotations of their Nodes what they can listen on; a node without them (0.1.0) is taken to serve everything.
 
 mod pool;
 #[cfg(test)]
@@ -28,6 +29,11 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Condition of a service: it has an address of the pool, which agents may therefore answer for.
 const FROM_POOL: &str = "skiff.dev/AddressFromPool";
+
+/// Annotation of a node: the comma-separated UIDs of the services that it can listen for at its own addresses.
+const SERVED: &str = "skiff.dev/load-balancers";
+/// Annotation of a node: the lowest port that it may listen on.
+const LOWEST_PORT: &str = "skiff.dev/lowest-port";
 
 /// The controller.
 pub struct Controller {
@@ -69,7 +75,7 @@ impl Controller {
         });
         let (q, weak) = (queue.clone(), Arc::downgrade(caches));
         caches.nodes.listen(move |old, new| {
-            let changed = old.map(|n| addresses(n)) != new.map(|n| addresses(n));
+            let changed = old.map(|n| offer(n)) != new.map(|n| offer(n));
             if let (true, Some(caches)) = (changed, weak.upgrade()) {
                 let ours = caches.services.all().into_iter().filter(|s| is_ours(s));
                 ours.for_each(|s| q.add(s.key()));
@@ -104,7 +110,10 @@ impl Controller {
             // It was one. The API has taken its address away with the type.
             _ if !is_ours(&service) => set_condition(&mut status, None),
             Some(pool) => {
-                let choice = pool.choose(&service, &caches.services.all());
+                let choice = match privileged_port(&service, &caches.nodes.all()) {
+                    Some(port) if pool::address(&service).is_none() => Err(Refusal::PrivilegedPort(port)),
+                    _ => pool.choose(&service, &caches.services.all()),
+                };
                 let condition = from_pool(&service, &choice, self.client.time());
                 self.tell(&service, &status, &condition);
                 set_ingress(&mut status, choice.ok().map(|ip| ip.to_string()).iter());
@@ -258,6 +267,33 @@ fn addresses(node: &Node) -> Vec<&str> {
     }
 }
 
+/// Everything about a node that decides which services get its addresses.
+fn offer(node: &Node) -> (Vec<&str>, [Option<&String>; 2]) {
+    (
+        addresses(node),
+        [SERVED, LOWEST_PORT].map(|key| node.annotations().get(key)),
+    )
+}
+
+fn can_listen(node: &Node, service: &Service) -> bool {
+    let served = node.annotations().get(SERVED);
+    served.is_none_or(|uids| {
+        uids.split(',')
+            .any(|uid| Some(uid) == service.metadata.uid.as_deref())
+    })
+}
+
+/// Returns a port of the service that no node may listen on, if there are nodes.
+fn privileged_port(service: &Service, nodes: &[Arc<Node>]) -> Option<i32> {
+    let lowest = |node: &Arc<Node>| {
+        let annotated = node.annotations().get(LOWEST_PORT);
+        annotated.and_then(|port| port.parse().ok()).unwrap_or(0)
+    };
+    let lowest: i32 = nodes.iter().map(lowest).min()?;
+    let ports = service.spec.iter().flat_map(|s| s.ports.iter().flatten());
+    ports.map(|p| p.port).find(|port| *port < lowest)
+}
+
 /// The addresses of nodes that a service is reached at, in an order that does not change by itself.
 fn addresses_of_nodes(
     service: &Service,
@@ -270,6 +306,7 @@ fn addresses_of_nodes(
     let only_there = is_local(service) || is_on_hosts(service, nodes, slices);
     let named = nodes
         .iter()
+        .filter(|n| can_listen(n, service))
         .filter(|n| !only_there || with_endpoint.contains(n.name()));
     named.flat_map(|n| addresses(n)).map(str::to_owned).collect()
 }

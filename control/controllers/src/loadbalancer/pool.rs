@@ -163,6 +163,11 @@ pub enum Refusal {
     /// What is asked for is no IPv4 address.
     #[error("spec.loadBalancerIP {0:?} is no IPv4 address")]
     NoAddress(String),
+    /// All nodes are rootless, and the port needs privilege.
+    #[error(
+        "no node may listen on port {0}: choose a higher one, or run `sysctl net.ipv4.ip_unprivileged_port_start={0}` as root"
+    )]
+    PrivilegedPort(i32),
 }
 
 impl Refusal {
@@ -173,6 +178,7 @@ impl Refusal {
             Self::Taken(..) => "AddressTaken",
             Self::NotInPool(..) => "AddressNotInPool",
             Self::NoAddress(_) => "AddressInvalid",
+            Self::PrivilegedPort(_) => "PortNotPermitted",
         }
     }
 }

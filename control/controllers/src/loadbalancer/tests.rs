@@ -73,6 +73,31 @@ fn pods_with_the_port_on_the_hosts_network_are_reached_at_their_own_nodes() {
 }
 
 #[test]
+fn nodes_that_cannot_listen_are_left_out() {
+    let service: Arc<Service> =
+        parse(json!({"metadata": {"uid": "u2"}, "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}}));
+    let annotated = |address: &str, served: &str, lowest: &str| {
+        let mut node = (*node(address, address, "True")).clone();
+        let annotations = [(SERVED, served), (LOWEST_PORT, lowest)];
+        node.metadata.annotations = Some(annotations.map(|(key, value)| (key.into(), value.into())).into());
+        Arc::new(node)
+    };
+    let nodes = [
+        annotated("192.0.2.1", "u1", "1024"),
+        annotated("192.0.2.2", "u1,u2", "80"),
+        node("older-release", "192.0.2.3", "True"),
+    ];
+    assert_eq!(
+        ips(addresses_of_nodes(&service, &nodes, &[])),
+        ["192.0.2.2", "192.0.2.3"]
+    );
+    assert_eq!(privileged_port(&service, &nodes[..1]), Some(80));
+    for enough in [&nodes[..2], &nodes[2..], &[]] {
+        assert_eq!(privileged_port(&service, enough), None);
+    }
+}
+
+#[test]
 fn a_service_of_another_class_is_left_alone() {
     let ours = |spec: serde_json::Value| is_ours(&parse::<Service>(json!({"spec": spec})));
     assert!(ours(json!({"type": "LoadBalancer"})));

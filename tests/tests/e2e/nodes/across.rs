@@ -149,6 +149,8 @@ fn lost_packets_and_new_policies_on_the_way_between_nodes(user: User) -> Result<
         })?;
     }
 
+    the_backend_sees_its_client(&ns, &ways)?;
+
     // Seven megabytes that are the same everywhere, while the link loses packets both ways.
     const NUMBERS: &str = "seq 1 1000000";
     inside(&ns, "there", &format!("{NUMBERS} >/tmp/www/numbers"))?;
@@ -172,6 +174,20 @@ fn lost_packets_and_new_policies_on_the_way_between_nodes(user: User) -> Result<
     let ask_from_host = || get(server.link().netns(), &port);
     has(&ask_from_host()?, &["Hello from there"])?;
     policies_reach_another_node_soon(&ns, &ways, ask_from_host)
+}
+
+fn the_backend_sees_its_client(ns: &Namespace<'_>, ways: &[String]) -> Result<()> {
+    let script = "mkdir /tmp/www/cgi-bin && cd /tmp/www/cgi-bin && printf '#!/bin/sh\\necho\\necho $REMOTE_ADDR\\n' >who && chmod +x who";
+    inside(ns, "there", script)?;
+    let here = address_of(ns, "here")?;
+    for url in ways {
+        let seen = inside(ns, "here", &format!("wget -q -O - {url}cgi-bin/who"))?;
+        ensure!(
+            seen.trim().trim_end_matches(']').ends_with(&here),
+            "{url}: {seen} is not {here}"
+        );
+    }
+    Ok(())
 }
 
 /// The far pod is closed by a policy while the near one asks again and again. The near host's own programs are nobody special to it.

@@ -2,6 +2,7 @@
 
 mod across;
 mod dual;
+mod host;
 mod pool;
 mod refusal;
 

@@ -1,0 +1,75 @@
+//! The Node's conditions about the host's network. Pure.
+
+use skiff_pod_network::{DualRange, EgressObstacle, EgressStatus, EgressWay, HostRoutes};
+
+use super::status::Observed;
+
+/// Says how pods reach the world.
+pub(super) const EGRESS: &str = "NodeEgress";
+/// Says how pods reach other nodes.
+pub(super) const TUNNEL: &str = "NodeTunnel";
+/// True when the cluster's ranges hide a network of the host.
+pub(super) const OVERLAP: &str = "NetworkOverlap";
+
+/// `routes` is `None` if they could not be read.
+pub(super) fn egress(status: &EgressStatus, routes: Option<&HostRoutes>) -> Observed {
+    let way = status.way;
+    if let (EgressWay::Masquerade, Some(obstacle)) = (way, &status.obstacle) {
+        let text =
+            format!("pods use {way}, but the host has {obstacle}; --egress sockets needs no forwarding");
+        return match obstacle {
+            EgressObstacle::ForwardingOff => Observed::new(EGRESS, false, "ForwardingOff", &text),
+            _ => Observed::new(EGRESS, None, "ForwardingFiltered", &text),
+        };
+    }
+    let mut text = if routes.is_none_or(|routes| routes.has_default) {
+        format!("pods reach the world by {way}")
+    } else {
+        format!("the host has no default route; pods reach its own networks by {way}")
+    };
+    if let Some(obstacle) = &status.obstacle {
+        text.push_str(&format!(", because the agent found {obstacle}"));
+    }
+    Observed::new(EGRESS, true, "EgressWorks", &text)
+}
+
+pub(super) fn tunnel(tunnel: &Result<String, String>) -> Observed {
+    match tunnel {
+        Ok(text) => Observed::new(TUNNEL, true, "TunnelOpen", text),
+        Err(text) => Observed::new(TUNNEL, false, "TunnelFailed", text),
+    }
+}
+
+/// There is no condition while nothing overlaps.
+pub(super) fn overlap(routes: &HostRoutes, pods: DualRange, services: DualRange) -> Option<Observed> {
+    let text = routes.describe_overlap(pods, services)?;
+    Some(Observed::new(OVERLAP, true, "RangesOverlapHostNetwork", &text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn egress_is_true_only_where_nothing_may_block_it() {
+        let of = |way, obstacle| egress(&EgressStatus { way, obstacle }, None);
+        assert_eq!(of(EgressWay::Masquerade, None).is, Some(true));
+        assert_eq!(of(EgressWay::Masquerade, Some(EgressObstacle::Legacy)).is, None);
+        assert_eq!(
+            of(EgressWay::Masquerade, Some(EgressObstacle::ForwardingOff)).is,
+            Some(false)
+        );
+        let moved = of(EgressWay::Sockets, Some(EgressObstacle::Legacy));
+        assert!(moved.is == Some(true) && moved.message.contains("iptables-legacy"));
+    }
+
+    #[test]
+    fn a_host_without_a_default_route_does_not_claim_to_reach_the_world() {
+        let status = EgressStatus {
+            way: EgressWay::Sockets,
+            obstacle: None,
+        };
+        let offline = egress(&status, Some(&HostRoutes::default()));
+        assert!(!offline.message.contains("the world"), "{}", offline.message);
+    }
+}

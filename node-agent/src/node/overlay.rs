@@ -1,0 +1,96 @@
+//! Tests whether a directory can hold the writable layers of containers, by mounting an overlay there.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::AsRawFd as _,
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    errno::Errno,
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sys::wait::{WaitStatus, waitpid},
+    unistd::{Pid, geteuid},
+};
+use skiff_sys::process::{Forked, exit, fork};
+
+use crate::enter;
+
+/// Why containers cannot run with a data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum OverlayError {
+    /// The kernel does not know the file system type.
+    #[error("the kernel has no overlayfs, which containers need")]
+    Unsupported,
+    /// overlayfs refuses the directory as an upper layer.
+    #[error(
+        "the file system of {0:?} cannot hold the writable layers of containers (overlayfs, NFS and eCryptfs cannot): choose a \
+         --data-dir on ext4, XFS, Btrfs or tmpfs; inside a container, mount a volume there"
+    )]
+    FileSystem(PathBuf),
+}
+
+/// Tests `dir`, or its nearest existing ancestor, in a child process with a mount namespace of its own. Returns false if the test could
+/// not be made, for example without write access. Must be called before any thread is started.
+///
+/// # Errors
+/// When the kernel refuses the overlay.
+pub fn check_overlay(dir: &Path) -> Result<bool, OverlayError> {
+    let errno = match fork() {
+        Ok(Forked::Child) => {
+            let rootless = !geteuid().is_root();
+            let entered = enter::scratch_namespace().map_err(|_| Errno::EPERM);
+            let mounted = entered.and_then(|()| try_mount(dir, rootless));
+            exit(mounted.map_or_else(|errno| errno as i32, |()| 0))
+        }
+        Ok(Forked::Parent(child)) => match waitpid(Pid::from_raw(child.pid.cast_signed()), None) {
+            Ok(WaitStatus::Exited(_, 0)) => return Ok(true),
+            Ok(WaitStatus::Exited(_, code)) => Errno::from_raw(code),
+            _ => return Ok(false),
+        },
+        Err(_) => return Ok(false),
+    };
+    explain(errno, dir).map_or(Ok(false), Err)
+}
+
+/// The same test inside the agent's namespaces. Blocks.
+pub(super) fn refusal(dir: &Path, rootless: bool) -> Option<OverlayError> {
+    explain(try_mount(dir, rootless).err()?, dir)
+}
+
+/// Other errors, such as a full disk, say nothing about the file system.
+fn explain(errno: Errno, dir: &Path) -> Option<OverlayError> {
+    match errno {
+        Errno::ENODEV => Some(OverlayError::Unsupported),
+        Errno::EINVAL => Some(OverlayError::FileSystem(dir.to_owned())),
+        _ => None,
+    }
+}
+
+fn try_mount(dir: &Path, rootless: bool) -> Result<(), Errno> {
+    let prepare = || -> io::Result<_> {
+        let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
+        let scratch = tempfile::Builder::new()
+            .prefix(".overlay-")
+            .tempdir_in(existing)?;
+        for name in ["lower", "upper", "work", "merged"] {
+            fs::create_dir(scratch.path().join(name))?;
+        }
+        Ok((File::open(scratch.path())?, scratch))
+    };
+    let (opened, scratch) = prepare().map_err(|_| Errno::EIO)?;
+    // By descriptor, so that no character of the path needs escaping. Without `volatile`, unmounting syncs the whole file system.
+    let at = format!("/proc/self/fd/{}", opened.as_raw_fd());
+    let xattrs = if rootless { ",userxattr" } else { "" };
+    let options = format!("lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/work,volatile{xattrs}");
+    let merged = scratch.path().join("merged");
+    mount(
+        Some("overlay"),
+        &merged,
+        Some("overlay"),
+        MsFlags::empty(),
+        Some(&*options),
+    )?;
+    umount2(&merged, MntFlags::MNT_DETACH)
+}
