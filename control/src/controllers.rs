@@ -208,6 +208,20 @@ impl Api for ControllerApi {
             .map_err(error)
     }
 
+    async fn scale(
+        &self,
+        r: ResourceName<'_>,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, ApiError> {
+        let row = self.row(r)?;
+        if row.strategy.scale().is_none() {
+            return Ok(None);
+        }
+        let scale = self.registry.get_scale(&target(&row, namespace, name)).await;
+        scale.map(Some).map_err(error)
+    }
+
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>> {
         let bindings: Vec<_> = bindings
             .iter()

@@ -345,6 +345,7 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "R @ apps : deployments replicasets statefulsets",
             "R @ core : pods replicationcontrollers",
             "R @ policy : poddisruptionbudgets",
+            "get @ * : */scale",
             "patch update @ policy : poddisruptionbudgets/status",
             "patch update @ core : pods/status",
         ],

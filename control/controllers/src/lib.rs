@@ -149,6 +149,13 @@ pub trait Api: Send + Sync + 'static {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<(), ApiError>;
+    /// Reads the `scale` subresource of an object. `None` if its resource has none.
+    async fn scale(
+        &self,
+        r: ResourceName<'_>,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, ApiError>;
     /// Binds many pods to nodes in one log entry where possible: `(namespace, name, uid, node)` each; one result
     /// per pod, in order.
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>>;

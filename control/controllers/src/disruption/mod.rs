@@ -69,7 +69,7 @@ impl Controller {
         let selected = caches
             .pods
             .labelled(&key.namespace, |labels| selects(&budget, labels));
-        let wanted = owners::desired_replicas(caches, &selected);
+        let wanted = owners::desired_replicas(&self.client, &selected).await;
         let plan = plan(
             &Observed {
                 budget: &budget,

@@ -471,6 +471,11 @@ impl Api for MemoryApi {
         self.state.lock().delete(r, namespace, name, options)
     }
 
+    /// No subresource but `status` is modelled.
+    async fn scale(&self, _: ResourceName<'_>, _: &str, _: &str) -> Result<Option<Value>, ApiError> {
+        Ok(None)
+    }
+
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>> {
         if let Err(error) = self.spend() {
             return bindings.iter().map(|_| Err(error.clone())).collect();

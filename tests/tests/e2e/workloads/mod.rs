@@ -1,6 +1,7 @@
 //! Workload kinds, quota and scheduling.
 
 mod batch;
+mod budget;
 mod canonical;
 mod daemonset;
 mod postgres;
