@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import math
 import os
 import pathlib
 import re
@@ -136,7 +137,8 @@ class Api:
             raise RuntimeError(f"requests failed: {text}")
         rate = float(re.search(r"Requests/sec:\s+([\d.]+)", text)[1])
         at = {part: float(value) * 1e3 for part, value in re.findall(r"(\d+)% in ([\d.]+) secs", text)}
-        return rate, at["50"], at["99"], spent * 1e3 / good
+        # hey prints no percentile for which it has too few samples.
+        return rate, at.get("50", math.nan), at.get("99", math.nan), spent * 1e3 / good
 
     def listed(self, path):
         """Milliseconds to the first and to the last byte of a GET, and how many bytes."""
