@@ -1,8 +1,9 @@
-//! The roles and bindings every Kubernetes cluster starts with, as far as this cluster serves their resources
-//! (Kubernetes, "Default roles and role bindings").
+//! The roles and bindings every Kubernetes cluster starts with (Kubernetes, "Default roles and role bindings").
 //!
 //! A rule is written `verbs @ groups : resources`, or `verbs @ /paths`; `core` is the empty group, `R`, `W` and `RW`
 //! stand for the read verbs, the write verbs, and both.
+
+mod add_ons;
 
 use serde_json::{Map, Value, json};
 
@@ -34,7 +35,10 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
     (
         "system:monitoring",
         "",
-        &["get @ /healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*"],
+        &[
+            "get @ /healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*",
+            "get @ core : nodes/metrics",
+        ],
     ),
     (
         "system:service-account-issuer-discovery",
@@ -77,6 +81,10 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "W @ networking.k8s.io : ingresses networkpolicies",
             "W @ policy : poddisruptionbudgets",
             "RW @ coordination.k8s.io : leases",
+            "W @ resource.k8s.io : resourceclaims resourceclaimtemplates",
+            // No longer served, but charts still name it in Roles, and nobody may grant what they do not hold.
+            "W @ extensions : daemonsets deployments deployments/rollback deployments/scale ingresses networkpolicies \
+             replicasets replicasets/scale replicationcontrollers/scale",
         ],
     ),
     (
@@ -96,6 +104,10 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "R @ batch : cronjobs cronjobs/status jobs jobs/status",
             "R @ networking.k8s.io : ingresses ingresses/status networkpolicies",
             "R @ policy : poddisruptionbudgets poddisruptionbudgets/status",
+            "R @ resource.k8s.io : resourceclaims resourceclaims/status resourceclaimtemplates",
+            "R @ extensions : daemonsets daemonsets/status deployments deployments/scale deployments/status ingresses \
+             ingresses/status networkpolicies replicasets replicasets/scale replicasets/status \
+             replicationcontrollers/scale",
         ],
     ),
     // Bound to nobody: nodes are authorised by the Node authorizer. Kept for those who bind it themselves.
@@ -117,6 +129,16 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "get @ core : persistentvolumeclaims persistentvolumes",
             "create @ core : serviceaccounts/token",
             "create delete get patch update @ coordination.k8s.io : leases",
+            "create @ core : pods",
+            "get @ core : endpoints serviceaccounts",
+            "get patch update @ core : persistentvolumeclaims/status",
+            "R create @ certificates.k8s.io : certificatesigningrequests",
+            "get @ storage.k8s.io : volumeattachments",
+            "R @ storage.k8s.io : csidrivers",
+            "create delete get patch update @ storage.k8s.io : csinodes",
+            "R @ node.k8s.io : runtimeclasses",
+            "get @ resource.k8s.io : resourceclaims",
+            "deletecollection @ resource.k8s.io : resourceslices",
         ],
     ),
     (
@@ -127,6 +149,7 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "R @ core : nodes",
             "create patch update @ core events.k8s.io : events",
             "list watch @ discovery.k8s.io : endpointslices",
+            "list watch @ networking.k8s.io : servicecidrs",
         ],
     ),
     (
@@ -141,6 +164,14 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "R @ apps : replicasets statefulsets",
             "R @ policy : poddisruptionbudgets",
             "RW @ coordination.k8s.io : leases",
+            "RW @ coordination.k8s.io : leasecandidates",
+            "R @ extensions : replicasets",
+            "update @ core : pods/finalizers",
+            "create @ authentication.k8s.io : tokenreviews",
+            "create @ authorization.k8s.io : subjectaccessreviews",
+            "R @ storage.k8s.io : csidrivers csinodes csistoragecapacities volumeattachments",
+            "R @ resource.k8s.io : deviceclasses resourceslices",
+            "R patch update @ resource.k8s.io : resourceclaims resourceclaims/status",
         ],
     ),
     (
@@ -328,6 +359,15 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "delete list @ * : *",
         ],
     ),
+    (
+        "certificate-controller",
+        &[
+            "R delete @ certificates.k8s.io : certificatesigningrequests",
+            "patch update @ certificates.k8s.io : certificatesigningrequests/status",
+            "sign @ certificates.k8s.io : signers = kubernetes.io/kube-apiserver-client \
+             kubernetes.io/kube-apiserver-client-kubelet kubernetes.io/kubelet-serving",
+        ],
+    ),
     ("root-ca-cert-publisher", &["create update @ core : configmaps"]),
     ("generic-garbage-collector", &["delete R patch update @ * : *"]),
     (
@@ -414,13 +454,6 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[&str])] = &[
     ),
 ];
 
-/// Roles of kube-system and of what applications lean on.
-const ROLES: &[(&str, &str, &[&str])] = &[(
-    "kube-system",
-    "extension-apiserver-authentication-reader",
-    &["R @ core : configmaps = extension-apiserver-authentication"],
-)];
-
 /// ClusterRoles, ClusterRoleBindings, Roles and RoleBindings to create at start, and to reconcile (unless annotated
 /// `rbac.authorization.kubernetes.io/autoupdate: "false"`) at every start.
 pub fn objects() -> Vec<Value> {
@@ -455,14 +488,10 @@ pub fn objects() -> Vec<Value> {
         let events = "create patch update @ core events.k8s.io : events";
         role["rules"] = rules.iter().copied().chain([events]).map(rule).collect();
         objects.push(role);
-        let account = json!({"kind": "ServiceAccount", "name": name, "namespace": "kube-system"});
+        let account = subject(&format!("ServiceAccount/{name}"));
         objects.push(binding(&role_name, &role_name, vec![account]));
     }
-    for (namespace, name, rules) in ROLES {
-        let mut role = object("Role", namespace, name);
-        role["rules"] = rules.iter().map(|r| rule(r)).collect();
-        objects.push(role);
-    }
+    objects.extend(add_ons::objects());
     objects
 }
 
@@ -506,6 +535,9 @@ fn binding(name: &str, role: &str, subjects: Vec<Value>) -> Value {
 
 fn subject(text: &str) -> Value {
     let (kind, name) = text.split_once('/').unwrap_or(("User", text));
+    if kind == "ServiceAccount" {
+        return json!({"kind": kind, "name": name, "namespace": "kube-system"});
+    }
     json!({"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": name})
 }
 
@@ -557,6 +589,24 @@ mod tests {
                 binding["roleRef"]["name"].to_string(),
             );
             assert!(names.contains(&role), "{role:?}");
+        }
+    }
+
+    #[test]
+    fn the_roles_that_charts_bind_to_exist() {
+        let objects = objects();
+        for name in [
+            "system:auth-delegator",
+            "extension-apiserver-authentication-reader",
+            "system:certificates.k8s.io:kubelet-serving-approver",
+            "system:controller:horizontal-pod-autoscaler",
+            "system:kube-dns",
+            "system:kubelet-api-admin",
+            "system:node-problem-detector",
+            "system:persistent-volume-provisioner",
+        ] {
+            let is_it = |object: &Value| object["metadata"]["name"] == name && object["rules"][0].is_object();
+            assert!(objects.iter().any(is_it), "{name}");
         }
     }
 

@@ -1,0 +1,265 @@
+//! The default roles of Kubernetes 1.34 that skiff itself does not use. Charts and add-ons bind to them.
+
+use serde_json::{Value, json};
+
+use super::{CONTROLLERS, binding, object, rule, subject};
+
+/// Names and rules.
+type Roles = &'static [(&'static str, &'static [&'static str])];
+
+const CLUSTER_ROLES: Roles = &[
+    (
+        "system:certificates.k8s.io:certificatesigningrequests:nodeclient",
+        &["create @ certificates.k8s.io : certificatesigningrequests/nodeclient"],
+    ),
+    (
+        "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
+        &["create @ certificates.k8s.io : certificatesigningrequests/selfnodeclient"],
+    ),
+    (
+        "system:certificates.k8s.io:kube-apiserver-client-approver",
+        &["approve @ certificates.k8s.io : signers = kubernetes.io/kube-apiserver-client"],
+    ),
+    (
+        "system:certificates.k8s.io:kube-apiserver-client-kubelet-approver",
+        &["approve @ certificates.k8s.io : signers = kubernetes.io/kube-apiserver-client-kubelet"],
+    ),
+    (
+        "system:certificates.k8s.io:kubelet-serving-approver",
+        &["approve @ certificates.k8s.io : signers = kubernetes.io/kubelet-serving"],
+    ),
+    (
+        "system:certificates.k8s.io:legacy-unknown-approver",
+        &["approve @ certificates.k8s.io : signers = kubernetes.io/legacy-unknown"],
+    ),
+    (
+        "system:heapster",
+        &[
+            "R @ core : events namespaces nodes pods",
+            "R @ extensions : deployments",
+        ],
+    ),
+    ("system:kube-aggregator", &["R @ core : endpoints services"]),
+    ("system:kube-dns", &["list watch @ core : endpoints services"]),
+    (
+        "system:kubelet-api-admin",
+        &[
+            "R @ core : nodes",
+            "proxy @ core : nodes",
+            "* @ core : nodes/log nodes/metrics nodes/proxy nodes/stats",
+            "* @ core : nodes/configz nodes/healthz nodes/pods",
+        ],
+    ),
+    (
+        "system:node-bootstrapper",
+        &["R create @ certificates.k8s.io : certificatesigningrequests"],
+    ),
+    (
+        "system:node-problem-detector",
+        &[
+            "get @ core : nodes",
+            "patch @ core : nodes/status",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+    (
+        "system:persistent-volume-provisioner",
+        &[
+            "R create delete @ core : persistentvolumes",
+            "R update @ core : persistentvolumeclaims",
+            "R @ storage.k8s.io : storageclasses",
+            "watch @ core : events",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+];
+
+/// The roles of controllers that need not run here. Nobody is bound to them.
+const OTHER_CONTROLLERS: Roles = &[
+    (
+        "attachdetach-controller",
+        &[
+            "list watch @ core : persistentvolumeclaims persistentvolumes",
+            "R @ core : nodes",
+            "patch update @ core : nodes/status",
+            "list watch @ core : pods",
+            "create patch update @ core events.k8s.io : events",
+            "R create delete @ storage.k8s.io : volumeattachments",
+            "R @ storage.k8s.io : csidrivers",
+            "R @ storage.k8s.io : csinodes",
+        ],
+    ),
+    (
+        "expand-controller",
+        &[
+            "R patch update @ core : persistentvolumes",
+            "patch update @ core : persistentvolumeclaims/status",
+            "R @ core : persistentvolumeclaims",
+            "create patch update @ core events.k8s.io : events",
+            "get @ core : services",
+        ],
+    ),
+    (
+        "horizontal-pod-autoscaler",
+        &[
+            "R @ autoscaling : horizontalpodautoscalers",
+            "update @ autoscaling : horizontalpodautoscalers/status",
+            "get update @ * : */scale",
+            "list watch @ core : pods",
+            "list watch @ metrics.k8s.io : pods",
+            "R @ custom.metrics.k8s.io : *",
+            "R @ external.metrics.k8s.io : *",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+    (
+        "legacy-service-account-token-cleaner",
+        &[
+            "get @ core : configmaps = kube-apiserver-legacy-service-account-token-tracking",
+            "delete patch @ core : secrets",
+        ],
+    ),
+    (
+        "resource-claim-controller",
+        &[
+            "R @ core : pods",
+            "update @ core : pods/finalizers",
+            "R create delete @ resource.k8s.io : resourceclaims",
+            "patch update @ resource.k8s.io : resourceclaims resourceclaims/status",
+            "patch update @ core : pods/status",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+    (
+        "route-controller",
+        &[
+            "list watch @ core : nodes",
+            "patch @ core : nodes/status",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+    (
+        "selinux-warning-controller",
+        &[
+            "create patch update @ core events.k8s.io : events",
+            "R @ core : persistentvolumes",
+            "R @ core : persistentvolumeclaims",
+            "R @ core : pods",
+            "R @ storage.k8s.io : csidrivers",
+        ],
+    ),
+    (
+        "service-cidrs-controller",
+        &[
+            "R patch update @ networking.k8s.io : servicecidrs",
+            "patch update @ networking.k8s.io : servicecidrs/finalizers",
+            "patch update @ networking.k8s.io : servicecidrs/status",
+            "R @ networking.k8s.io : ipaddresses",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+    (
+        "ttl-controller",
+        &[
+            "list patch update watch @ core : nodes",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+    (
+        "validatingadmissionpolicy-status-controller",
+        &[
+            "R @ admissionregistration.k8s.io : validatingadmissionpolicies",
+            "get patch update @ admissionregistration.k8s.io : validatingadmissionpolicies/status",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+    (
+        "volumeattributesclass-protection-controller",
+        &[
+            "R @ core : persistentvolumeclaims",
+            "R @ core : persistentvolumes",
+            "R update @ storage.k8s.io : volumeattributesclasses",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+];
+
+const KUBE_SYSTEM_ROLES: Roles = &[
+    (
+        "extension-apiserver-authentication-reader",
+        &["R @ core : configmaps = extension-apiserver-authentication"],
+    ),
+    (
+        "system::leader-locking-kube-controller-manager",
+        &[
+            "watch @ core : configmaps",
+            "get update @ core : configmaps = kube-controller-manager",
+            "R create update @ coordination.k8s.io : leases",
+            "R create update @ coordination.k8s.io : leasecandidates",
+        ],
+    ),
+    (
+        "system::leader-locking-kube-scheduler",
+        &[
+            "watch @ core : configmaps",
+            "get update @ core : configmaps = kube-scheduler",
+            "R create update @ coordination.k8s.io : leases",
+            "R create update @ coordination.k8s.io : leasecandidates",
+        ],
+    ),
+];
+
+/// RoleBindings in kube-system: name, role and users.
+const KUBE_SYSTEM_BINDINGS: &[(&str, &str, &[&str])] = &[
+    (
+        "system::extension-apiserver-authentication-reader",
+        "extension-apiserver-authentication-reader",
+        &["system:kube-controller-manager", "system:kube-scheduler"],
+    ),
+    (
+        "system::leader-locking-kube-controller-manager",
+        "system::leader-locking-kube-controller-manager",
+        &["system:kube-controller-manager"],
+    ),
+    (
+        "system::leader-locking-kube-scheduler",
+        "system::leader-locking-kube-scheduler",
+        &["system:kube-scheduler"],
+    ),
+];
+
+pub(super) fn objects() -> Vec<Value> {
+    let role = |kind: &str, namespace: &str, name: &str, rules: &[&str]| {
+        let mut role = object(kind, namespace, name);
+        role["rules"] = rules.iter().copied().map(rule).collect();
+        role
+    };
+    let mut objects = vec![binding(
+        "system:kube-dns",
+        "system:kube-dns",
+        vec![subject("ServiceAccount/kube-dns")],
+    )];
+    for (name, rules) in CLUSTER_ROLES {
+        objects.push(role("ClusterRole", "", name, rules));
+    }
+    for (name, rules) in OTHER_CONTROLLERS {
+        if !CONTROLLERS.iter().any(|(own, _)| own == name) {
+            objects.push(role(
+                "ClusterRole",
+                "",
+                &format!("system:controller:{name}"),
+                rules,
+            ));
+        }
+    }
+    for (name, rules) in KUBE_SYSTEM_ROLES {
+        objects.push(role("Role", "kube-system", name, rules));
+    }
+    for (name, role, users) in KUBE_SYSTEM_BINDINGS {
+        let mut binding = object("RoleBinding", "kube-system", name);
+        binding["roleRef"] = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": role});
+        binding["subjects"] = users.iter().copied().map(subject).collect();
+        objects.push(binding);
+    }
+    objects
+}
