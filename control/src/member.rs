@@ -173,6 +173,7 @@ pub async fn start(config: Config) -> Result<Member> {
     tasks.spawn(renew(serving, tls_to_members, pki.clone(), stop.clone()));
     let controllers = skiff_controllers::Config {
         root_ca: pki.follow_ca(),
+        certificate_authority: Some(pki.clone()),
         pod_cidr: cluster_cidr.to_string(),
         node_grace_seconds: 40,
         load_balancer_pool,

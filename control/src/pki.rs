@@ -10,6 +10,7 @@ mod held;
 mod keys;
 mod member;
 mod renewable;
+mod requested;
 mod serving;
 
 use std::{

@@ -4,6 +4,7 @@
 
 mod accounttoken;
 mod aggregation;
+mod certificate;
 mod crd;
 mod cronjob;
 mod daemonset;
@@ -42,6 +43,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub use certificate::{CertificateAuthority, Usage};
 pub use loadbalancer::Pool;
 pub use machinery::Metrics;
 use machinery::{Caches, Client, Clock, Recorder};
@@ -207,6 +209,8 @@ impl ResourceKind {
 pub struct Config {
     /// PEM of the cluster's CAs, for `kube-root-ca.crt` in every namespace.
     pub root_ca: tokio::sync::watch::Receiver<String>,
+    /// Signs approved CertificateSigningRequests; without one they stay unsigned.
+    pub certificate_authority: Option<Arc<dyn CertificateAuthority>>,
     /// Pods of the cluster get addresses from here; every node gets a /24 (`spec.podCIDR`), and with a second range, of IPv6,
     /// behind a comma a /64 beside it.
     pub pod_cidr: String,

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures::{FutureExt as _, future::BoxFuture};
 
 use crate::{
-    Config, accounttoken, aggregation, crd, cronjob, daemonset, deployment, disruption, endpointslice,
-    eviction, expiry, garbage, job, jobttl, loadbalancer, localvolume,
+    Config, accounttoken, aggregation, certificate, crd, cronjob, daemonset, deployment, disruption,
+    endpointslice, eviction, expiry, garbage, job, jobttl, loadbalancer, localvolume,
     machinery::{Client, Controller, Metrics, Worker, supervise},
     namespace, node, podgc, replicaset, replicationcontroller, resourcequota, rootca, scheduler,
     serviceaccount, statefulset, volume,
@@ -60,6 +60,8 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("serviceaccount", "service-account-controller", serviceaccount::Controller::new);
     list.add("accounttoken", "service-account-controller", |client| accounttoken::Controller::new(client, config.root_ca.clone()));
     list.add("rootca", "root-ca-cert-publisher", |client| rootca::Controller::new(client, config.root_ca.clone()));
+    list.add("csrsigning", "certificate-controller", |client| certificate::signing::Controller::new(client, config.certificate_authority.clone()));
+    list.add("csrcleaner", "certificate-controller", certificate::cleaner::Controller::new);
     list.add("garbage", "generic-garbage-collector", |client| garbage::Controller::new(client, graph.clone()));
     list.add("expiry", "generic-garbage-collector", expiry::Controller::new);
     list.add("node", "node-controller", |client| node::Controller::new(client, node_settings));

@@ -442,6 +442,15 @@ fn rows() -> Vec<Resource> {
             .subs(&[STATUS])
             .all(),
         row(
+            ("certificates.k8s.io", "v1"),
+            "CertificateSigningRequest",
+            "certificatesigningrequests",
+            kinds::certificate_signing_request::CertificateSigningRequest,
+        )
+        .cluster()
+        .short(&["csr"])
+        .subs(const { &[own("approval", CHANGE), STATUS] }),
+        row(
             NETWORKING,
             "IngressClass",
             "ingressclasses",

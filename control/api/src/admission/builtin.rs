@@ -6,8 +6,8 @@ use skiff_resources::Part;
 use super::{
     account_token,
     attributes::{Attributes, Operation, name_or_prefix},
-    escalation, ingress, limits, namespace, node, pod, policy, runtime_class, security, service_account,
-    volumes,
+    certificate, escalation, ingress, limits, namespace, node, pod, policy, runtime_class, security,
+    service_account, volumes,
 };
 use crate::{status::Status, storage::meta};
 
@@ -45,6 +45,7 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<
         (Operation::Update(part), Some(old)) => volumes::date_phase(resource, part, object, old),
         _ => volumes::mutate_create(storage, resource, object)?,
     }
+    certificate::date_conditions(attributes, object);
     if attributes.updates("secrets") {
         account_token::fill(storage, object)?;
     }
@@ -77,6 +78,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
         volumes::check_resize(storage, resource, object, old)?;
     }
     escalation::check(storage, ctx, resource, object, old)?;
+    certificate::check(attributes, object)?;
     policy::check_access(attributes, object)?;
     if matches!(
         operation,

@@ -4,6 +4,7 @@
 mod account_token;
 mod attributes;
 mod builtin;
+pub(crate) mod certificate;
 mod default_class;
 mod escalation;
 mod expression;

@@ -55,6 +55,7 @@ impl Registry {
         strategy.default(&mut object);
         let attributes = Attributes::create(self, ctx, resource, namespace);
         self.admission.mutate(&attributes, &mut object).await?;
+        admission::certificate::fill_requester(resource, &ctx.user, &mut object);
         // The name is generated only now, as in Kubernetes: mutating admission sees the prefix alone.
         let prefix = meta::name(&object)
             .is_empty()

@@ -1,6 +1,7 @@
 //! The API that operators extend: custom resources, admission webhooks and policies, and aggregation.
 
 mod aggregation;
+mod certificates;
 mod custom;
 mod extension_server;
 #[path = "../support/in_process.rs"]

@@ -17,6 +17,7 @@ pub fn start_controllers(cluster: &Cluster) -> DropGuard {
     let config = Config {
         metrics: Default::default(),
         root_ca,
+        certificate_authority: None,
         pod_cidr: "10.244.0.0/16".into(),
         node_grace_seconds: 40,
         load_balancer_pool: None,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
     batch::v1::{CronJob, Job},
+    certificates::v1::CertificateSigningRequest,
     coordination::v1::Lease,
     core::v1::{
         ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
@@ -77,6 +78,7 @@ macro_rules! caches {
 }
 
 caches! {
+    certificate_requests: CertificateSigningRequest = Cache::default();
     claims: PersistentVolumeClaim = Cache::default();
     cluster_roles: ClusterRole = Cache::default();
     config_maps: ConfigMap = Cache::new(|json| json.contains(ROOT_CA), |_| None).in_rounds();

@@ -24,6 +24,7 @@ pub struct Cluster {
     pub clock: Clock,
     /// What is to be in `kube-root-ca.crt`.
     pub root_ca: tokio::sync::watch::Sender<String>,
+    pub certificate_authority: Option<Arc<dyn crate::CertificateAuthority>>,
     /// Of load balancers.
     pub pool: Option<crate::Pool>,
     running: Option<(CancellationToken, JoinHandle<()>)>,
@@ -41,6 +42,7 @@ impl Cluster {
             api,
             clock,
             root_ca: tokio::sync::watch::Sender::new("CA".into()),
+            certificate_authority: None,
             pool: None,
             running: None,
         }
@@ -50,6 +52,7 @@ impl Cluster {
     pub fn start(&mut self) {
         let config = Config {
             root_ca: self.root_ca.subscribe(),
+            certificate_authority: self.certificate_authority.clone(),
             pod_cidr: "10.42.0.0/16".into(),
             node_grace_seconds: 40,
             load_balancer_pool: self.pool.clone(),

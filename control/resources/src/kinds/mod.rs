@@ -2,6 +2,7 @@
 
 pub(crate) mod admission_policy;
 pub mod api_service;
+pub mod certificate_signing_request;
 pub(crate) mod config_map;
 pub(crate) mod controller_revision;
 pub mod cron_job;

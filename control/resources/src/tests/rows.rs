@@ -53,6 +53,7 @@ fn every_row_is_a_kind_of_the_published_api() {
         apps::v1::StatefulSet,
         batch::v1::CronJob,
         batch::v1::Job,
+        certificates::v1::CertificateSigningRequest,
         events::v1::Event,
         authentication::v1::SelfSubjectReview,
         authentication::v1::TokenReview,

@@ -1,0 +1,98 @@
+//! CertificateSigningRequests: the requester's identity, and who may approve and sign (Kubernetes, `CertificateApproval`,
+//! `CertificateSigning` and `CertificateSubjectRestriction`).
+
+use serde_json::{Value, json};
+use skiff_auth::User;
+use skiff_resources::{
+    Part, Resource,
+    kinds::certificate_signing_request::{APPROVAL, CLIENT_SIGNER, Request},
+    value::{get, list, list_mut, remove, same, set, set_default, text},
+};
+
+use super::attributes::{Attributes, Operation, name_or_prefix};
+use crate::{status::Status, storage::meta};
+
+const GROUP: &str = "certificates.k8s.io";
+
+fn is_request(resource: &Resource) -> bool {
+    resource.is(GROUP, "certificatesigningrequests")
+}
+
+/// Records the creator in the spec. Approvers rely on it, so this runs after every webhook and policy.
+pub(crate) fn fill_requester(resource: &Resource, user: &User, object: &mut Value) {
+    if !is_request(resource) {
+        return;
+    }
+    let known = json!(user);
+    for field in ["username", "uid", "groups", "extra"] {
+        let path = format!("spec.{field}");
+        match known.get(field) {
+            Some(value) => set(object, &path, value.clone()),
+            None => drop(remove(object, &path)),
+        }
+    }
+}
+
+/// Gives timestamps to the conditions that lack them.
+pub(super) fn date_conditions(attributes: &Attributes<'_>, object: &mut Value) {
+    let Some(old) = attributes.old.filter(|_| is_request(attributes.resource)) else {
+        return;
+    };
+    let now = json!(meta::rfc3339(meta::now()));
+    for condition in list_mut(object, "status.conditions") {
+        let mut stored = list(old, "status.conditions").iter();
+        let stored = stored.find(|c| c["type"] == condition["type"] && c["status"] == condition["status"]);
+        let since = stored.and_then(|stored| get(stored, "lastTransitionTime"));
+        set_default(condition, "lastTransitionTime", since.unwrap_or(&now).clone());
+        set_default(condition, "lastUpdateTime", now.clone());
+    }
+}
+
+/// Refuses a request for `system:masters`, and an approval or signature by a user without that verb on the signer.
+pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+    if !is_request(attributes.resource) {
+        return Ok(());
+    }
+    let refuse = |why: String| {
+        Err(Status::forbidden(
+            attributes.resource,
+            name_or_prefix(object),
+            &why,
+        ))
+    };
+    let signer = text(object, "spec.signerName");
+    let is_status_changed = |old| !same(get(object, "status"), get(old, "status"));
+    let verb = match attributes.operation {
+        Operation::Create
+            if signer == CLIENT_SIGNER
+                && Request::of(object).is_ok_and(|request| request.is_in("system:masters")) =>
+        {
+            return refuse(format!(
+                "use of {signer} signer with system:masters group is not allowed"
+            ));
+        }
+        Operation::Update(part) if part == APPROVAL => "approve",
+        Operation::Update(Part::Status) if attributes.old.is_some_and(is_status_changed) => "sign",
+        _ => return Ok(()),
+    };
+    let whole_domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
+    let is_allowed = [signer, &whole_domain].into_iter().any(|name| {
+        let what = skiff_auth::Attributes {
+            verb,
+            group: GROUP,
+            resource: "signers",
+            name,
+            ..Default::default()
+        };
+        attributes
+            .storage
+            .authorize(&attributes.ctx.user, &what)
+            .is_allowed()
+    });
+    if is_allowed {
+        return Ok(());
+    }
+    refuse(format!(
+        "user not permitted to {verb} requests with signerName {signer:?}"
+    ))
+}

@@ -1,0 +1,79 @@
+//! Deletes a request an hour after it is issued, denied or failed, when its certificate expires, or after a day without an outcome.
+
+use std::{sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use skiff_resources::kinds::certificate_signing_request::expiry;
+
+use super::{condition, issued};
+use crate::{
+    DeleteOptions,
+    machinery::{self, Client, Key, Outcome, Queue, Worker, listen, remaining},
+};
+
+const FINISHED_SECONDS: i64 = 3600;
+const PENDING_SECONDS: i64 = 24 * 3600;
+
+/// The controller.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.certificate_requests.keys();
+        worker
+            .process(&self.queue, 1, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
+impl Controller {
+    /// Registers its listeners.
+    pub fn new(client: Client) -> Self {
+        let queue = Arc::new(Queue::default());
+        listen::own_keys::<CertificateSigningRequest>(&client.caches, &queue);
+        Self { client, queue }
+    }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let requests = &self.client.caches.certificate_requests;
+        let Some(csr) = requests.get_key(&key).filter(|csr| !requests.is_deleting(csr)) else {
+            return Ok(None);
+        };
+        let left = time_left(&csr, self.client.now());
+        if left.is_none() {
+            let options = DeleteOptions {
+                // The precondition protects a request that has just been approved.
+                resource_version: csr.metadata.resource_version.clone(),
+                ..DeleteOptions::default()
+            };
+            self.client.delete(&*csr, options).await?;
+        }
+        Ok(left)
+    }
+}
+
+/// `None` when the request is due for deletion.
+fn time_left(csr: &CertificateSigningRequest, now: Timestamp) -> Option<Duration> {
+    let created = csr
+        .metadata
+        .creation_timestamp
+        .as_ref()
+        .map_or(now, |time| time.0);
+    let time_of = |kind| Some(condition(csr, kind)?.last_update_time.as_ref()?.0);
+    if let Some(refused) = time_of("Denied").or_else(|| time_of("Failed")) {
+        return remaining(refused, FINISHED_SECONDS, now);
+    }
+    let since = time_of("Approved").unwrap_or(created);
+    let Some(chain) = issued(csr) else {
+        return remaining(since, PENDING_SECONDS, now);
+    };
+    let left = remaining(since, FINISHED_SECONDS, now)?;
+    match expiry(chain) {
+        Some(end) => Some(left.min(remaining(end, 0, now)?)),
+        None => Some(left),
+    }
+}

@@ -1,0 +1,103 @@
+//! Issues a certificate for each approved request to a built-in signer, or marks the request as failed.
+
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::{
+    ByteString,
+    api::certificates::v1::{
+        CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestSpec,
+    },
+};
+use skiff_resources::kinds::certificate_signing_request::Request;
+
+use super::{CertificateAuthority, condition, issued, policy::Signer};
+use crate::machinery::{self, Client, Key, Outcome, Queue, Worker, listen};
+
+/// The default and longest lifetime, as `--cluster-signing-duration` in Kubernetes.
+const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The controller.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+    authority: Option<Arc<dyn CertificateAuthority>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.certificate_requests.keys();
+        worker
+            .process(&self.queue, 2, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
+impl Controller {
+    /// Registers its listeners.
+    pub fn new(client: Client, authority: Option<Arc<dyn CertificateAuthority>>) -> Self {
+        let queue = Arc::new(Queue::default());
+        listen::own_keys::<CertificateSigningRequest>(&client.caches, &queue);
+        Self {
+            client,
+            queue,
+            authority,
+        }
+    }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let Some(csr) = self
+            .client
+            .caches
+            .certificate_requests
+            .get_key(&key)
+            .filter(|csr| is_due(csr))
+        else {
+            return Ok(None);
+        };
+        let (Some(signer), Some(authority)) = (Signer::named(&csr.spec.signer_name), &self.authority) else {
+            return Ok(None);
+        };
+        let mut new = CertificateSigningRequest::clone(&csr);
+        let status = new.status.get_or_insert_default();
+        match sign(&**authority, signer, &csr.spec) {
+            Ok(chain) => status.certificate = Some(ByteString(chain.into_bytes())),
+            Err(message) => {
+                status
+                    .conditions
+                    .get_or_insert_default()
+                    .push(CertificateSigningRequestCondition {
+                        type_: "Failed".into(),
+                        status: "True".into(),
+                        reason: Some("SignerValidationFailure".into()),
+                        message: Some(message),
+                        last_update_time: Some(self.client.time()),
+                        last_transition_time: Some(self.client.time()),
+                    })
+            }
+        }
+        self.client.patch(&*csr, &new, "status").await?;
+        Ok(None)
+    }
+}
+
+fn is_due(csr: &CertificateSigningRequest) -> bool {
+    let has = |kind| condition(csr, kind).is_some();
+    has("Approved") && !has("Denied") && !has("Failed") && issued(csr).is_none()
+}
+
+fn sign(
+    authority: &dyn CertificateAuthority,
+    signer: Signer,
+    spec: &CertificateSigningRequestSpec,
+) -> Result<String, String> {
+    let request = Request::parse(&spec.request.0).map_err(|error| error.to_string())?;
+    let usages = signer.check(&request, spec.usages.as_deref().unwrap_or_default())?;
+    let requested = spec
+        .expiration_seconds
+        .map(|seconds| Duration::from_secs(seconds.unsigned_abs().into()));
+    authority.issue(
+        &request,
+        &usages,
+        requested.unwrap_or(MAX_LIFETIME).min(MAX_LIFETIME),
+    )
+}
