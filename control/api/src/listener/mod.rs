@@ -37,6 +37,8 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
 /// Buffer limit of an HTTP/1 connection, for unsent response data and for a request's headers. Buffered watch events are mostly
 /// shared between connections.
 const HTTP1_BUFFER: usize = 128 << 10;
+/// Limit on the path, query and headers of an HTTP/2 request: as much as HTTP/1 takes.
+const HTTP2_HEADERS: u32 = HTTP1_BUFFER as u32;
 /// Limit on unsent TLS records, which connections cannot share. Half the size costs 10 % more CPU on large responses; more saves nothing.
 const TLS_BUFFER: usize = 64 << 10;
 /// Pause after an accept that failed, or found too few descriptors.
@@ -142,6 +144,7 @@ async fn serve(tls: Box<TlsStream<TcpStream>>, remote: Arc<Peer>, app: Arc<App>)
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(250)
+        .max_header_list_size(HTTP2_HEADERS)
         .keep_alive_interval(Duration::from_secs(30));
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(tls), service);
     let mut connection = std::pin::pin!(connection);

@@ -118,6 +118,17 @@ fn get(path: &str) -> anyhow::Result<http::Request<Empty<Bytes>>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_long_selector_is_served_over_http2() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let (mut sender, _connection) = connect_http2(&cluster.admin()?, 1 << 16).await?;
+    let values: Vec<String> = (0..8000).map(|n| format!("v{n}")).collect();
+    let path = format!("/api/v1/pods?labelSelector=a+in+({})", values.join(","));
+    assert_eq!(sender.send_request(get(&path)?).await?.status(), 200);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn authenticated_requests_outlast_anonymous_ones_and_then_their_connection_ends() -> anyhow::Result<()>
 {
     // Long enough for a loaded machine to send the first request of each connection.
