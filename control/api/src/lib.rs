@@ -38,6 +38,7 @@ pub mod storage;
 mod table;
 mod tunnels;
 mod watch;
+mod yaml;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 

@@ -66,7 +66,7 @@ pub(crate) struct Audit {
 
 impl Audit {
     pub(crate) fn open(config: &Config) -> Result<Self, AuditError> {
-        let policy = std::fs::read_to_string(&config.policy)
+        let policy = std::fs::read(&config.policy)
             .map_err(PolicyError::Read)
             .and_then(|text| Policy::parse(&text))
             .map_err(|source| AuditError::Policy {
@@ -303,9 +303,9 @@ fn parse(body: &Bytes) -> Option<Value> {
     skiff_schema::parse_json(body)
         .ok()
         .or_else(|| {
-            serde_saphyr::from_slice(body)
+            crate::yaml::parse(body)
                 .ok()
-                .map(|skiff_schema::Literal(value)| value)
+                .map(|(skiff_schema::Literal(value), _)| value)
         })
         .filter(|value: &Value| value.is_object() || value.is_array())
 }

@@ -1,6 +1,6 @@
 //! The policy: the first rule that matches a request says how much of it is written down.
 
-use serde::{Deserialize, de::IgnoredAny};
+use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use serde_json::Value;
 use skiff_auth::User;
 
@@ -57,18 +57,18 @@ const STAGES: [&str; 4] = ["RequestReceived", "ResponseStarted", "ResponseComple
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Policy {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     api_version: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     kind: String,
     /// As every object may have; it says nothing here.
     #[serde(default, rename = "metadata")]
     _metadata: IgnoredAny,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     rules: Vec<Rule>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     omit_stages: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     omit_managed_fields: bool,
 }
 
@@ -76,19 +76,19 @@ pub(super) struct Policy {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Rule {
     level: Level,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     users: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     user_groups: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     verbs: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     resources: Vec<Resources>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     namespaces: Vec<String>,
-    #[serde(default, rename = "nonResourceURLs")]
+    #[serde(default, deserialize_with = "or_default", rename = "nonResourceURLs")]
     non_resource_urls: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     omit_stages: Vec<String>,
     omit_managed_fields: Option<bool>,
 }
@@ -96,12 +96,17 @@ struct Rule {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Resources {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     group: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     resources: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     resource_names: Vec<String>,
+}
+
+/// Reads a key without a value as if it were absent.
+fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(source: D) -> Result<T, D::Error> {
+    Option::deserialize(source).map(Option::unwrap_or_default)
 }
 
 /// What the policy says about one request.
@@ -140,9 +145,11 @@ impl Verdict {
 }
 
 impl Policy {
-    pub(super) fn parse(text: &str) -> Result<Self, PolicyError> {
-        let policy: Self =
-            serde_saphyr::from_str(text).map_err(|error| PolicyError::Syntax(error.to_string()))?;
+    pub(super) fn parse(text: impl AsRef<[u8]>) -> Result<Self, PolicyError> {
+        let (policy, problems): (Self, _) = crate::yaml::parse(text.as_ref()).map_err(PolicyError::Syntax)?;
+        for problem in problems {
+            tracing::warn!(problem, "part of the audit policy is ignored");
+        }
         if policy.kind != "Policy" || policy.api_version != "audit.k8s.io/v1" {
             return Err(PolicyError::Kind(format!(
                 "{} {}",
@@ -383,6 +390,15 @@ rules:
     }
 
     #[test]
+    fn a_key_without_a_value_is_absent_and_a_repeated_key_has_its_last_value() {
+        let text = "apiVersion: audit.k8s.io/v1\nkind: Policy\nmetadata:\nomitStages:\nrules:\n\
+            - level: None\n  level: Request\n  users:\n  namespaces: [123]\n  resources:\n  - group:\n---\n";
+        let info = RequestInfo::parse(&Method::GET, "/api/v1/namespaces/123/pods", &Query::parse(""));
+        let verdict = Policy::parse(text).unwrap().judge(&User::anonymous(), &info);
+        assert_eq!(verdict.level, Level::Request);
+    }
+
+    #[test]
     fn what_is_no_policy_is_refused_with_the_reason() {
         for (text, part) in [
             ("rules: [", "does not parse"),
@@ -390,7 +406,11 @@ rules:
             ("{apiVersion: audit.k8s.io/v1, kind: Policy}", "no rules"),
             (
                 "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Much}]}",
-                "does not parse",
+                "\"Much\" is not one of None, Metadata",
+            ),
+            (
+                "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None, users: jane}]}",
+                "expected a list at line 1",
             ),
             (
                 "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None, omitStages: [Late]}]}",

@@ -187,7 +187,8 @@ impl Registry {
         patch: &Patch,
     ) -> Result<Written, Status> {
         let resource = target.resource;
-        let mut applied = body::yaml(&patch.body)?;
+        let (mut applied, warnings) = body::yaml(&patch.body, ctx.field_validation)?;
+        ctx.warnings.extend(warnings.iter().map(String::as_str));
         let api_version = api_version_of(resource);
         for (field, expected) in [("apiVersion", &*api_version), ("kind", &resource.kind)] {
             match applied.get(field).and_then(Value::as_str) {

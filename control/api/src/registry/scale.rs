@@ -122,7 +122,8 @@ impl Registry {
         patch: &Patch,
     ) -> Result<Value, Status> {
         let paths = Self::scale_paths(target)?;
-        let applied = body::yaml(&patch.body)?;
+        let (applied, warnings) = body::yaml(&patch.body, ctx.field_validation)?;
+        ctx.warnings.extend(warnings.iter().map(String::as_str));
         if applied["apiVersion"] != "autoscaling/v1" || applied["kind"] != "Scale" {
             return Err(Status::bad_request(
                 "the apply patch must be a Scale of autoscaling/v1",

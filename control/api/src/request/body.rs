@@ -132,6 +132,7 @@ pub fn parse(
         ))
     };
     let text = |error: PatchError| cannot(&error.to_string());
+    let mut yaml_warnings = Vec::new();
     let (value, problems) = match syntax {
         Syntax::Json => layout
             .map_or_else(
@@ -144,7 +145,11 @@ pub fn parse(
                 Syntax::Protobuf => {
                     protobuf::decode(bytes, api_version, kind).map_err(|e| cannot(&e.to_string()))?
                 }
-                _ => yaml(bytes)?,
+                _ => {
+                    let (value, problems) = yaml(bytes, validation)?;
+                    yaml_warnings = problems;
+                    value
+                }
             };
             let problems = match layout {
                 Some(layout) => layout.prune(&mut value).map_err(text)?,
@@ -157,7 +162,7 @@ pub fn parse(
         return Err(cannot("json: cannot unmarshal a value that is not an object"));
     }
     let warnings = strict(problems.into_iter().map(|p| p.0).collect(), validation, &cannot)?;
-    Ok((value, warnings))
+    Ok((value, [yaml_warnings, warnings].concat()))
 }
 
 /// Applies a field validation level to the problems found.
@@ -174,18 +179,14 @@ pub fn strict(
     }
 }
 
-/// Parses YAML (or JSON, which is YAML). Numbers that begin with 0 are octal, as in YAML 1.1, which Kubernetes reads: modes of files
-/// are written so.
+/// Parses YAML (or JSON, which is YAML). Returns the value and the warnings about duplicate keys and further documents.
 ///
 /// # Errors
-/// 400 when it does not parse.
-pub fn yaml(bytes: &[u8]) -> Result<Value, Status> {
-    let text =
-        std::str::from_utf8(bytes).map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))?;
-    let options = serde_saphyr::options! { legacy_octal_numbers: true };
-    serde_saphyr::from_str_with_options(text, options)
-        .map(|Literal(value)| value)
-        .map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))
+/// 400 when it does not parse, or has such a problem under strict validation.
+pub fn yaml(bytes: &[u8], validation: FieldValidation) -> Result<(Value, Vec<String>), Status> {
+    let cannot = |why: &str| Status::bad_request(format!("error decoding YAML: {why}"));
+    let (Literal(value), problems) = crate::yaml::parse(bytes).map_err(|why| cannot(&why))?;
+    Ok((value, strict(problems, validation, &cannot)?))
 }
 
 /// Parses JSON without a schema.
@@ -207,6 +208,22 @@ mod tests {
         let text = "modes: [0400, 0644, 0o644, 420, 0]\nquoted: \"0644\"\ntime: 2024-01-02T03:04:05Z\nclock: 08:30\nhalf: 0.5";
         let expected = json!({"modes": [256, 420, 420, 420, 0], "quoted": "0644", "time": "2024-01-02T03:04:05Z",
             "clock": "08:30", "half": 0.5});
-        assert_eq!(yaml(text.as_bytes()).unwrap(), expected);
+        assert_eq!(
+            yaml(text.as_bytes(), FieldValidation::Strict).unwrap().0,
+            expected
+        );
+    }
+
+    #[test]
+    fn a_duplicate_key_in_yaml_follows_field_validation() {
+        let warnings = |validation| {
+            let parsed = parse(b"a: 1\na: 2", Syntax::Yaml, None, "v1", "ConfigMap", validation);
+            parsed
+                .map(|(_, warnings)| warnings.len())
+                .map_err(|status| status.code)
+        };
+        assert_eq!(warnings(FieldValidation::Ignore), Ok(0));
+        assert_eq!(warnings(FieldValidation::Warn), Ok(1));
+        assert_eq!(warnings(FieldValidation::Strict), Err(400));
     }
 }
