@@ -1,5 +1,7 @@
 //! The commands and their options.
 
+mod oidc;
+
 use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
 use clap::{Args, FromArgMatches as _, Parser, Subcommand};
@@ -320,6 +322,8 @@ pub struct ServerArgs {
     /// Days that old audit logs stay; 0: for ever
     #[arg(long, value_name = "DAYS", default_value_t = 0)]
     pub audit_log_maxage: u64,
+    #[command(flatten)]
+    pub oidc: oidc::OidcArgs,
 }
 
 impl ServerArgs {

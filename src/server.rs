@@ -82,6 +82,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         cluster_domain: fixed.cluster_domain,
         load_balancer_pool: args.load_balancer_pool.clone(),
         audit: args.audit(),
+        oidc: args.oidc.config(),
         identity,
         host: cluster::host_name()?,
         pki,

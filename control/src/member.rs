@@ -47,6 +47,8 @@ pub struct Config {
     pub load_balancer_pool: Option<skiff_controllers::Pool>,
     /// What is written down of requests.
     pub audit: Option<skiff_api::audit::Config>,
+    /// The OpenID Connect issuer of users.
+    pub oidc: Option<skiff_api::oidc::Config>,
     /// Which member it is.
     pub identity: Identity,
     /// Its host's name.
@@ -81,6 +83,7 @@ pub async fn start(config: Config) -> Result<Member> {
         cluster_domain,
         load_balancer_pool,
         audit,
+        oidc,
         mut identity,
         host,
         pki,
@@ -162,6 +165,7 @@ pub async fn start(config: Config) -> Result<Member> {
         ))),
         members: Some(membership.clone()),
         audit,
+        oidc,
         timeouts: skiff_api::Timeouts::default(),
     });
     let server = tokio::select! {
@@ -324,6 +328,7 @@ mod tests {
             cluster_domain: "cluster.local".into(),
             load_balancer_pool: None,
             audit: None,
+            oidc: None,
             identity: Identity::load(data)?.unwrap_or_else(Identity::first),
             host: "here".into(),
             pki: Arc::new(Pki::open(&data.join("pki"))?),

@@ -14,6 +14,7 @@ use crate::{
     filters::authn::TokenCache,
     listener::{shards::Shards, timeouts::Timeouts},
     members::Certificate,
+    oidc::Oidc,
     openapi::OpenApi,
     registry::Registry,
     storage::Catalog,
@@ -24,6 +25,7 @@ use crate::{
 pub(crate) struct App {
     pub(crate) registry: Registry,
     pub(crate) tokens: TokenCache,
+    pub(crate) oidc: Option<Arc<Oidc>>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) aggregator: Arc<Aggregator>,
     pub(crate) watches: Arc<watch::Shared>,

@@ -24,6 +24,7 @@ mod handlers;
 mod listener;
 pub mod members;
 mod metrics;
+pub mod oidc;
 mod openapi;
 mod range;
 mod redact;
@@ -80,6 +81,8 @@ pub struct Config {
     pub members: Option<Arc<dyn Members>>,
     /// What is written down of requests; `None`: nothing.
     pub audit: Option<audit::Config>,
+    /// The OpenID Connect issuer whose tokens are accepted; `None`: none.
+    pub oidc: Option<oidc::Config>,
     /// Timeouts of client connections.
     pub timeouts: Timeouts,
 }

@@ -20,6 +20,7 @@ use crate::{
     dialer::Dialer,
     filters::authn::TokenCache,
     listener::{self, shards::Shards},
+    oidc::{self, Oidc},
     registry::{self, Registry},
     storage::{Codec, KeyError, Storage},
 };
@@ -39,6 +40,9 @@ pub enum StartError {
     /// The audit log.
     #[error(transparent)]
     Audit(#[from] audit::AuditError),
+    /// The OpenID Connect options.
+    #[error(transparent)]
+    Oidc(#[from] oidc::ConfigError),
     /// A listener.
     #[error("listen")]
     Listen(#[source] io::Error),
@@ -65,6 +69,7 @@ impl Server {
     /// # Errors
     /// When a key can't be used, a listener is broken, or there is no thread to be had.
     pub async fn start(config: Config) -> Result<Self, StartError> {
+        let oidc = config.oidc.map(Oidc::new).transpose()?.map(Arc::new);
         let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;
         let codec = Codec::open(&config.secrets_key, config.store.clone())?;
         let storage = Storage::new(config.store, codec, tokens);
@@ -86,6 +91,7 @@ impl Server {
         let app = Arc::new(App {
             registry: registry.clone(),
             tokens: TokenCache::default(),
+            oidc: oidc.clone(),
             dialer: dialer.clone(),
             aggregator: aggregator.clone(),
             watches: Arc::default(),
@@ -118,6 +124,11 @@ impl Server {
                 app.clone(),
                 tasks.clone(),
             ));
+        }
+        if let Some(oidc) = oidc {
+            let (dialer, registry) = (dialer.clone(), registry.clone());
+            let follow = async move { oidc.follow(&dialer, &registry).await };
+            tasks.spawn(stop.clone().run_until_cancelled_owned(follow));
         }
         let background = registry.clone();
         let ending = stop.clone();

@@ -4,6 +4,7 @@
 pub mod authn;
 pub mod bootstrap;
 pub mod node;
+pub mod oidc;
 pub mod rbac;
 pub mod token;
 

@@ -3,6 +3,7 @@
 //! A rootless server has no route to pods. `resolve` picks a ready pod of a Service, and `port_forward` reaches it through the tunnel
 //! of its node. `tls` runs over that stream, and `pool` keeps connections for the next request.
 
+mod get;
 mod pool;
 mod port_forward;
 pub(crate) mod resolve;
@@ -73,7 +74,10 @@ impl Remote {
                 identity: None,
             };
         }
-        let url: Uri = meta::text(config, &["url"]).parse().unwrap_or_default();
+        Self::at(&meta::text(config, &["url"]).parse().unwrap_or_default(), trust)
+    }
+
+    fn at(url: &Uri, trust: Trust) -> Self {
         Self {
             service: None,
             host: url.host().unwrap_or_default().to_owned(),
@@ -197,7 +201,14 @@ impl Dialer {
     ) -> Result<Response<Incoming>, Status> {
         let backend = resolve::remote(storage, remote)?;
         let failed = |error: &dyn std::fmt::Display| unreachable(&backend.to_string(), error);
-        let host = HeaderValue::from_str(&remote.authority()).map_err(|error| failed(&error))?;
+        // Some servers build their own URL from this header, so it leaves out the default port as a browser does.
+        let authority = remote.authority();
+        let host = if remote.service.is_none() && remote.port == 443 {
+            &remote.host
+        } else {
+            &authority
+        };
+        let host = HeaderValue::from_str(host).map_err(|error| failed(&error))?;
         request.headers_mut().insert(header::HOST, host);
         let key = (
             backend.clone(),

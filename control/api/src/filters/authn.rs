@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use skiff_auth::{Attributes, User, token::Verified};
 
 use crate::{
+    app::App,
     status::Status,
     storage::authz,
     storage::{Storage, meta},
@@ -82,8 +83,7 @@ fn still_there(storage: &Storage, verified: &Verified) -> bool {
 /// # Errors
 /// 401 for a token that is not valid.
 pub(crate) async fn authenticate(
-    storage: &Storage,
-    cache: &TokenCache,
+    app: &App,
     headers: &HeaderMap,
     certificate: Option<&Arc<User>>,
 ) -> Result<Arc<User>, Status> {
@@ -100,11 +100,27 @@ pub(crate) async fn authenticate(
         .map(|(_, token)| token.trim_ascii())
         .filter(|token| !token.is_empty())
         .ok_or_else(Status::unauthorized)?;
-    let verified = cache.verify(storage, token).await?;
+    let storage = &app.registry;
+    let verified = match app.tokens.verify(storage, token).await {
+        Ok(verified) => verified,
+        Err(status) => {
+            let user = id_token(app, token).await.ok_or(status)?;
+            return user.map(Arc::new).map_err(|error| {
+                tracing::debug!(error, "an ID token was refused");
+                Status::unauthorized()
+            });
+        }
+    };
     if !verified.audiences.iter().any(|a| a == storage.tokens().issuer()) {
         return Err(Status::unauthorized());
     }
     Ok(verified.user.clone())
+}
+
+/// The user of an OpenID Connect token, or the reason for a refusal; `None` for any other token.
+pub(crate) async fn id_token(app: &App, token: &[u8]) -> Option<Result<User, String>> {
+    // Boxed, or every request's future would have room for it.
+    Box::pin(app.oidc.as_ref()?.verify(token)).await
 }
 
 /// The user a request is to be treated as (`Impersonate-*`).

@@ -120,13 +120,7 @@ async fn admit(
         return Err(status);
     }
     let member = peer.member(app);
-    let user = authn::authenticate(
-        &app.registry,
-        &app.tokens,
-        request.headers(),
-        certificate.as_ref(),
-    )
-    .await?;
+    let user = authn::authenticate(app, request.headers(), certificate.as_ref()).await?;
     if let Some(tap) = trail.and_then(|trail| trail.identified(&user)) {
         request.extensions_mut().insert(tap);
     }

@@ -7,6 +7,7 @@ mod extension_server;
 #[path = "../support/in_process.rs"]
 mod in_process;
 mod kinds;
+mod oidc;
 mod policies;
 #[path = "../support/mod.rs"]
 mod support;

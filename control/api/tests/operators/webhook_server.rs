@@ -20,17 +20,20 @@ use tokio_util::task::AbortOnDropHandle;
 /// The `response` to a `request` that came to a path. Null: it never answers.
 type Handler = fn(&str, &Value) -> Value;
 
-pub struct WebhookServer {
-    port: u16,
-    ca_bundle: String,
-    /// The path and `request` of every review so far.
-    seen: Arc<Mutex<Vec<(String, Value)>>>,
-    pub connections: Arc<AtomicUsize>,
+type Reply = Result<http::Response<Full<Bytes>>, Infallible>;
+
+/// An HTTPS server that runs until it is dropped.
+pub struct TlsServer {
+    pub port: u16,
+    pub ca_pem: String,
+    connections: Arc<AtomicUsize>,
     _task: AbortOnDropHandle<()>,
 }
 
-impl WebhookServer {
-    pub async fn start(handler: Handler) -> anyhow::Result<Self> {
+impl TlsServer {
+    pub async fn start<F: Future<Output = Reply> + Send + 'static>(
+        serve: impl Fn(http::Request<Incoming>) -> F + Clone + Send + 'static,
+    ) -> anyhow::Result<Self> {
         let key = rcgen::KeyPair::generate()?;
         let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?;
         // As `openssl req -x509` makes it.
@@ -47,14 +50,13 @@ impl WebhookServer {
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let port = listener.local_addr()?.port();
-        let (seen, connections) = (Arc::<Mutex<Vec<_>>>::default(), Arc::<AtomicUsize>::default());
-        let (log, count) = (seen.clone(), connections.clone());
+        let connections = Arc::<AtomicUsize>::default();
+        let count = connections.clone();
         let task = tokio::spawn(async move {
             let mut open = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 count.fetch_add(1, Ordering::Relaxed);
-                let (log, tls) = (log.clone(), acceptor.accept(stream));
-                let service = service_fn(move |request| answer(handler, log.clone(), request));
+                let (tls, service) = (acceptor.accept(stream), service_fn(serve.clone()));
                 open.spawn(async move {
                     let Ok(tls) = tls.await else { return };
                     let _ = hyper::server::conn::http1::Builder::new()
@@ -65,15 +67,35 @@ impl WebhookServer {
         });
         Ok(Self {
             port,
-            ca_bundle: STANDARD.encode(certificate.pem()),
-            seen,
+            ca_pem: certificate.pem(),
             connections,
             _task: AbortOnDropHandle::new(task),
         })
     }
+}
+
+pub struct WebhookServer {
+    server: TlsServer,
+    /// The path and `request` of every review so far.
+    seen: Arc<Mutex<Vec<(String, Value)>>>,
+    pub connections: Arc<AtomicUsize>,
+}
+
+impl WebhookServer {
+    pub async fn start(handler: Handler) -> anyhow::Result<Self> {
+        let seen = Arc::<Mutex<Vec<_>>>::default();
+        let log = seen.clone();
+        let server = TlsServer::start(move |request| answer(handler, log.clone(), request)).await?;
+        Ok(Self {
+            connections: server.connections.clone(),
+            server,
+            seen,
+        })
+    }
 
     pub fn client_config(&self, path: &str) -> Value {
-        json!({"url": format!("https://127.0.0.1:{}/{path}", self.port), "caBundle": self.ca_bundle})
+        let TlsServer { port, ca_pem, .. } = &self.server;
+        json!({"url": format!("https://127.0.0.1:{port}/{path}"), "caBundle": STANDARD.encode(ca_pem)})
     }
 
     /// Takes the reviews that have come so far.
@@ -86,7 +108,7 @@ async fn answer(
     handler: Handler,
     log: Arc<Mutex<Vec<(String, Value)>>>,
     request: http::Request<Incoming>,
-) -> Result<http::Response<Full<Bytes>>, Infallible> {
+) -> Reply {
     let path = request.uri().path()[1..].to_owned();
     let mut review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
     let request = review["request"].take();

@@ -153,6 +153,7 @@ impl Cluster {
             join: Some(Arc::new(Signs)),
             members: None,
             audit: None,
+            oidc: None,
             timeouts: Timeouts::default(),
         };
         configure(&mut config);

@@ -5,4 +5,5 @@ mod look;
 mod node;
 mod roll;
 mod stream;
+mod users;
 mod versions;

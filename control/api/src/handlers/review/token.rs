@@ -6,6 +6,7 @@ use skiff_resources::{FieldError, value::list};
 
 use crate::{
     app::App,
+    filters::authn,
     registry::{Registry, Target, meta},
     status::Status,
 };
@@ -39,22 +40,28 @@ pub(super) async fn review(app: &App, spec: &Value) -> Result<Value, Status> {
             "token is required for TokenReview in authentication",
         ));
     }
-    let Ok(verified) = app.tokens.verify(&app.registry, token.as_bytes()).await else {
-        return Ok(json!({"user": {}, "error": "invalid bearer token"}));
+    let own = vec![app.registry.tokens().issuer().to_owned()];
+    let (user, audiences) = match app.tokens.verify(&app.registry, token.as_bytes()).await {
+        Ok(verified) => (User::clone(&verified.user), verified.audiences.clone()),
+        Err(_) => match authn::id_token(app, token.as_bytes()).await {
+            // An ID token is for this API server, whatever its client id.
+            Some(Ok(user)) => (user, own.clone()),
+            Some(Err(why)) => {
+                return Ok(json!({"user": {}, "error": format!("invalid bearer token: oidc: {why}")}));
+            }
+            None => return Ok(json!({"user": {}, "error": "invalid bearer token"})),
+        },
     };
     let mut wanted = strings(&spec["audiences"]);
     if wanted.is_empty() {
-        wanted.push(app.registry.tokens().issuer().to_owned());
+        wanted = own;
     }
-    wanted.retain(|a| verified.audiences.contains(a));
+    wanted.retain(|a| audiences.contains(a));
     if wanted.is_empty() {
-        let error = format!(
-            "token audiences {:?} is invalid for the target audiences",
-            verified.audiences
-        );
+        let error = format!("token audiences {audiences:?} is invalid for the target audiences");
         return Ok(json!({"user": {}, "error": error}));
     }
-    Ok(json!({"authenticated": true, "user": *verified.user, "audiences": wanted}))
+    Ok(json!({"authenticated": true, "user": user, "audiences": wanted}))
 }
 
 /// Answers a TokenRequest for a service account.

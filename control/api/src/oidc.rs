@@ -1,0 +1,196 @@
+//! OpenID Connect: discovers the issuer, keeps its keys current, and authenticates its tokens.
+//!
+//! One task makes all requests to the issuer. Only a token with an unknown key waits for it, so an issuer that is down delays nobody else.
+
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use http::Uri;
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use serde_json::Value;
+pub use skiff_auth::oidc::{ALGORITHMS, Rules};
+use skiff_auth::{
+    User,
+    oidc::{KeySet, OidcError},
+};
+use tokio::sync::{Notify, watch};
+
+use crate::{
+    dialer::{Dialer, Trust},
+    storage::{Storage, meta},
+};
+
+/// A key that the issuer has withdrawn is accepted for at most this long.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Limits the fetches that tokens with unknown keys can cause.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a token with an unknown key waits for a fetch.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// In bytes.
+const MAX_DOCUMENT: usize = 1 << 20;
+
+/// The issuer whose ID tokens are accepted.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Which tokens, and as which users.
+    pub rules: Rules,
+    /// The CAs of the issuer's HTTPS certificate, in PEM; `None`: those of this host.
+    pub ca_file: Option<PathBuf>,
+}
+
+/// Why a [`Config`] is unusable.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The issuer URL.
+    #[error("--oidc-issuer-url {0:?} must be an https URL without a user, query or fragment")]
+    Url(String),
+    /// The CA file cannot be read.
+    #[error("read --oidc-ca-file {path:?}")]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: std::io::Error,
+    },
+    /// The CA file is not PEM.
+    #[error("--oidc-ca-file {0:?} contains no PEM certificate")]
+    NoCertificate(PathBuf),
+}
+
+/// The state after the latest fetch.
+#[derive(Default)]
+struct Fetched {
+    /// Counts the fetches that have ended.
+    count: u64,
+    /// From the last fetch that succeeded.
+    keys: Arc<KeySet>,
+    error: Option<String>,
+}
+
+pub(crate) struct Oidc {
+    rules: Rules,
+    trust: Trust,
+    /// Counts the fetches that have begun.
+    begun: AtomicU64,
+    fetched: watch::Sender<Fetched>,
+    wanted: Notify,
+}
+
+impl Oidc {
+    /// Checks the configuration, without contacting the issuer.
+    pub(crate) fn new(Config { rules, ca_file }: Config) -> Result<Self, ConfigError> {
+        let url = &rules.issuer_url;
+        let is_https = |uri: Uri| {
+            uri.scheme_str() == Some("https") && uri.authority().is_some_and(|a| !a.as_str().contains('@'))
+        };
+        if url.contains(['?', '#']) || !url.parse().is_ok_and(is_https) {
+            return Err(ConfigError::Url(rules.issuer_url));
+        }
+        let trust = match ca_file {
+            None => Trust::System,
+            Some(path) => match std::fs::read(&path) {
+                Ok(pem) if CertificateDer::from_pem_slice(&pem).is_ok() => Trust::Bundle(pem.into()),
+                Ok(_) => return Err(ConfigError::NoCertificate(path)),
+                Err(source) => return Err(ConfigError::Read { path, source }),
+            },
+        };
+        Ok(Self {
+            rules,
+            trust,
+            begun: AtomicU64::new(0),
+            fetched: watch::Sender::default(),
+            wanted: Notify::new(),
+        })
+    }
+
+    /// Returns the user or the reason for a refusal; `None` if the token is not of this issuer.
+    pub(crate) async fn verify(&self, token: &[u8]) -> Option<Result<User, String>> {
+        let token = self.rules.recognize(token)?;
+        // A fetch that is under way may have been answered before the key was published.
+        let next = self.begun.load(Ordering::SeqCst) + 1;
+        let verify = || {
+            let keys = self.fetched.borrow().keys.clone();
+            self.rules.verify(&token, &keys, meta::now())
+        };
+        let mut fetched = self.fetched.subscribe();
+        let mut verdict = verify();
+        let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
+        if verdict == Err(OidcError::UnknownKey) {
+            self.wanted.notify_one();
+        }
+        while verdict == Err(OidcError::UnknownKey) {
+            if tokio::time::timeout_at(deadline, fetched.changed())
+                .await
+                .is_err()
+            {
+                return Some(Err("timed out waiting for the issuer's keys".into()));
+            }
+            let is_last = fetched.borrow().count >= next;
+            verdict = verify();
+            if is_last {
+                break;
+            }
+        }
+        Some(verdict.map_err(|error| match (error, &fetched.borrow().error) {
+            (OidcError::UnknownKey, Some(cause)) => format!("cannot fetch the issuer's keys: {cause}"),
+            (error, _) => error.to_string(),
+        }))
+    }
+
+    /// Keeps the keys current, until the future is dropped.
+    pub(crate) async fn follow(&self, dialer: &Dialer, storage: &Storage) {
+        let issuer = &self.rules.issuer_url;
+        loop {
+            self.begun.fetch_add(1, Ordering::SeqCst);
+            let result = tokio::time::timeout(FETCH_TIMEOUT, self.fetch(dialer, storage)).await;
+            let result = result.unwrap_or_else(|_| Err(format!("no answer within {FETCH_TIMEOUT:?}")));
+            let interval = if result.is_ok() {
+                REFRESH_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            };
+            self.fetched.send_modify(|fetched| {
+                let error = result.map(|keys| fetched.keys = Arc::new(keys)).err();
+                if fetched.count == 0 || error != fetched.error {
+                    match &error {
+                        Some(error) => tracing::warn!(issuer, error, "cannot fetch the OIDC issuer's keys"),
+                        None => tracing::info!(issuer, "fetched the OIDC issuer's keys"),
+                    }
+                }
+                (fetched.count, fetched.error) = (fetched.count + 1, error);
+            });
+            tokio::time::sleep(MIN_INTERVAL).await;
+            let _ = tokio::time::timeout(interval, self.wanted.notified()).await;
+        }
+    }
+
+    /// OpenID Connect Discovery 1.0, section 4.
+    async fn fetch(&self, dialer: &Dialer, storage: &Storage) -> Result<KeySet, String> {
+        let issuer = &self.rules.issuer_url;
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            issuer.trim_end_matches('/')
+        );
+        let discovery: Value = dialer.get_json(storage, &url, &self.trust, MAX_DOCUMENT).await?;
+        let named = meta::text(&discovery, &["issuer"]);
+        if named != issuer {
+            return Err(format!(
+                "{url} names the issuer {named:?}, which differs from --oidc-issuer-url"
+            ));
+        }
+        let url = meta::text(&discovery, &["jwks_uri"]);
+        let keys = KeySet::parse(&dialer.get_json(storage, url, &self.trust, MAX_DOCUMENT).await?);
+        if keys.is_empty() {
+            return Err(format!("{url} lists no RSA or EC signing key"));
+        }
+        Ok(keys)
+    }
+}

@@ -1,0 +1,148 @@
+use jsonwebtoken::{Algorithm, EncodingKey, Header, jwk::Jwk};
+use serde_json::{Value, json};
+
+use super::*;
+
+const NOW: i64 = 1000;
+
+fn rules() -> Rules {
+    Rules {
+        issuer_url: "https://id.example".into(),
+        client_id: "skiff".into(),
+        username_claim: "sub".into(),
+        groups_claim: "groups".into(),
+        groups_prefix: "sso:".into(),
+        signing_algs: vec!["ES256".into(), "RS256".into()],
+        ..Rules::default()
+    }
+}
+
+/// A new key with the id `a`, and its key set.
+fn key() -> (EncodingKey, KeySet) {
+    let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
+    let mut jwk = json!(Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap());
+    jwk["kid"] = json!("a");
+    (key, KeySet::parse(&json!({"keys": [jwk]})))
+}
+
+/// A valid token but for `changes`, a merge patch of its claims.
+fn token(key: &EncodingKey, algorithm: Algorithm, id: Option<&str>, changes: &Value) -> String {
+    let claims = json!({"iss": "https://id.example", "aud": "skiff", "sub": "jane", "exp": 2000});
+    let header = Header {
+        kid: id.map(str::to_owned),
+        ..Header::new(algorithm)
+    };
+    jsonwebtoken::encode(&header, &skiff_schema::merge_patch(&claims, changes), key).unwrap()
+}
+
+/// The name and groups of the user, or the error.
+fn judge(rules: &Rules, keys: &KeySet, token: &str) -> String {
+    match rules
+        .recognize(token.as_bytes())
+        .map(|token| rules.verify(&token, keys, NOW))
+    {
+        None => "foreign".into(),
+        Some(Ok(user)) => format!("{} {}", user.name, user.groups.join(" ")),
+        Some(Err(error)) => error.to_string(),
+    }
+}
+
+#[test]
+fn claims_map_to_a_user_or_a_reason() {
+    let (key, keys) = key();
+    let email = Rules {
+        username_claim: "email".into(),
+        ..rules()
+    };
+    let prefixed = |prefix: &str| Rules {
+        username_prefix: prefix.into(),
+        ..rules()
+    };
+    let tenant = Rules {
+        required_claims: vec![("hd".into(), "shop".into())],
+        ..prefixed("-")
+    };
+    for (rules, changes, start) in [
+        (
+            &rules(),
+            json!({}),
+            "https://id.example#jane system:authenticated",
+        ),
+        (
+            &prefixed("-"),
+            json!({"groups": "dev"}),
+            "jane sso:dev system:authenticated",
+        ),
+        (
+            &prefixed("sso:"),
+            json!({"groups": ["a", "b"]}),
+            "sso:jane sso:a sso:b system",
+        ),
+        (
+            &prefixed("-"),
+            json!({"aud": ["other", "skiff"], "nbf": 1200, "exp": 1000.5}),
+            "jane",
+        ),
+        (&email, json!({"email": "j@example.com"}), "j@example.com"),
+        (
+            &email,
+            json!({"email": "j@example.com", "email_verified": true}),
+            "j@example.com",
+        ),
+        (
+            &email,
+            json!({"email": "j@example.com", "email_verified": false}),
+            "claim \"email_verified\"",
+        ),
+        (&email, json!({}), "claim \"email\""),
+        (&tenant, json!({"hd": "shop"}), "jane"),
+        (&tenant, json!({"hd": "other"}), "claim \"hd\""),
+        (&tenant, json!({}), "claim \"hd\""),
+        (&rules(), json!({"sub": ""}), "claim \"sub\""),
+        (&rules(), json!({"groups": [1]}), "claim \"groups\""),
+        (&rules(), json!({"aud": "other"}), "claim \"aud\""),
+        (&rules(), json!({"aud": null}), "claim \"aud\""),
+        (&rules(), json!({"exp": null}), "claim \"exp\""),
+        (&rules(), json!({"exp": NOW}), "the token has expired"),
+        (&rules(), json!({"nbf": 1400}), "claim \"nbf\""),
+        (&rules(), json!({"iss": "https://id.example/"}), "foreign"),
+        (&rules(), json!({"padding": "x".repeat(MAX_TOKEN)}), "foreign"),
+    ] {
+        let verdict = judge(rules, &keys, &token(&key, Algorithm::ES256, Some("a"), &changes));
+        assert!(verdict.starts_with(start), "{changes}: {verdict}");
+    }
+}
+
+#[test]
+fn only_the_issuers_keys_and_the_configured_algorithms_sign() {
+    let ((own, keys), (other, _)) = (key(), key());
+    let verdict = |key, algorithm, id| judge(&rules(), &keys, &token(key, algorithm, id, &json!({})));
+    assert!(verdict(&own, Algorithm::ES256, None).contains("#jane"));
+    let secret = EncodingKey::from_secret(b"secret");
+    for (key, algorithm, id, error) in [
+        (&other, Algorithm::ES256, Some("a"), OidcError::Signature),
+        (&other, Algorithm::ES256, None, OidcError::UnknownKey),
+        (&own, Algorithm::ES256, Some("b"), OidcError::UnknownKey),
+        (&secret, Algorithm::HS256, Some("a"), OidcError::Algorithm),
+    ] {
+        assert_eq!(verdict(key, algorithm, id), error.to_string());
+    }
+    let signed = token(&own, Algorithm::ES256, None, &json!({}));
+    let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
+    let unsigned = format!("{header}.{}.", signed.split('.').nth(1).unwrap());
+    assert_eq!(
+        judge(&rules(), &keys, &unsigned),
+        OidcError::Algorithm.to_string()
+    );
+}
+
+#[test]
+fn a_token_that_openssl_signed_with_rsa_verifies() {
+    let sample: Value = serde_json::from_str(include_str!("rs256.json")).unwrap();
+    let verdict = judge(
+        &rules(),
+        &KeySet::parse(&sample),
+        sample["token"].as_str().unwrap(),
+    );
+    assert_eq!(verdict, "https://id.example#jane system:authenticated");
+}

@@ -1,0 +1,120 @@
+//! The OpenID Connect options of a server, named as kube-apiserver's.
+
+use std::path::PathBuf;
+
+use clap::{Args, builder::NonEmptyStringValueParser};
+use skiff_control::oidc::{ALGORITHMS, Config, Rules};
+
+use super::{absolute, key_value};
+
+#[derive(Args, Clone)]
+pub struct OidcArgs {
+    /// Accept ID tokens of this OpenID Connect issuer, an https URL; give every server the same --oidc-* options
+    #[arg(long, value_name = "URL", requires = "oidc_client_id", help_heading = HEADING)]
+    oidc_issuer_url: Option<String>,
+    /// Audience that the tokens must have
+    #[arg(long, value_name = "ID", requires = ISSUER, value_parser = NonEmptyStringValueParser::new(), help_heading = HEADING)]
+    oidc_client_id: Option<String>,
+    /// Claim that is the user name
+    #[arg(long, value_name = "CLAIM", requires = ISSUER, default_value = "sub", value_parser = NonEmptyStringValueParser::new(), help_heading = HEADING)]
+    oidc_username_claim: String,
+    /// Prefix of user names; -: none [default: the issuer URL and #, or none for the claim email]
+    #[arg(long, value_name = "PREFIX", requires = ISSUER, help_heading = HEADING)]
+    oidc_username_prefix: Option<String>,
+    /// Claim that lists the user's groups
+    #[arg(long, value_name = "CLAIM", requires = ISSUER, help_heading = HEADING)]
+    oidc_groups_claim: Option<String>,
+    /// Prefix of group names
+    #[arg(long, value_name = "PREFIX", requires = ISSUER, help_heading = HEADING)]
+    oidc_groups_prefix: Option<String>,
+    /// Claim that the tokens must have, with its value; may be repeated
+    #[arg(long, value_name = "CLAIM=VALUE", requires = ISSUER, value_parser = key_value, help_heading = HEADING)]
+    oidc_required_claim: Vec<(String, String)>,
+    /// CA certificates (PEM) that verify the issuer [default: those of this host]
+    #[arg(long, value_name = "FILE", requires = ISSUER, value_parser = absolute, help_heading = HEADING)]
+    oidc_ca_file: Option<PathBuf>,
+    /// Accepted signature algorithms, separated by commas
+    #[arg(long, value_name = "ALGORITHMS", requires = ISSUER, default_value = "RS256", value_delimiter = ',', value_parser = ALGORITHMS, help_heading = HEADING)]
+    oidc_signing_algs: Vec<String>,
+}
+
+const HEADING: &str = "OpenID Connect";
+const ISSUER: &str = "oidc_issuer_url";
+
+impl OidcArgs {
+    /// `None` without an issuer.
+    pub fn config(&self) -> Option<Config> {
+        let rules = Rules {
+            issuer_url: self.oidc_issuer_url.clone()?,
+            client_id: self.oidc_client_id.clone()?,
+            username_claim: self.oidc_username_claim.clone(),
+            username_prefix: self.oidc_username_prefix.clone().unwrap_or_default(),
+            groups_claim: self.oidc_groups_claim.clone().unwrap_or_default(),
+            groups_prefix: self.oidc_groups_prefix.clone().unwrap_or_default(),
+            required_claims: self.oidc_required_claim.clone(),
+            signing_algs: self.oidc_signing_algs.clone(),
+        };
+        Some(Config {
+            rules,
+            ca_file: self.oidc_ca_file.clone(),
+        })
+    }
+
+    /// The same options, for the command line of a server.
+    pub fn arguments(&self) -> Vec<String> {
+        let Some(Config { rules, ca_file }) = self.config() else {
+            return Vec::new();
+        };
+        let mut options = vec![
+            ("issuer-url", rules.issuer_url),
+            ("client-id", rules.client_id),
+            ("username-claim", rules.username_claim),
+            ("username-prefix", rules.username_prefix),
+            ("groups-claim", rules.groups_claim),
+            ("groups-prefix", rules.groups_prefix),
+            ("signing-algs", rules.signing_algs.join(",")),
+        ];
+        options.extend(ca_file.map(|path| ("ca-file", path.display().to_string())));
+        for (claim, value) in rules.required_claims {
+            options.push(("required-claim", format!("{claim}={value}")));
+        }
+        options.retain(|(_, value)| !value.is_empty());
+        options
+            .iter()
+            .map(|(name, value)| format!("--oidc-{name}={value}"))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cli::UpArgs;
+
+    fn parse(line: &str) -> Result<UpArgs, clap::Error> {
+        UpArgs::of(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn up_passes_every_option_to_its_server() {
+        let line = "--oidc-issuer-url=https://id.example --oidc-client-id=skiff --oidc-username-claim=email \
+            --oidc-username-prefix=- --oidc-groups-claim=groups --oidc-groups-prefix=sso: --oidc-signing-algs=RS256,ES256 \
+            --oidc-ca-file=/ca.pem --oidc-required-claim=a=b=c --oidc-required-claim=d=";
+        let passed = crate::monitor::arguments(&parse(line).unwrap());
+        for option in line.split_whitespace() {
+            assert!(passed.iter().any(|word| word == option), "{option}");
+        }
+        assert!(parse("").unwrap().server.oidc.arguments().is_empty());
+    }
+
+    #[test]
+    fn incomplete_options_and_symmetric_algorithms_are_refused() {
+        for line in [
+            "--oidc-issuer-url=https://id.example",
+            "--oidc-groups-claim=groups",
+            "--oidc-issuer-url=https://id.example --oidc-client-id=",
+            "--oidc-issuer-url=https://id.example --oidc-client-id=a --oidc-signing-algs=HS256",
+        ] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
+}
