@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `parse` | limits on length and nesting |
 //! | `rewrite` | checks names, expands the macros that `cel` lacks and inserts the calls that charge for work |
+//! | `types` | finds clear type errors in the rules of custom resources |
 //! | `cost` | the meter, and the stack and thread that an evaluation runs on |
 //! | `bindings`, `json` | variables: JSON values read in place, typed by a [`Schema`] |
 //! | `library` | Kubernetes' functions |
@@ -32,6 +33,7 @@ pub mod pattern;
 mod rewrite;
 #[cfg(test)]
 mod tests;
+mod types;
 mod value;
 
 use std::collections::BTreeSet;
@@ -43,6 +45,7 @@ pub use crate::bindings::{Bindings, Variable};
 pub use crate::cost::Budget;
 pub use crate::json::{ListType, Scalar, Schema, is_reserved, unescape};
 pub use crate::library::authorizer::{Authorizer, Check, Decision};
+pub use crate::types::RuleScope;
 
 /// The names that an expression may use.
 #[derive(Clone, Copy, Debug, Default)]
@@ -89,6 +92,9 @@ impl From<ExecutionError> for EvalError {
         use ExecutionError as E;
         Self::Failed(match error {
             E::NoSuchKey(key) => format!("no such key: {key}"),
+            E::FunctionError { function, .. } if function == "duration" => {
+                "type conversion error from 'string' to 'google.protobuf.Duration'".to_owned()
+            }
             E::FunctionError { message, .. } => message,
             E::DivisionByZero(_) => "division by zero".to_owned(),
             E::RemainderByZero(_) => "modulus by zero".to_owned(),

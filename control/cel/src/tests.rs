@@ -331,3 +331,13 @@ fn authorization_checks_reach_the_authorizer() {
     ";
     assert_true(lines, |source| run_with(source, &bindings));
 }
+
+#[test]
+fn durations_and_base64_are_parsed_as_in_go() {
+    assert!(
+        run("duration('soon')")
+            .unwrap_err()
+            .starts_with("type conversion error")
+    );
+    assert_eq!(library::formats::decode_base64("aGl="), Some(b"hi".to_vec()));
+}

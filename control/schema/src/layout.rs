@@ -79,4 +79,15 @@ impl Layout<'_> {
             Self::Custom(schema) => schema.prune(object),
         }
     }
+
+    /// The same for the configuration of a server-side apply.
+    ///
+    /// # Errors
+    /// As [`decode`](Self::decode).
+    pub fn prune_applied(self, object: &mut Value) -> Result<Vec<StrictError>, PatchError> {
+        match self {
+            Self::BuiltIn(ty) => crate::prune(object, ty),
+            Self::Custom(schema) => schema.prune_applied(object),
+        }
+    }
 }

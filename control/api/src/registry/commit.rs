@@ -166,14 +166,24 @@ impl Written {
         })
     }
 
-    /// The result of a dry run.
-    pub(super) fn dry(resource: &Resource, object: &Value, created: bool, warnings: Vec<String>) -> Self {
-        Self {
+    /// The result of a dry run that would have stored `object`.
+    pub(super) async fn dry(
+        storage: &Storage,
+        resource: &Resource,
+        object: &Value,
+        created: bool,
+        warnings: Vec<String>,
+    ) -> Result<Self, Status> {
+        let mut object = object.clone();
+        if resource.custom.is_some() {
+            object = storage.as_if_stored(resource, object).await?;
+        }
+        Ok(Self {
             bytes: wire(resource, object.clone()),
-            value: Arc::new(object.clone()),
+            value: Arc::new(object),
             created,
             warnings,
-        }
+        })
     }
 }
 

@@ -105,7 +105,10 @@ impl Registry {
             let quota = self.quota(resource, new, None);
             if attributes.ctx.dry_run {
                 quota.check().await?;
-                return Ok(Some(Written::dry(resource, new, true, warnings)));
+                let stored = converted.as_ref().unwrap_or(new);
+                return Written::dry(self, resource, stored, true, warnings)
+                    .await
+                    .map(Some);
             }
             match quota.commit(txn).await? {
                 Ok(committed) => {

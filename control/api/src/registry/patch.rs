@@ -236,7 +236,7 @@ impl Registry {
         let Some(ty) = resource.schema.layout() else {
             return Ok(());
         };
-        let problems = ty.prune(applied).map_err(Status::patch)?;
+        let problems = ty.prune_applied(applied).map_err(Status::patch)?;
         let unknown: Vec<String> = problems
             .iter()
             .filter_map(|problem| problem.0.strip_prefix("unknown field \"")?.strip_suffix('"'))

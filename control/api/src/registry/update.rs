@@ -184,7 +184,9 @@ impl Registry {
         let value = self.codec().encode(resource, &entry.key, &to_store)?;
         if update.ctx.dry_run {
             self.quota(resource, &new, Some(&old)).check().await?;
-            return Ok(Plan::Nothing(Written::dry(resource, &new, false, warnings)));
+            return Written::dry(self, resource, &to_store, false, warnings)
+                .await
+                .map(Plan::Nothing);
         }
         let mut txn = Txn {
             compare: vec![Compare::At(entry.key.clone(), entry.mod_revision)],

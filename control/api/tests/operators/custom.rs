@@ -78,6 +78,29 @@ async fn objects_are_pruned_defaulted_selected_and_scaled() -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_answers_with_the_defaults_and_pruning_of_the_storage_version() -> anyhow::Result<()> {
+    let (cluster, admin, _controllers) = cluster().await?;
+    let mut wider = sized();
+    wider["properties"] = json!({"size": {"type": "integer"}, "old": {"type": "string"}});
+    let versions = json!([version("v1", false, wider), version("v2", true, sized())]);
+    establish(&admin, definition("Widget", versions)).await?;
+    let (sent, expected) = (widget("a", json!({"old": "a"})), json!({"size": 1}));
+    let dry = create(&admin, &format!("{WIDGETS}?dryRun=All"), sent.clone()).await?;
+    assert_eq!(
+        (&dry["apiVersion"], &dry["spec"]),
+        (&sent["apiVersion"], &expected)
+    );
+    assert_eq!(create(&admin, WIDGETS, sent).await?["spec"], expected);
+    let change = json!({"spec": {"size": null, "old": "b"}});
+    let patched = admin
+        .patch(&format!("{WIDGETS}/a?dryRun=All"), MERGE, &change)
+        .await?;
+    assert_eq!(patched.json()["spec"], expected);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn another_server_serves_an_established_definition_and_its_changes_at_once() -> anyhow::Result<()> {
     let (cluster, admin, _controllers) = cluster().await?;
     let other = Cluster::start_over(&cluster.store).await?;

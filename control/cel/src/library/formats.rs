@@ -1,7 +1,8 @@
 //! Named string formats: `format.dns1123Label().validate(name)`.
 
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use base64::alphabet::{STANDARD, URL_SAFE};
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use cel::ExecutionError;
 use cel::common::value::{CowVal, Val};
 
@@ -109,5 +110,12 @@ fn check(text: &str, max_length: usize, pattern: &str, what: &str) -> Result<Vec
 
 /// Decodes OpenAPI's `byte` format, in either alphabet.
 pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    STANDARD.decode(text).or_else(|_| URL_SAFE.decode(text)).ok()
+    const ENGINES: [GeneralPurpose; 2] = {
+        let config = PAD.with_decode_allow_trailing_bits(true);
+        [
+            GeneralPurpose::new(&STANDARD, config),
+            GeneralPurpose::new(&URL_SAFE, config),
+        ]
+    };
+    ENGINES.iter().find_map(|engine| engine.decode(text).ok())
 }

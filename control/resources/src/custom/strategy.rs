@@ -57,22 +57,39 @@ impl CustomStrategy {
         }
     }
 
-    fn check(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
-        metadata::object(errors, object, self.scope, names::dns1123_subdomain);
+    fn check(&self, errors: &mut Errors, part: Part, object: &Value, old: Option<&Value>) {
+        metadata::extension_object(errors, object, self.scope, names::dns1123_subdomain);
         let validator = self.validator.get_or_init(|| Validator::new(&self.schema.root));
-        validator.validate(errors, &Path::root(""), object, old);
-        validator.validate_rules(errors, object, old);
-        for pointer in self.scale.iter().flat_map(|pointers| &pointers[..2]) {
-            let is_count = |value: &Value| value.as_u64().is_some_and(|count| i32::try_from(count).is_ok());
-            if let Some(value) = object.pointer(pointer).filter(|value| !is_count(value)) {
-                errors.invalid(
-                    &Path::root(&pointer.replace('/', ".")),
-                    value.clone(),
-                    "should be a non-negative integer",
-                );
-            }
+        let root = Path::root("");
+        match part {
+            Part::Status => validator.validate_status(errors, object, old),
+            _ => validator.validate(errors, &root, object, old),
         }
+        validator.validate_extensions(errors, part, &root, object, old);
+        let skipped = usize::from(part == Part::Status);
+        for pointer in self.scale.iter().flat_map(|pointers| &pointers[skipped..2]) {
+            check_replicas(errors, object, pointer);
+        }
+        validator.validate_rules(errors, object, old);
     }
+}
+
+/// Checks a replica count that the scale subresource reads, whatever the schema allows there.
+fn check_replicas(errors: &mut Errors, object: &Value, pointer: &str) {
+    let mut parents = pointer
+        .match_indices('/')
+        .filter_map(|(end, _)| object.pointer(&pointer[..end]));
+    let obstacle = parents.find(|parent| !parent.is_object() && !parent.is_null());
+    let (value, why) = match (object.pointer(pointer), obstacle) {
+        (None, None) => return,
+        (None, Some(parent)) => (parent, "must be inside an object"),
+        (Some(value), _) => match value.as_u64().map(i32::try_from) {
+            Some(Ok(_)) => return,
+            Some(Err(_)) => (value, "should be less than or equal to 2147483647"),
+            None => (value, "should be a non-negative integer"),
+        },
+    };
+    errors.invalid(&Path::root(&pointer.replace('/', ".")), value.clone(), why);
 }
 
 impl Strategy for CustomStrategy {
@@ -109,14 +126,14 @@ impl Strategy for CustomStrategy {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        self.check(&mut errors, object, None);
+        self.check(&mut errors, Part::Main, object, None);
         errors.into_vec()
     }
 
-    fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+    fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::update(&mut errors, new, old);
-        self.check(&mut errors, new, Some(old));
+        self.check(&mut errors, part, new, Some(old));
         errors.into_vec()
     }
 
@@ -159,4 +176,71 @@ impl Strategy for CustomStrategy {
 fn content(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     let members = object.as_object().into_iter().flatten();
     members.filter(|(name, _)| *name != "metadata")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn strategy() -> CustomStrategy {
+        let status = json!({"type": "object", "properties": {"phase": {"type": "string"}}});
+        let schema = json!({"type": "object", "required": ["kind"], "properties": {"status": status}});
+        let scale = json!({"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"});
+        CustomStrategy::new(
+            &json!({"subresources": {"scale": scale}}),
+            Arc::new(Structural::new(&schema, true)),
+            false,
+        )
+    }
+
+    fn messages(errors: Vec<FieldError>) -> Vec<String> {
+        errors
+            .iter()
+            .map(|error| format!("{}: {}", error.field, error.message))
+            .collect()
+    }
+
+    #[test]
+    fn a_finalizer_needs_no_path() {
+        let faults = |name| {
+            strategy()
+                .validate(&json!({"kind": "K", "metadata": {"name": "a", "finalizers": [name]}}))
+                .len()
+        };
+        assert_eq!(
+            ["finalizers.example.com", "example.com/a", "a b"].map(faults),
+            [0, 0, 1]
+        );
+    }
+
+    #[test]
+    fn a_status_update_is_checked_only_against_the_schema_of_the_status() {
+        let object =
+            |phase| json!({"metadata": {"name": "a"}, "spec": {"replicas": -1}, "status": {"phase": phase}});
+        let update =
+            |phase| messages(strategy().validate_update(Part::Status, &object(phase), &object(json!("a"))));
+        assert_eq!(update(json!("b")), [""; 0]);
+        assert_eq!(
+            update(json!(1)),
+            [r#"status.phase: Invalid value: "integer": phase in body must be of type string: "integer""#]
+        );
+    }
+
+    #[test]
+    fn replicas_must_be_readable_as_a_scale() {
+        for (spec, why) in [
+            (json!({"replicas": -1}), "non-negative"),
+            (json!({"replicas": 1_u64 << 31}), "2147483647"),
+            (json!(["a"]), "inside an object"),
+        ] {
+            let found =
+                messages(strategy().validate(&json!({"kind": "K", "metadata": {"name": "a"}, "spec": spec})));
+            assert!(
+                matches!(found.as_slice(), [only] if only.contains(why)),
+                "{found:?}"
+            );
+        }
+    }
 }

@@ -42,7 +42,7 @@ impl Strategy for ApiService {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        validate::meta::object(&mut errors, object, Scope::Cluster, names::path_segment);
+        validate::meta::extension_object(&mut errors, object, Scope::Cluster, names::path_segment);
         identity(&mut errors, object);
         backend(&mut errors, &object["spec"]);
         let conditions = Path::root("status.conditions");

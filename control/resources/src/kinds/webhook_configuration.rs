@@ -49,7 +49,7 @@ impl Strategy for WebhookConfiguration {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+        metadata::extension_object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
         let (root, mut seen) = (Path::root("webhooks"), HashSet::new());
         for (index, hook) in list(object, "webhooks").iter().enumerate() {
             let (path, name) = (root.index(index), text(hook, "name"));

@@ -119,13 +119,16 @@ impl Errors {
 
     /// Is longer than `max` bytes.
     pub fn too_long(&mut self, path: &Path<'_>, max: usize) {
-        let detail = format!("may not be more than {max} bytes");
+        let detail = format!(
+            "may not be more than {max} byte{}",
+            if max == 1 { "" } else { "s" }
+        );
         self.push("FieldValueTooLong", path, "Too long", &detail);
     }
 
     /// Has more than `max` items.
     pub fn too_many(&mut self, path: &Path<'_>, count: usize, max: usize) {
-        let detail = format!("must have at most {max} items");
+        let detail = format!("must have at most {max} item{}", if max == 1 { "" } else { "s" });
         self.push("FieldValueTooMany", path, &format!("Too many: {count}"), &detail);
     }
 

@@ -10,6 +10,8 @@ use crate::value::{entries, flag, get, has, int, list, text};
 /// The largest size of all annotations of an object, in bytes.
 pub const MAX_ANNOTATIONS: usize = 256 * 1024;
 
+const NO_PATH: &str = "name is neither a standard finalizer name nor is it fully qualified";
+
 /// Where a kind lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
@@ -22,8 +24,17 @@ pub enum Scope {
 /// The form of names of a kind.
 pub type NameRule = fn(&str) -> Vec<String>;
 
-/// `metadata` of a whole object.
+/// `metadata` of a whole object of a built-in kind, whose finalizers need a path.
 pub fn object(errors: &mut Errors, object: &Value, scope: Scope, rule: NameRule) {
+    extension_object(errors, object, scope, rule);
+    let path = Path::root("metadata.finalizers");
+    for (index, name) in finalizers_without_path(object) {
+        errors.invalid(&path.index(index), name, NO_PATH);
+    }
+}
+
+/// `metadata` of a custom object or of a kind that extends the API. Its finalizers may be bare names such as `finalizers.example.com`.
+pub fn extension_object(errors: &mut Errors, object: &Value, scope: Scope, rule: NameRule) {
     let root = Path::root("metadata");
     let metadata = get(object, "metadata").unwrap_or(&Value::Null);
     let generate = text(metadata, "generateName");
@@ -53,16 +64,35 @@ pub fn object(errors: &mut Errors, object: &Value, scope: Scope, rule: NameRule)
         }
         Scope::Cluster => {}
     }
-    labels_and_annotations(errors, &root, Some(metadata));
+    attachments(errors, &root, metadata);
+}
+
+/// The labels, annotations, owners and finalizers in `metadata`.
+pub fn attachments(errors: &mut Errors, root: &Path<'_>, metadata: &Value) {
+    labels_and_annotations(errors, root, Some(metadata));
     owners(
         errors,
         &root.field("ownerReferences"),
         list(metadata, "ownerReferences"),
     );
-    let path = root.field("finalizers");
-    for (i, finalizer) in list(metadata, "finalizers").iter().enumerate() {
-        self::finalizer(errors, &path.index(i), finalizer.as_str().unwrap_or_default());
+    let (path, finalizers) = (root.field("finalizers"), list(metadata, "finalizers"));
+    for name in finalizers.iter().map(|name| name.as_str().unwrap_or_default()) {
+        errors.invalid_each(&path, name, names::qualified_name(name));
     }
+}
+
+/// The valid finalizers of an object that have no path and are not Kubernetes' own, with their indexes.
+fn finalizers_without_path(object: &Value) -> impl Iterator<Item = (usize, &str)> {
+    let names = list(object, "metadata.finalizers")
+        .iter()
+        .map(|name| name.as_str().unwrap_or_default());
+    names.enumerate().filter(|(_, name)| lacks_path(name))
+}
+
+fn lacks_path(finalizer: &str) -> bool {
+    !finalizer.contains('/')
+        && !matches!(finalizer, "kubernetes" | "orphan" | "foregroundDeletion")
+        && names::qualified_name(finalizer).is_empty()
 }
 
 /// Labels and annotations of `metadata`, also that of a template.
@@ -84,18 +114,10 @@ pub fn labels_and_annotations(errors: &mut Errors, root: &Path<'_>, metadata: Op
 
 /// The name of a finalizer: qualified, or one of the three that Kubernetes has itself.
 pub fn finalizer(errors: &mut Errors, path: &Path<'_>, name: &str) {
-    let wrong = names::qualified_name(name);
-    if wrong.is_empty()
-        && !name.contains('/')
-        && !matches!(name, "kubernetes" | "orphan" | "foregroundDeletion")
-    {
-        errors.invalid(
-            path,
-            name,
-            "name is neither a standard finalizer name nor is it fully qualified",
-        );
+    if lacks_path(name) {
+        errors.invalid(path, name, NO_PATH);
     }
-    errors.invalid_each(path, name, wrong);
+    errors.invalid_each(path, name, names::qualified_name(name));
 }
 
 fn owners(errors: &mut Errors, path: &Path<'_>, owners: &[Value]) {

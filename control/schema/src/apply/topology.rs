@@ -134,9 +134,14 @@ impl<'a> Shape<'a> {
         )
     }
 
-    /// Whether null is a value here, and not a way to remove one.
-    pub(super) fn is_nullable(self) -> bool {
-        matches!(self, Self::Custom(schema) if schema.nullable)
+    /// Whether applying null leaves `live` alone, apart from what its manager gives up.
+    pub(super) fn ignores_null(self, live: &Value) -> bool {
+        matches!(self, Self::Custom(schema) if !schema.nullable) && !matches!(self.node(live), Node::Leaf)
+    }
+
+    /// Whether null is a value here, and not a way to remove one. In a custom resource, defaulting and validation see it.
+    pub(super) fn keeps_null(self) -> bool {
+        matches!(self, Self::Custom(_))
     }
 }
 

@@ -240,7 +240,8 @@ fn compare_items(old: Option<&Value>, new: Option<&Value>, list: List<'_>, delta
 pub(super) fn merge(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>) -> Option<Value> {
     let Some(new) = new else { return old.cloned() };
     match (shape.node(new), old, new) {
-        (_, _, Value::Null) => shape.is_nullable().then_some(Value::Null),
+        (_, Some(old), Value::Null) if shape.ignores_null(old) => Some(old.clone()),
+        (_, _, Value::Null) => shape.keeps_null().then_some(Value::Null),
         (Node::Object, Some(Value::Object(old)), Value::Object(new)) => {
             let mut merged = Map::new();
             for (name, value) in old {

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Map, Value, json};
 
-use super::{Node, Structural};
+use super::{Kind, Node, Structural};
 use crate::{PatchError, StrictError, Type, decode::MAX_STRICT_ERRORS};
 
 impl Structural {
@@ -14,6 +14,20 @@ impl Structural {
     /// `BadRequest` for metadata of the wrong type.
     pub fn prune(&self, object: &mut Value) -> Result<Vec<StrictError>, PatchError> {
         self.root.prune(object)
+    }
+
+    /// As [`Self::prune`], for the configuration of a server-side apply. It keeps the nulls that validation will refuse, and does
+    /// not return unknown fields of objects that declare no properties or lie inside one that preserves unknown fields.
+    ///
+    /// # Errors
+    /// As [`Self::prune`].
+    pub fn prune_applied(&self, object: &mut Value) -> Result<Vec<StrictError>, PatchError> {
+        let mut pruner = Pruner {
+            is_apply: true,
+            ..Pruner::default()
+        };
+        pruner.visit(object, Some(&self.root), false)?;
+        Ok(pruner.unknown)
     }
 }
 
@@ -33,6 +47,9 @@ impl Node {
 struct Pruner {
     path: String,
     unknown: Vec<StrictError>,
+    is_apply: bool,
+    /// Unknown fields here are dropped without a report.
+    is_quiet: bool,
 }
 
 impl Pruner {
@@ -50,6 +67,8 @@ impl Pruner {
                     self.path.truncate(parent);
                 }
             }
+            // Go reads an integer past int64 as a float.
+            Value::Number(number) if number.is_u64() && !number.is_i64() => *value = json!(number.as_f64()),
             // Go writes 2.0 as 2, so that it is an integer once stored.
             Value::Number(number) => {
                 if let Some(float) = number
@@ -72,6 +91,10 @@ impl Pruner {
     ) -> Result<(), PatchError> {
         let embedded = schema.is_some_and(|schema| schema.embedded);
         let (parent, mut dropped) = (self.path.len(), Vec::new());
+        let was_quiet = self.is_quiet;
+        let is_free_form =
+            schema.is_none_or(|schema| schema.properties.is_empty() && schema.additional.is_none());
+        self.is_quiet |= self.is_apply && (preserve || is_free_form);
         for (name, member) in members.iter_mut() {
             if parent > 0 {
                 self.path.push('.');
@@ -80,9 +103,7 @@ impl Pruner {
             match schema.and_then(|schema| schema.member(name)) {
                 _ if embedded && name == "metadata" => self.decode_metadata(member)?,
                 _ if embedded && (name == "apiVersion" || name == "kind") => {}
-                Some(schema) if member.is_null() && !schema.nullable && schema.default.is_none() => {
-                    dropped.push(name.clone())
-                }
+                Some(schema) if member.is_null() && self.drops_null(schema) => dropped.push(name.clone()),
                 None if !preserve => {
                     self.report(self.path.clone());
                     dropped.push(name.clone());
@@ -91,10 +112,16 @@ impl Pruner {
             }
             self.path.truncate(parent);
         }
+        self.is_quiet = was_quiet;
         for name in dropped {
             members.remove(&name);
         }
         Ok(())
+    }
+
+    fn drops_null(&self, schema: &Node) -> bool {
+        let has_type = schema.kind != Kind::Any || schema.int_or_string;
+        !(schema.nullable || schema.default.is_some() || (self.is_apply && has_type))
     }
 
     fn decode_metadata(&mut self, metadata: &mut Value) -> Result<(), PatchError> {
@@ -113,7 +140,7 @@ impl Pruner {
     }
 
     fn report(&mut self, path: String) {
-        if self.unknown.len() < MAX_STRICT_ERRORS {
+        if !self.is_quiet && self.unknown.len() < MAX_STRICT_ERRORS {
             self.unknown
                 .push(StrictError(format!("unknown field \"{path}\"")));
         }

@@ -101,3 +101,49 @@ fn apply_merges_by_the_schemas_keys_and_owns_status_only_without_the_subresource
         assert!(matches!(clash, Err(PatchError::Conflicts(_))), "{clash:?}");
     }
 }
+
+#[test]
+fn an_applied_configuration_keeps_nulls_and_may_have_unknown_fields_in_free_form_objects() {
+    let mut object =
+        json!({"spec": {"odd": 1, "note": null, "free": {"strict": {"a": 1}}, "pod": {"spec": {"a": 1}}}});
+    let unknown = schema(true).prune_applied(&mut object).unwrap();
+    assert!(
+        matches!(unknown.as_slice(), [only] if only.0.contains("spec.odd")),
+        "{unknown:?}"
+    );
+    assert_eq!(
+        object,
+        json!({"spec": {"note": null, "free": {"strict": {}}, "pod": {"spec": {}}}})
+    );
+}
+
+#[test]
+fn an_applied_null_replaces_a_scalar_and_spares_the_items_of_others() {
+    let schema = schema(true);
+    let run = |manager, live: Option<&Value>, spec: Value| {
+        let writer = Writer {
+            manager,
+            subresource: "",
+            api_version: "a/v1",
+            time: "2020-01-01T00:00:00Z",
+        };
+        apply(
+            live,
+            &json!({"metadata": {"name": "n"}, "spec": spec}),
+            Layout::Custom(&schema),
+            &writer,
+            false,
+        )
+        .unwrap()
+    };
+    let live = run("a", None, json!({"ports": [{"port": 1}]}));
+    let merged = run("b", Some(&live), json!({"ports": null, "note": null}));
+    assert_eq!(merged["spec"], json!({"ports": [{"port": 1}], "note": null}));
+}
+
+#[test]
+fn an_integer_past_int64_becomes_a_float() {
+    let mut object = json!({"spec": {"size": u64::MAX}});
+    schema(true).prune(&mut object).unwrap();
+    assert!(object["spec"]["size"].is_f64());
+}

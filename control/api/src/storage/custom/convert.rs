@@ -103,6 +103,14 @@ impl Storage {
         converted.await.map(Cow::Owned)
     }
 
+    /// Returns what a read would return for a custom object, given in the storage version, if it were stored.
+    pub(crate) async fn as_if_stored(&self, resource: &Resource, mut object: Value) -> Result<Value, Status> {
+        if let Some(custom) = &resource.custom {
+            coerce(&custom.definition, &mut object)?;
+        }
+        self.in_version(resource, object).await
+    }
+
     async fn convert_one(
         &self,
         definition: &Definition,

@@ -7,7 +7,10 @@ use serde_json::{Map, Value};
 use skiff_schema::structural::Node;
 
 use super::{Validator, formats};
-use crate::validate::{Errors, Path};
+use crate::{
+    FieldError,
+    validate::{Errors, Path},
+};
 
 /// One keyword.
 pub(super) enum Check {
@@ -43,7 +46,35 @@ pub(super) enum Combinator {
     Not,
 }
 
+/// Checks a value. Null meets every keyword but `enum`, and a string of the wrong length is not matched against the pattern.
+pub(super) fn run(checks: &[Check], errors: &mut Errors, path: &Path<'_>, value: &Value) {
+    let has_wrong_length = || {
+        checks.iter().any(|check| match *check {
+            Check::AtLeast(Size::Length, least) => {
+                Size::Length.of(value).is_some_and(|length| length < least)
+            }
+            Check::AtMost(Size::Length, most) => Size::Length.of(value).is_some_and(|length| length > most),
+            _ => false,
+        })
+    };
+    for check in checks {
+        match check {
+            Check::Combine(..) if value.is_null() => {}
+            Check::Pattern(..) if has_wrong_length() => {}
+            _ => check.run(errors, path, value),
+        }
+    }
+}
+
 impl Check {
+    /// The name of the format that this checks.
+    pub(super) fn format(&self) -> Option<&str> {
+        match self {
+            Self::Format(name, _) => Some(name),
+            _ => None,
+        }
+    }
+
     /// The checks of a schema. Unknown keywords and formats are ignored, as in Kubernetes.
     pub(super) fn all(keywords: &Map<String, Value>) -> Vec<Self> {
         keywords
@@ -100,7 +131,7 @@ impl Check {
     }
 
     /// Checks a value. A keyword does not apply to values of another type.
-    pub(super) fn run(&self, errors: &mut Errors, path: &Path<'_>, value: &Value) {
+    fn run(&self, errors: &mut Errors, path: &Path<'_>, value: &Value) {
         let should = |errors: &mut Errors, shown: Value, what: String| {
             errors.invalid(path, shown, &format!("{path} in body should {what}"))
         };
@@ -147,13 +178,18 @@ impl Check {
                 },
                 Value::Number(number),
             ) => {
-                let number = number.as_f64().unwrap_or_default();
-                let (is_beyond, side) = if is_maximum {
-                    (number > limit, "less")
-                } else {
-                    (number < limit, "greater")
+                let whole_limit = (limit.fract() == 0.0).then_some(limit as i128);
+                let order = match number.as_i64().zip(whole_limit) {
+                    Some((whole, limit)) => i128::from(whole).cmp(&limit),
+                    None => number.as_f64().unwrap_or_default().total_cmp(&limit),
                 };
-                if is_beyond || (exclusive && number == limit) {
+                let (is_beyond, side) = if is_maximum {
+                    (order.is_gt(), "less")
+                } else {
+                    (order.is_lt(), "greater")
+                };
+                if is_beyond || (exclusive && order.is_eq()) {
+                    let limit = whole_limit.map_or_else(|| limit.to_string(), |whole| whole.to_string());
                     should(
                         errors,
                         value.clone(),
@@ -166,7 +202,11 @@ impl Check {
             }
             (Self::MultipleOf(factor), Value::Number(number)) => {
                 let quotient = number.as_f64().unwrap_or_default() / factor;
-                if (quotient - quotient.round()).abs() > 1e-9 {
+                let is_multiple = match number.as_i64() {
+                    Some(whole) if factor.fract() == 0.0 => whole % *factor as i64 == 0,
+                    _ => (quotient - quotient.round()).abs() <= 1e-9,
+                };
+                if !is_multiple {
                     should(errors, value.clone(), format!("be a multiple of {factor}"));
                 }
             }
@@ -229,7 +269,8 @@ impl Combinator {
         errors.invalid(&Path::root(""), "", &format!("\"{path}\" {why}"));
         // Of alternatives, only the closest one explains itself.
         if !matches!(self, Self::AllOf) {
-            failures.sort_by_key(Vec::len);
+            let lacks_field = |error: &FieldError| error.reason == "FieldValueRequired";
+            failures.sort_by_key(|errors| (errors.iter().any(lacks_field), errors.len()));
             failures.truncate(1);
         }
         errors.extend(failures.into_iter().flatten());

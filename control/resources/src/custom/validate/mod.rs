@@ -3,20 +3,21 @@
 //! An update is ratcheted: a value that it leaves unchanged is not checked, so that a stricter schema does not block unrelated changes.
 
 mod checks;
+mod extensions;
 mod formats;
 pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
 use serde_json::Value;
 use skiff_cel::Scalar;
 use skiff_schema::structural::{Kind, ListType, Node};
 
 use crate::{
-    validate::{Errors, Path, meta::labels_and_annotations, names},
-    value::{get, text},
+    FieldError,
+    validate::{Errors, Path},
 };
 use checks::Check;
 use rules::Rule;
@@ -35,6 +36,8 @@ pub(crate) struct Validator {
     rules: Vec<Rule>,
     /// It or something below it has rules.
     has_rules: bool,
+    /// It or something below it is a set, a list map or an embedded resource.
+    has_extensions: bool,
     /// The CEL type of a string or number.
     scalar: Scalar,
     properties: BTreeMap<Box<str>, Self>,
@@ -54,6 +57,7 @@ impl Validator {
                 .map(Rule::new)
                 .collect(),
             has_rules: false,
+            has_extensions: false,
             scalar: match (node.kind, keyword("format").and_then(Value::as_str)) {
                 (Kind::Number, _) => Scalar::Double,
                 (Kind::String, Some("byte")) => Scalar::Bytes,
@@ -76,38 +80,44 @@ impl Validator {
             additional: node.additional.as_deref().map(boxed),
             items: node.items.as_deref().map(boxed),
         };
-        let mut below = new
-            .properties
-            .values()
-            .chain(new.additional.as_deref())
-            .chain(new.items.as_deref());
-        new.has_rules = !new.rules.is_empty() || below.any(|validator| validator.has_rules);
+        let below = || {
+            new.properties
+                .values()
+                .chain(new.additional.as_deref())
+                .chain(new.items.as_deref())
+        };
+        (new.has_rules, new.has_extensions) = (
+            !new.rules.is_empty() || below().any(|validator| validator.has_rules),
+            new.embedded
+                || new.list_type != ListType::Atomic
+                || below().any(|validator| validator.has_extensions),
+        );
         new
     }
 
-    /// Validates a value. `old` is the value in the same place before an update.
+    /// Checks a value against the OpenAPI keywords. `old` is the value in the same place before an update.
     pub(crate) fn validate(&self, errors: &mut Errors, path: &Path<'_>, value: &Value, old: Option<&Value>) {
-        if old == Some(value) || (value.is_null() && self.nullable) || errors.is_full() {
+        if errors.is_full() || self.is_unchanged(value, old) {
             return;
         }
         if let Some(expected) = self.mismatch(value) {
-            return errors.type_invalid(
+            let (expected, found) = match (self.checks.iter().find_map(Check::format), value) {
+                // Kubernetes compares the formats instead.
+                (Some(format), Value::Number(number)) => {
+                    (format, if number.is_i64() { "int64" } else { "float64" })
+                }
+                (Some(format), Value::Bool(_) | Value::Object(_)) => (format, ""),
+                _ => (expected, type_name(value)),
+            };
+            errors.type_invalid(
                 path,
-                type_name(value),
-                &format!(
-                    "{path} in body must be of type {expected}: {:?}",
-                    type_name(value)
-                ),
+                found,
+                &format!("{path} in body must be of type {expected}: {found:?}"),
             );
         }
-        self.checks
-            .iter()
-            .for_each(|check| check.run(errors, path, value));
-        match value {
-            Value::Object(members) => {
-                if self.embedded && !path.is_empty() {
-                    embedded_resource(errors, path, value);
-                }
+        checks::run(&self.checks, errors, path, value);
+        match (value, &self.items) {
+            (Value::Object(members), _) => {
                 for (name, member) in members {
                     if let Some(validator) = self.member(name) {
                         validator.validate(
@@ -119,9 +129,7 @@ impl Validator {
                     }
                 }
             }
-            Value::Array(items) => {
-                self.unique(errors, path, items);
-                let Some(validator) = &self.items else { return };
+            (Value::Array(items), Some(validator)) => {
                 for (index, (item, old)) in items.iter().zip(self.correlate(items, old)).enumerate() {
                     validator.validate(errors, &path.index(index), item, old);
                 }
@@ -130,14 +138,45 @@ impl Validator {
         }
     }
 
+    /// As [`Self::validate`], for only the status of a whole object. Messages name fields relative to the status.
+    pub(crate) fn validate_status(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
+        let (Some(validator), Some(status)) = (self.properties.get("status"), object.get("status")) else {
+            return;
+        };
+        let mut found = Errors::new();
+        validator.validate(
+            &mut found,
+            &Path::root(""),
+            status,
+            old.and_then(|old| old.get("status")),
+        );
+        errors.extend(found.into_vec().into_iter().map(|error| FieldError {
+            field: match error.field.as_str() {
+                "<nil>" => "status".to_owned(),
+                field => format!("status.{field}"),
+            },
+            ..error
+        }));
+    }
+
     fn member(&self, name: &str) -> Option<&Self> {
         self.properties.get(name).or(self.additional.as_deref())
+    }
+
+    /// The path of a member as the extensions report it, with the key of a map in brackets.
+    fn member_path<'a>(&self, path: &'a Path<'a>, name: &'a str) -> Path<'a> {
+        if self.additional.is_some() {
+            path.key(name)
+        } else {
+            path.field(name)
+        }
     }
 
     /// The type that a value should have had, if it has another.
     fn mismatch(&self, value: &Value) -> Option<&'static str> {
         let (fits, expected) = match self.kind {
-            Kind::Any if self.int_or_string => (value.is_i64() || value.is_string(), "integer,string"),
+            _ if self.nullable && value.is_null() => (true, ""),
+            _ if self.int_or_string => (value.is_i64() || value.is_string(), "integer,string"),
             Kind::Any => (true, ""),
             Kind::Object => (value.is_object(), "object"),
             Kind::Array => (value.is_array(), "array"),
@@ -149,40 +188,50 @@ impl Validator {
         (!fits).then_some(expected)
     }
 
-    /// The value by which an item of a set or a list map is unique.
-    fn identity(&self, item: &Value) -> Option<Value> {
-        match &self.list_type {
-            ListType::Atomic => None,
-            ListType::Set => Some(item.clone()),
-            ListType::Map(keys) => {
-                let members = keys
-                    .iter()
-                    .filter_map(|key| Some((key.clone(), item.get(key)?.clone())));
-                Some(Value::Object(members.collect()))
+    /// Whether an update leaves a value as it was. The items of a list map may move, but each must have its old one. An object with a
+    /// member that has no schema counts as changed, and so does the root, because of its metadata.
+    fn is_unchanged(&self, value: &Value, old: Option<&Value>) -> bool {
+        match (value, old, &self.items) {
+            (Value::Object(members), Some(Value::Object(before)), _) => {
+                members.len() == before.len()
+                    && members.iter().all(|(name, member)| match self.member(name) {
+                        Some(validator) => validator.is_unchanged(member, before.get(name)),
+                        None => false,
+                    })
             }
-        }
-    }
-
-    fn unique(&self, errors: &mut Errors, path: &Path<'_>, items: &[Value]) {
-        let (mut seen, mut reported) = (HashSet::new(), HashSet::new());
-        for (index, identity) in items.iter().map_while(|item| self.identity(item)).enumerate() {
-            if let Some(duplicate) = seen.replace(identity)
-                && reported.insert(duplicate.clone())
+            (Value::Array(items), Some(Value::Array(before)), Some(validator))
+                if matches!(self.list_type, ListType::Map(_)) =>
             {
-                errors.duplicate(&path.index(index), duplicate);
+                items.len() == before.len()
+                    && items
+                        .iter()
+                        .zip(self.correlate(items, old))
+                        .all(|(item, old)| validator.is_unchanged(item, old))
             }
+            _ => old == Some(value),
         }
     }
 
-    /// For each item, the old item with its key. Only the items of a list map have one.
+    /// For each item, the first old item with its key. Only the items of a list map have one, if all their key fields are scalars.
     fn correlate<'a>(&self, items: &[Value], old: Option<&'a Value>) -> Vec<Option<&'a Value>> {
-        let (ListType::Map(_), Some(Value::Array(old))) = (&self.list_type, old) else {
+        fn key<'v>(fields: &[String], item: &'v Value) -> Option<Vec<&'v Value>> {
+            let is_scalar = |value: &&Value| value.is_string() || value.is_number() || value.is_boolean();
+            fields
+                .iter()
+                .map(|field| item.get(field).filter(is_scalar))
+                .collect()
+        }
+        let (ListType::Map(fields), Some(Value::Array(old))) = (&self.list_type, old) else {
             return vec![None; items.len()];
         };
-        let by_key: HashMap<_, _> = old.iter().map(|item| (self.identity(item), item)).collect();
+        let by_key: HashMap<_, _> = old
+            .iter()
+            .rev()
+            .filter_map(|item| Some((key(fields, item)?, item)))
+            .collect();
         items
             .iter()
-            .map(|item| by_key.get(&self.identity(item)).copied())
+            .map(|item| by_key.get(&key(fields, item)?).copied())
             .collect()
     }
 }
@@ -197,21 +246,4 @@ fn type_name(value: &Value) -> &'static str {
         Value::Array(_) => "array",
         Value::Object(_) => "object",
     }
-}
-
-/// The type and metadata of an object with `x-kubernetes-embedded-resource`.
-fn embedded_resource(errors: &mut Errors, path: &Path<'_>, object: &Value) {
-    for field in ["apiVersion", "kind"] {
-        match object.get(field) {
-            None => errors.required(&path.field(field), ""),
-            Some(Value::String(text)) if text.is_empty() => {
-                errors.invalid(&path.field(field), "", "must not be empty")
-            }
-            Some(Value::String(_)) => {}
-            Some(other) => errors.invalid(&path.field(field), other.clone(), "must be a string"),
-        }
-    }
-    let (metadata, name) = (path.field("metadata"), text(object, "metadata.name"));
-    errors.invalid_each(&metadata.field("name"), name, names::path_segment(name));
-    labels_and_annotations(errors, &metadata, get(object, "metadata"));
 }

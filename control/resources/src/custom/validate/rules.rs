@@ -3,10 +3,10 @@
 use std::sync::OnceLock;
 
 use serde_json::Value;
-use skiff_cel::{Bindings, Budget, CompileError, Environment, EvalError, Output, Program, Scalar};
-use skiff_schema::structural::ListType;
+use skiff_cel::{Bindings, Budget, CompileError, Environment, EvalError, Output, Program, RuleScope, Scalar};
+use skiff_schema::structural::{Kind, ListType};
 
-use super::{Validator, type_name};
+use super::Validator;
 use crate::{
     custom::json_path::JsonPath,
     validate::{Errors, Path},
@@ -43,12 +43,12 @@ struct Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    fn new(value: &'a Value, old: Option<&'a Value>, is_inside_unchanged: bool) -> Self {
+    fn new(schema: &Validator, value: &'a Value, old: Option<&'a Value>, is_inside_unchanged: bool) -> Self {
         let old = old.filter(|old| !old.is_null());
         Self {
             value,
             old,
-            is_unchanged: is_inside_unchanged || old == Some(value),
+            is_unchanged: is_inside_unchanged || schema.is_unchanged(value, old),
         }
     }
 }
@@ -72,9 +72,22 @@ impl Validator {
         let _ = self.run_rules(
             errors,
             &root,
-            Subject::new(object, old, false),
+            Subject::new(self, object, old, false),
             &mut Budget::new(Budget::REQUEST),
         );
+    }
+
+    /// The schema's `type`, which a rule's error shows in place of the value.
+    fn declared_type(&self) -> &'static str {
+        match self.kind {
+            Kind::Any => "",
+            Kind::Object => "object",
+            Kind::Array => "array",
+            Kind::String => "string",
+            Kind::Integer => "integer",
+            Kind::Number => "number",
+            Kind::Boolean => "boolean",
+        }
     }
 
     /// Returns `None` once evaluation has become too expensive to go on.
@@ -97,16 +110,12 @@ impl Validator {
                     let Some(validator) = self.member(name).filter(|validator| validator.has_rules) else {
                         continue;
                     };
-                    let path = if self.additional.is_some() {
-                        path.key(name)
-                    } else {
-                        path.field(name)
-                    };
+                    let path = self.member_path(path, name);
                     let old = subject.old.and_then(|old| old.get(name));
                     validator.run_rules(
                         errors,
                         &path,
-                        Subject::new(member, old, subject.is_unchanged),
+                        Subject::new(validator, member, old, subject.is_unchanged),
                         budget,
                     )?;
                 }
@@ -116,7 +125,7 @@ impl Validator {
                     validator.run_rules(
                         errors,
                         &path.index(index),
-                        Subject::new(item, old, subject.is_unchanged),
+                        Subject::new(validator, item, old, subject.is_unchanged),
                         budget,
                     )?;
                 }
@@ -144,7 +153,7 @@ impl Rule {
         subject: Subject<'_>,
         budget: &mut Budget,
     ) -> Option<()> {
-        let shown = type_name(subject.value);
+        let shown = schema.declared_type();
         let condition = match self
             .condition
             .get_or_init(|| compile(text(&self.written, "rule")))
@@ -159,7 +168,6 @@ impl Rule {
         bindings.typed("self", subject.value, schema);
         let is_transition = condition.references("oldSelf");
         match subject.old {
-            _ if !is_transition && subject.is_unchanged => return Some(()),
             old if flag(&self.written, "optionalOldSelf") => bindings.optional("oldSelf", old, schema),
             Some(old) => bindings.typed("oldSelf", old, schema),
             None if is_transition => return Some(()),
@@ -167,6 +175,8 @@ impl Rule {
         }
         match condition.evaluate(&bindings, budget) {
             Ok(Value::Bool(true)) => {}
+            // Ratcheting forgives a false result, but not a failed evaluation.
+            Ok(_) if subject.is_unchanged && !is_transition => {}
             Ok(_) => self.report(errors, path, shown, &self.message(&bindings, budget)),
             Err(EvalError::Failed(why)) => {
                 errors.invalid(path, shown, &format!("{why} evaluating rule: {}", self.name()))
@@ -231,22 +241,36 @@ impl Rule {
 }
 
 /// Validates a rule of a CustomResourceDefinition. `is_correlatable`: its value has an old one, as no item of a plain list does.
-pub(crate) fn check(errors: &mut Errors, path: &Path<'_>, rule: &Value, is_correlatable: bool) {
+pub(crate) fn check(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    rule: &Value,
+    scope: RuleScope<'_>,
+    is_correlatable: bool,
+) {
+    let checked = |source: &str| {
+        let program = compile(source)?;
+        let output = match scope.check(source)? {
+            Output::Dynamic => program.output(),
+            known => known,
+        };
+        Ok::<_, CompileError>((program, output))
+    };
     let (at, source) = (path.field("rule"), text(rule, "rule"));
-    match compile(source) {
+    match checked(source) {
         _ if source.trim().is_empty() => errors.required(&at, "rule is not specified"),
         Err(error) => errors.invalid(&at, source, &format!("compilation failed: {error}")),
-        Ok(program) if !matches!(program.output(), Output::Bool | Output::Dynamic) => {
+        Ok((_, output)) if !matches!(output, Output::Bool | Output::Dynamic) => {
             errors.invalid(&at, source, "cel expression must evaluate to a bool")
         }
-        Ok(program) if program.references("oldSelf") && !is_correlatable => {
+        Ok((program, _)) if program.references("oldSelf") && !is_correlatable => {
             errors.invalid(
                 &at,
                 source,
                 "oldSelf cannot be used on the uncorrelatable portion of the schema",
             );
         }
-        Ok(program) if !program.references("oldSelf") && flag(rule, "optionalOldSelf") => {
+        Ok((program, _)) if !program.references("oldSelf") && flag(rule, "optionalOldSelf") => {
             errors.invalid(
                 &path.field("optionalOldSelf"),
                 true,
@@ -257,7 +281,7 @@ pub(crate) fn check(errors: &mut Errors, path: &Path<'_>, rule: &Value, is_corre
     }
     if let Some(source) = rule["messageExpression"].as_str() {
         let at = path.field("messageExpression");
-        match compile(source).map(|program| program.output()) {
+        match checked(source).map(|(_, output)| output) {
             Ok(Output::String | Output::Dynamic) => {}
             Ok(_) => errors.invalid(&at, source, "messageExpression must evaluate to a string"),
             Err(error) => errors.invalid(

@@ -4,7 +4,9 @@ use super::*;
 
 fn errors(schema: Value, new: Value, old: Option<Value>) -> Vec<String> {
     let mut errors = Errors::new();
-    Validator::new(&Node::new(&schema)).validate(&mut errors, &Path::root("spec"), &new, old.as_ref());
+    let (validator, path) = (Validator::new(&Node::new(&schema)), Path::root("spec"));
+    validator.validate(&mut errors, &path, &new, old.as_ref());
+    validator.validate_extensions(&mut errors, crate::Part::Main, &path, &new, old.as_ref());
     errors
         .into_vec()
         .iter()
@@ -31,6 +33,36 @@ fn each_keyword_has_the_message_of_kubernetes() {
             json!({"format": "ipv4"}),
             json!("x"),
             r#"spec: Invalid value: "x": spec in body must be of type ipv4: "x""#,
+        ),
+        (
+            json!({"type": "string", "format": "ipv4"}),
+            json!(1),
+            r#"spec: Invalid value: "int64": spec in body must be of type ipv4: "int64""#,
+        ),
+        (
+            json!({"nullable": true, "enum": ["a"], "not": {}}),
+            json!(null),
+            r#"spec: Unsupported value: null: supported values: "a""#,
+        ),
+        (
+            json!({"maxLength": 1, "pattern": "^a$"}),
+            json!("bb"),
+            "spec: Too long: may not be more than 1 byte",
+        ),
+        (
+            json!({"multipleOf": 2}),
+            json!(i64::MAX),
+            "spec: Invalid value: 9223372036854775807: spec in body should be a multiple of 2",
+        ),
+        (
+            keyed.clone(),
+            json!([1]),
+            "spec[0]: Invalid value: 1: must be an object for an array of list-type map",
+        ),
+        (
+            json!({"maximum": 1_i64 << 62}),
+            json!((1_i64 << 62) + 1),
+            "spec: Invalid value: 4611686018427387905: spec in body should be less than or equal to 4611686018427387904",
         ),
         (json!({"required": ["a"]}), json!({}), "spec.a: Required value"),
         (
@@ -137,7 +169,7 @@ fn rules_report_by_their_message_reason_and_path_and_see_typed_values() {
         {"rule": "self.size == 3"},
     ]);
     let properties = json!({"size": {"type": "integer"}, "ratio": {"type": "number"}, "ttl": {"type": "string", "format": "duration"}});
-    let spec = json!({"properties": properties, RULES: rules});
+    let spec = json!({"type": "object", "properties": properties, RULES: rules});
     assert_eq!(
         rule_errors(spec.clone(), json!({"size": 2, "ratio": 1, "ttl": "5m"}), None),
         [
@@ -180,4 +212,79 @@ fn an_expensive_rule_is_refused_and_stops_the_others() {
         matches!(found.as_slice(), [only] if only.contains("cost limit exceeded")),
         "{found:?}"
     );
+}
+
+#[test]
+fn a_value_of_the_wrong_type_still_meets_the_other_keywords() {
+    assert_eq!(
+        errors(json!({"type": "string", "enum": ["a"]}), json!(1), None).len(),
+        2
+    );
+}
+
+#[test]
+fn a_list_map_is_unchanged_in_any_order_but_not_without_its_keys() {
+    let list = json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["a"], "maxItems": 1, "items": {"properties": {"a": {}}}});
+    let faults = |new, old| errors(list.clone(), new, Some(old)).len();
+    assert_eq!(
+        faults(json!([{"a": 1}, {"a": 2}]), json!([{"a": 2}, {"a": 1}])),
+        0
+    );
+    assert_eq!(faults(json!([{"a": 1}, {}]), json!([{"a": 1}, {}])), 1);
+}
+
+#[test]
+fn duplicates_are_ignored_in_an_update_of_an_object_that_has_some() {
+    let sets = json!({"additionalProperties": {"x-kubernetes-list-type": "set"}});
+    let update = |old| errors(sets.clone(), json!({"a": [1, 1]}), Some(old));
+    assert_eq!(update(json!({"b": [2]})), ["spec[a][1]: Duplicate value: 1"]);
+    assert_eq!(update(json!({"b": [2, 2]})), [""; 0]);
+}
+
+#[test]
+fn an_embedded_resource_is_checked_even_if_unchanged() {
+    for (field, value) in [
+        ("apiVersion", json!("a/b/c")),
+        ("kind", json!("a b")),
+        ("metadata.generateName", json!("a%")),
+        ("metadata.namespace", json!("A")),
+        ("metadata.generation", json!(-1)),
+        ("metadata.finalizers", json!(["a b"])),
+    ] {
+        let mut object = json!({"apiVersion": "v1", "kind": "Pod"});
+        crate::value::set(&mut object, field, value);
+        let found = errors(
+            json!({"x-kubernetes-embedded-resource": true}),
+            object.clone(),
+            Some(object),
+        );
+        assert!(
+            matches!(found.as_slice(), [only] if only.starts_with(&format!("spec.{field}: "))),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn a_rule_that_cannot_be_evaluated_is_not_ratcheted() {
+    let spec = json!({"type": "object", "properties": {"a": {}}, RULES: [{"rule": "self.a > 0"}]});
+    let unchanged = |value: Value| rule_errors(spec.clone(), value.clone(), Some(value)).len();
+    assert_eq!([json!({"a": 0}), json!({})].map(unchanged), [0, 1]);
+}
+
+#[test]
+fn a_failed_rule_shows_the_declared_type() {
+    let found = rule_errors(
+        json!({"type": "number", RULES: [{"rule": "false"}]}),
+        json!(1),
+        None,
+    );
+    assert_eq!(found, [r#"spec: Invalid value: "number": failed rule: false"#]);
+}
+
+#[test]
+fn an_object_with_a_member_that_has_no_schema_is_not_ratcheted() {
+    let schema = json!({"required": ["a"], "properties": {"b": {}}});
+    let unchanged = |value: Value| errors(schema.clone(), value.clone(), Some(value)).len();
+    assert_eq!([json!({"b": 1}), json!({"c": 1})].map(unchanged), [0, 1]);
 }

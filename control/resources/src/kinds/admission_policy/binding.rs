@@ -37,7 +37,7 @@ impl Strategy for Binding {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+        metadata::extension_object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         match text(spec, "policyName") {
             "" => errors.required(&path.field("policyName"), ""),

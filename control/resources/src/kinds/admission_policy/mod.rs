@@ -60,7 +60,7 @@ impl Strategy for Policy {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::object(
+        metadata::extension_object(
             &mut errors,
             object,
             metadata::Scope::Cluster,

@@ -1,9 +1,11 @@
 //! Checks that an `openAPIV3Schema` is structural, and that its extensions, patterns, rules and defaults are valid.
 
 use serde_json::Value;
+use skiff_cel::RuleScope;
 use skiff_schema::structural::Node;
 
 use crate::{
+    Part,
     custom::validate::{RULES, Validator, rules},
     validate::{Errors, Path},
     value::{entries, flag, has, list, text},
@@ -15,6 +17,7 @@ const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 const LIST_TYPE: &str = "x-kubernetes-list-type";
 const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
+const AT_ROOT: &str = "at the root";
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 const UNSUPPORTED: [&str; 6] = [
     "$ref",
@@ -72,7 +75,7 @@ pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.forbidden(&path.field("properties").key("metadata"), why);
     }
-    node(errors, path, schema, "at the root", true);
+    node(errors, path, schema, AT_ROOT, true);
 }
 
 /// Validates a schema and all below it. `place` completes the message about a missing type, and `is_correlatable` says
@@ -85,7 +88,18 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
     errors.one_of(&path.field("type"), kind, &TYPES, false);
     extensions(errors, path, schema);
     for (index, rule) in list(schema, RULES).iter().enumerate() {
-        rules::check(errors, &path.field(RULES).index(index), rule, is_correlatable);
+        let scope = RuleScope {
+            schema,
+            is_root: place == AT_ROOT,
+            optional_old_self: flag(rule, "optionalOldSelf"),
+        };
+        rules::check(
+            errors,
+            &path.field(RULES).index(index),
+            rule,
+            scope,
+            is_correlatable,
+        );
     }
     constraints(errors, path, schema, flag(schema, INT_OR_STRING));
     for (name, property) in entries(schema, "properties") {
@@ -286,7 +300,9 @@ fn list_map(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
 fn default(errors: &mut Errors, path: &Path<'_>, schema: &Value, value: &Value) {
     let (node, mut pruned) = (Node::new(schema), value.clone());
     if node.prune(&mut pruned).is_ok_and(|unknown| unknown.is_empty()) {
-        Validator::new(&node).validate(errors, path, &pruned, None);
+        let validator = Validator::new(&node);
+        validator.validate(errors, path, &pruned, None);
+        validator.validate_extensions(errors, Part::Main, path, &pruned, None);
     } else {
         errors.invalid(path, value.clone(), "must not have unknown fields");
     }
@@ -325,6 +341,18 @@ mod tests {
             (
                 json!({"type": "array", "items": {"type": "string", RULES: [{"rule": "self == oldSelf"}]}}),
                 "items.x-kubernetes-validations[0].rule",
+            ),
+            (
+                json!({"type": "string", RULES: [{"rule": "self"}]}),
+                "x-kubernetes-validations[0].rule",
+            ),
+            (
+                json!({"type": "object", RULES: [{"rule": "has(self.kind)"}]}),
+                "x-kubernetes-validations[0].rule",
+            ),
+            (
+                json!({"type": "integer", RULES: [{"rule": "true", "messageExpression": "self"}]}),
+                "x-kubernetes-validations[0].messageExpression",
             ),
             (json!({"type": "string", "$ref": "x"}), "$ref"),
             (json!({"type": "string", "pattern": "("}), "pattern"),

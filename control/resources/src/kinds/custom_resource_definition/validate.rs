@@ -21,7 +21,7 @@ const MAX_SELECTABLE_FIELDS: usize = 8;
 
 /// Validates a new definition, or a changed one. Schemas that `old` has too are not checked again.
 pub(super) fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
-    metadata::object(errors, crd, Scope::Cluster, names::dns1123_subdomain);
+    metadata::extension_object(errors, crd, Scope::Cluster, names::dns1123_subdomain);
     group_and_name(errors, crd);
     errors.one_of(
         &Path::root("spec.scope"),
