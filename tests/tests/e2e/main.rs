@@ -6,6 +6,7 @@ mod kubectl;
 mod lifecycle;
 mod members;
 mod nodes;
+mod operators;
 mod pods;
 mod storage;
 mod upgrade;

@@ -1,6 +1,6 @@
 //! A control plane of three members when one of them dies, hangs, moves, goes or comes.
 
-mod agents;
+pub mod agents;
 mod apart;
 mod audit;
 mod clock;

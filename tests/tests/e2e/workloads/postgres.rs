@@ -1,18 +1,12 @@
 //! The chart in `examples/postgres`, installed by Helm on two rootless nodes, loses no committed row.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    hash::{DefaultHasher, Hash, Hasher},
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{collections::BTreeSet, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use kube::ResourceExt;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use skiff_tests::{Host, Lan, Namespace, Role, Unmet, User, eventually, need, pod, run, target_dir};
+use skiff_tests::{Host, ImageArchive, Lan, Namespace, Role, Unmet, User, eventually, need, pod, run};
 
 use crate::{has, same};
 
@@ -22,35 +16,6 @@ skiff_tests::cases! {
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/postgres");
 const IMAGE: &str = "localhost/postgres:v1";
-
-/// Builds the chart's image unless it is cached, and returns the archive.
-fn image_archive() -> Result<PathBuf> {
-    need("umoci")?;
-    need("pg_ctlcluster").map_err(|_| Unmet("the package postgresql is not installed".into()))?;
-    let script = Path::new(CHART).join("build-image.sh");
-    let mut recipe = DefaultHasher::new();
-    fs::read(&script)?.hash(&mut recipe);
-    let cache = target_dir().join("test-images");
-    let archive = cache.join(format!("postgres-{:x}.tar", recipe.finish()));
-    if !archive.exists() {
-        fs::create_dir_all(&cache)?;
-        let work = tempfile::tempdir_in(&cache)?;
-        let built = work.path().join("image.tar");
-        run(Command::new(script).arg(&built))?.ok()?;
-        fs::rename(built, &archive)?;
-    }
-    Ok(archive)
-}
-
-fn import(host: &Host, archive: &Path) -> Result<()> {
-    // The host's user may not be able to read Cargo's target directory.
-    let copy = host.home().join("postgres.tar");
-    fs::copy(archive, &copy)?;
-    host.user().own(&copy)?;
-    host.skiff(format!("image import --name {IMAGE} {}", copy.display()))
-        .ok()
-        .map(drop)
-}
 
 /// Runs `helm VERB db CHART OPTIONS` and waits for the release.
 fn helm(server: &Host, ns: &Namespace<'_>, verb: &str, options: &[&str]) -> Result<()> {
@@ -127,11 +92,12 @@ fn ensure_survived(ns: &Namespace<'_>, what: &str) -> Result<BTreeSet<u64>> {
 fn committed_rows_survive_every_restart_and_reach_the_backup(user: User) -> Result<()> {
     need("helm")?;
     let lan = Lan::new()?;
-    let archive = image_archive()?;
+    need("pg_ctlcluster").map_err(|_| Unmet("the package postgresql is not installed".into()))?;
+    let archive = ImageArchive::build(&Path::new(CHART).join("build-image.sh"), &[])?;
     let (server, agent) = (lan.host(user)?, lan.host(user)?);
     start(&server, &agent)?;
-    import(&server, &archive)?;
-    import(&agent, &archive)?;
+    archive.import(&server, IMAGE)?;
+    archive.import(&agent, IMAGE)?;
     let ns = server.namespace()?;
     let outcome = exercise(&server, &agent, &ns);
     outcome.with_context(|| {
