@@ -65,9 +65,11 @@ async fn objects_are_written_read_applied_and_deleted() -> anyhow::Result<()> {
     maps.delete("a", &DeleteParams::default()).await?;
     assert!(maps.get_opt("a").await?.is_none());
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), "default");
-    let patch = Patch::Apply(json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {
+    let patch = Patch::Apply(
+        json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": {
         "selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}},
-            "spec": {"containers": [{"name": "c", "image": "i"}]}}}}));
+            "spec": {"containers": [{"name": "c", "image": "i"}]}}}}),
+    );
     let made = deployments
         .patch("d", &PatchParams::apply("test"), &patch)
         .await?;

@@ -53,6 +53,10 @@ impl Registry {
         let strategy = &resource.strategy;
         canonical::normalize(&mut object);
         strategy.default(&mut object);
+        // Before admission, as in Kubernetes: the client does not own what the server adds.
+        if tracking == Tracking::Needed {
+            track(ctx, resource, "", None, &mut object)?;
+        }
         let attributes = Attributes::create(self, ctx, resource, namespace);
         self.admission.mutate(&attributes, &mut object).await?;
         admission::certificate::fill_requester(resource, &ctx.user, &mut object);
@@ -72,9 +76,6 @@ impl Registry {
             }
             let mut warnings = resource.warnings(Part::Main, &object);
             warnings.extend(self.admission.validate(&attributes, &object).await?);
-            if tracking == Tracking::Needed {
-                track(ctx, resource, "", None, &mut object)?;
-            }
             if let Some(written) = self.insert(&attributes, &mut object, warnings).await? {
                 return Ok(written);
             }

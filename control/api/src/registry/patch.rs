@@ -211,7 +211,7 @@ impl Registry {
         let metadata = meta::metadata(&mut applied);
         match metadata.get("name").and_then(Value::as_str) {
             None | Some("") => {
-                metadata.insert("name".into(), json!(target.name));
+                metadata.remove("name");
             }
             Some(name) if name == target.name => {}
             Some(name) => {
@@ -324,6 +324,11 @@ impl Registry {
                         "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
                     ),
                 ))
+            } else if meta::name(&applied).is_empty() {
+                Err(Status::bad_request(format!(
+                    "the name of the object ({} based on URL) was undeterminable: name must be provided",
+                    target.name
+                )))
             } else {
                 self.check_may_create(&ctx.user, target)?;
                 let object = skiff_schema::apply(None, &applied, ty, &writer, force).map_err(failed)?;

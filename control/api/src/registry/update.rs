@@ -202,7 +202,7 @@ impl Registry {
         Ok(Plan::Write(txn, Planned { old, new, warnings }))
     }
 
-    /// Runs defaults, admission, the strategy and field tracking over a changed object. Returns the warnings.
+    /// Runs defaults, field tracking, admission and the strategy over a changed object. Returns the warnings.
     async fn admit_update(
         &self,
         update: &Update<'_>,
@@ -216,6 +216,12 @@ impl Registry {
         let strategy = &resource.strategy;
         canonical::normalize(new);
         strategy.default(new);
+        // Before admission, as in Kubernetes: the client does not own what the server adds.
+        match update.tracking {
+            Tracking::Needed => track(ctx, resource, part.name(), Some(old), new)?,
+            Tracking::Under(subresource) => track(ctx, resource, subresource, Some(old), new)?,
+            Tracking::Done => {}
+        }
         let attributes = Attributes::update(self, ctx, resource, part, old);
         self.admission.mutate(&attributes, new).await?;
         strategy.prepare_update(part, new, old);
@@ -226,11 +232,6 @@ impl Registry {
         }
         let mut warnings = resource.warnings(part, new);
         warnings.extend(self.admission.validate(&attributes, new).await?);
-        match update.tracking {
-            Tracking::Needed => track(ctx, resource, part.name(), Some(old), new)?,
-            Tracking::Under(subresource) => track(ctx, resource, subresource, Some(old), new)?,
-            Tracking::Done => {}
-        }
         Ok(warnings)
     }
 }
