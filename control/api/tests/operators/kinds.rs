@@ -104,3 +104,14 @@ async fn a_review_has_no_table() -> anyhow::Result<()> {
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_root_of_a_proxy_redirects_only_reads() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    for (method, code) in [("GET", 301), ("HEAD", 301), ("POST", 404), ("OPTIONS", 404)] {
+        let answer = admin.send(method, "/api/v1/namespaces/default/pods/absent/proxy", &[], "");
+        assert_eq!(answer.await?.code, code, "{method}");
+    }
+    Ok(())
+}

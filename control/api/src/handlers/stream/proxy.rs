@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use serde_json::Value;
 use skiff_resources::Resource;
 
@@ -31,7 +31,9 @@ pub(super) async fn answer(
     let uri = call.request.uri().clone();
     let (own, path) = split(uri.path());
     let is_upgrade = call.request.headers().contains_key(header::UPGRADE);
-    if path.is_empty() && !is_upgrade {
+    // Clients would turn any other method into a GET.
+    let may_redirect = matches!(*call.request.method(), Method::GET | Method::HEAD);
+    if path.is_empty() && may_redirect && !is_upgrade {
         // So that relative links of the page lead back here.
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
