@@ -20,11 +20,15 @@ MEMBER = "kubernetes_validate/kubernetes-json-schema/v1.37.0-local/_definitions.
 # What clients send: every kind of these groups, and the options and sub-resources that go with them.
 ROOTS = re.compile(
     r"^(api\.(admissionregistration|apps|authentication|authorization|autoscaling|batch|certificates|coordination|core|"
-    r"discovery|events|flowcontrol|networking|node|policy|rbac|resource|scheduling|storage)\.v[12]"
+    r"discovery|events|flowcontrol|networking|node|policy|rbac|resource|scheduling|storage|storagemigration)\.v[12]"
     r"|[a-z-]+\.pkg\.apis\.(apiextensions|apiregistration|meta)\.v1)\.[A-Za-z0-9]+$"
 )
 # Types that reached v1 after the release of k8s-pb keep the field numbers of these versions, newest first.
 EARLIER = ("v1beta2", "v1beta1", "v1alpha3")
+# Fields that are newer than k8s-pb, with the numbers of their `protobuf` tags in k8s.io/api.
+NEWER = {
+    "api.certificates.v1.PodCertificateRequestSpec": [(12, "stub_pkcs10_request", "bytes", "", False)],
+}
 SPECIAL = {
     "apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON": "Raw",
     "apimachinery.pkg.apis.meta.v1.Time": "Time",
@@ -106,6 +110,8 @@ def main():
         definitions = json.loads(definitions.read_text())
     definitions = definitions.get("$defs", definitions)
     known = read(source / "src", definitions)
+    for name, fields in NEWER.items():
+        known[name] += fields
 
     def published(name):
         return definitions.get("io.k8s." + name)

@@ -1,4 +1,5 @@
-//! The registry as controllers see it: the same checks as for any client, without HTTP in between.
+//! The registry as controllers see it: the same checks as for any client, without HTTP in between. Requests for
+//! aggregated kinds go to their extension API servers.
 
 use std::sync::Arc;
 
@@ -7,9 +8,10 @@ use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
-use serde_json::Value;
+use http::Method;
+use serde_json::{Value, json};
 use skiff_api::{
-    Registry, RequestContext, Status,
+    ExtensionResource, Extensions, Registry, RequestContext, Status,
     registry::{Change, DeleteOptions, Patch, PatchFormat, Preconditions, Propagation, Target},
 };
 use skiff_auth::User;
@@ -19,13 +21,14 @@ use skiff_resources::{Part, Resource};
 /// One controller's access, under its own name.
 pub struct ControllerApi {
     registry: Registry,
+    extensions: Extensions,
     ctx: RequestContext,
 }
 
 impl ControllerApi {
     /// For the controller of this name: `system:serviceaccount:kube-system:<name>`, the scheduler as
     /// `system:kube-scheduler`.
-    pub fn new(registry: Registry, name: &str) -> Self {
+    pub fn new(registry: Registry, extensions: Extensions, name: &str) -> Self {
         let user = match name {
             "kube-scheduler" => User::authenticated("system:kube-scheduler", &[]),
             _ => User::authenticated(
@@ -40,8 +43,45 @@ impl ControllerApi {
         };
         Self {
             registry,
+            extensions,
             ctx: RequestContext::internal(user, manager),
         }
+    }
+
+    /// The aggregated resources, but for those with the name of a stored one.
+    fn aggregated(&self) -> Vec<ExtensionResource> {
+        let mut resources = self.extensions.resources().to_vec();
+        resources.retain(|resource| !self.is_stored(resource));
+        resources
+    }
+
+    fn is_stored(&self, resource: &ExtensionResource) -> bool {
+        let catalog = self.registry.catalog();
+        catalog
+            .stored()
+            .any(|row| row.is(&resource.group, &resource.plural))
+    }
+
+    /// The resource, if an extension API server has it.
+    fn remote(&self, r: ResourceName<'_>) -> Option<ExtensionResource> {
+        let resources = self.extensions.resources();
+        let found = resources
+            .iter()
+            .find(|known| known.group == r.group && known.plural == r.plural);
+        found.filter(|resource| !self.is_stored(resource)).cloned()
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        resource: &ExtensionResource,
+        object: (&str, &str),
+        body: Option<&Value>,
+    ) -> Result<Value, ApiError> {
+        let request = self
+            .extensions
+            .request(&self.ctx.user, method, resource, object, body);
+        Box::pin(request).await.map_err(error)
     }
 
     /// Controllers use a custom resource in its storage version, whether that is served or not.
@@ -80,18 +120,40 @@ impl Api for ControllerApi {
             kind: row.kind.to_string(),
             namespaced: row.namespaced,
             is_custom: row.custom.is_some(),
+            is_aggregated: false,
         };
-        self.registry.catalog().stored().map(kind).map(Arc::new).collect()
+        let aggregated = self.aggregated().into_iter().map(|resource| ResourceKind {
+            group: resource.group,
+            version: resource.version,
+            plural: resource.plural,
+            kind: resource.kind,
+            namespaced: resource.namespaced,
+            is_custom: false,
+            is_aggregated: true,
+        });
+        self.registry
+            .catalog()
+            .stored()
+            .map(kind)
+            .chain(aggregated)
+            .map(Arc::new)
+            .collect()
     }
 
     fn kind_changes(&self) -> BoxStream<'static, ()> {
         let changes = stream::unfold(self.registry.watch_catalog(), |mut catalog| async {
             catalog.changed().await.ok().map(|()| ((), catalog))
         });
-        changes.boxed()
+        stream::select(changes, self.extensions.changes()).boxed()
     }
 
     async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
+        if let Some(remote) = self.remote(r) {
+            return self
+                .send(Method::GET, &remote, (namespace, name), None)
+                .await
+                .map(Arc::new);
+        }
         self.registry
             .get_value(&target(&*self.row(r)?, namespace, name))
             .await
@@ -99,6 +161,14 @@ impl Api for ControllerApi {
     }
 
     async fn list(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
+        if let Some(remote) = self.remote(r) {
+            let listed = self.send(Method::GET, &remote, (namespace, ""), None).await?;
+            let items = listed["items"].as_array().into_iter().flatten();
+            // Namespace deletion deletes whatever is listed, so a server that ignores the namespace must not be believed.
+            let items =
+                items.filter(|item| namespace.is_empty() || item["metadata"]["namespace"] == namespace);
+            return Ok(items.cloned().map(Arc::new).collect());
+        }
         self.registry
             .list_values(&*self.row(r)?, namespace)
             .await
@@ -106,6 +176,12 @@ impl Api for ControllerApi {
     }
 
     fn watch(&self, r: ResourceName<'_>, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>> {
+        if let Some(remote) = self.remote(r) {
+            let changes = self.extensions.follow(User::clone(&self.ctx.user), remote);
+            return changes
+                .map(|changes| changes.into_iter().map(event).collect())
+                .boxed();
+        }
         // A resource that is not served has no objects: the watch ends at once.
         let Ok(row) = self.row(r) else {
             return stream::empty().boxed();
@@ -160,6 +236,12 @@ impl Api for ControllerApi {
         kind: PatchKind,
         patch: &Value,
     ) -> Result<Arc<Value>, ApiError> {
+        if let (Some(remote), PatchKind::Merge, "") = (self.remote(r), kind, subresource) {
+            return self
+                .send(Method::PATCH, &remote, (namespace, name), Some(patch))
+                .await
+                .map(Arc::new);
+        }
         let format = match kind {
             PatchKind::Merge => PatchFormat::Merge,
             PatchKind::Json => PatchFormat::Json,
@@ -186,6 +268,15 @@ impl Api for ControllerApi {
         name: &str,
         options: &skiff_controllers::DeleteOptions,
     ) -> Result<(), ApiError> {
+        if let Some(remote) = self.remote(r) {
+            let uid = options.uid.as_ref().filter(|uid| !uid.is_empty());
+            let body = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": options.propagation,
+                "preconditions": {"uid": uid, "resourceVersion": options.resource_version}});
+            return self
+                .send(Method::DELETE, &remote, (namespace, name), Some(&body))
+                .await
+                .map(drop);
+        }
         let options = DeleteOptions {
             grace_seconds: options.grace_seconds,
             propagation: options.propagation.map(|policy| match policy {

@@ -183,7 +183,13 @@ pub async fn start(config: Config) -> Result<Member> {
         load_balancer_pool,
         metrics: skiff_controllers::Metrics::default(),
     };
-    tasks.spawn(lead(store.clone(), server.registry(), controllers, stop.clone()));
+    tasks.spawn(lead(
+        store.clone(),
+        server.registry(),
+        server.extensions(),
+        controllers,
+        stop.clone(),
+    ));
     let member = Member {
         server,
         store,
@@ -274,6 +280,7 @@ async fn renew(serving: Arc<Serving>, members: Arc<Tls>, pki: Arc<Pki>, stop: Ca
 async fn lead(
     store: Store,
     registry: skiff_api::Registry,
+    extensions: skiff_api::Extensions,
     config: skiff_controllers::Config,
     stop: CancellationToken,
 ) {
@@ -285,9 +292,9 @@ async fn lead(
             () = stop.cancelled() => return,
         }
         let term = stop.child_token();
-        let registry = registry.clone();
+        let (registry, extensions) = (registry.clone(), extensions.clone());
         let api = move |name: &'static str| -> Arc<dyn skiff_controllers::Api> {
-            Arc::new(ControllerApi::new(registry.clone(), name))
+            Arc::new(ControllerApi::new(registry.clone(), extensions.clone(), name))
         };
         tracing::info!("leading: controllers and scheduler start");
         let running = skiff_controllers::run(api, config.clone(), term.clone());

@@ -46,6 +46,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 use async_trait::async_trait;
 use skiff_store::Store;
 
+pub use aggregation::{ExtensionResource, Extensions};
 pub use discovery::set_commit;
 pub use members::Members;
 pub use range::{DualRange, ParseRangeError};

@@ -93,10 +93,12 @@ impl OpenApi {
         }
     }
 
-    /// Answers a path under `/openapi/`. Building a document takes a while, so it is done off the event loop.
+    /// Answers a path under `/openapi/`. Building a document takes a while, so it is done off the event loop. The index also lists
+    /// the paths and hashes of `aggregated`, whose documents are proxied.
     pub(crate) fn answer(
         &self,
         storage: &Storage,
+        aggregated: &[(String, String)],
         path: &str,
         headers: &HeaderMap,
         query: &Query,
@@ -108,7 +110,8 @@ impl OpenApi {
         if path == "/openapi/v3" {
             let hashes: Vec<_> = groups
                 .iter()
-                .map(|(path, resources)| (path, v3_hash(storage, path, resources)))
+                .map(|(path, resources)| (path.clone(), v3_hash(storage, path, resources)))
+                .chain(aggregated.iter().cloned())
                 .collect();
             let index = openapi::v3_index(hashes.iter().map(|(path, hash)| (path.as_str(), hash.as_str())));
             return Ok(cached(

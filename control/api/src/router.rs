@@ -92,7 +92,10 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
         _ => {
             app.registry.refresh_catalog().await;
             if path.starts_with("/openapi/") {
-                return app.openapi().answer(&app.registry, &path, headers, &call.query);
+                let aggregated = app.aggregator.openapi_documents(&app.registry);
+                return app
+                    .openapi()
+                    .answer(&app.registry, &aggregated, &path, headers, &call.query);
             }
             app.discovery()
                 .answer(&path, headers, &call.query)?

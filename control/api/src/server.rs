@@ -13,7 +13,7 @@ use tokio_util::{
 pub use crate::listener::timeouts::Timeouts;
 use crate::{
     Config,
-    aggregation::{self, Aggregator},
+    aggregation::{self, Aggregator, Extensions},
     app::{App, PerCatalog},
     audit,
     conversion::WebhookConverter,
@@ -54,6 +54,7 @@ pub enum StartError {
 /// A running API server. Dropping it stops it without draining.
 pub struct Server {
     registry: Registry,
+    extensions: Extensions,
     addresses: Vec<SocketAddr>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -88,6 +89,11 @@ impl Server {
         }
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let (aggregator, join) = (Arc::<Aggregator>::default(), config.join.clone());
+        let extensions = Extensions {
+            aggregator: aggregator.clone(),
+            storage: (*registry).clone(),
+            dialer: dialer.clone(),
+        };
         let app = Arc::new(App {
             registry: registry.clone(),
             tokens: TokenCache::default(),
@@ -141,12 +147,14 @@ impl Server {
                 }
                 background.load_definitions();
                 Box::pin(aggregation::publish::once(&background, join.as_deref())).await;
+                Box::pin(registry::built_in::create_missing(&background)).await;
                 is_ready.send_replace(true);
                 tokio::join!(
                     background.follow_policy(),
                     background.follow_definitions(),
                     aggregation::monitor(aggregator, background.clone(), dialer.clone()),
                     Box::pin(aggregation::publish::keep(&background, join.as_deref())),
+                    Box::pin(registry::built_in::keep(&background)),
                     dialer.reap()
                 );
             };
@@ -156,6 +164,7 @@ impl Server {
         let _ = tokio::time::timeout(patience, ready.wait_for(|r| *r)).await;
         Ok(Self {
             registry,
+            extensions,
             addresses,
             stop,
             tasks,
@@ -166,6 +175,11 @@ impl Server {
     /// The registry, for controllers in this process.
     pub fn registry(&self) -> Registry {
         self.registry.clone()
+    }
+
+    /// The client of aggregated APIs, for controllers in this process.
+    pub fn extensions(&self) -> Extensions {
+        self.extensions.clone()
     }
 
     /// The addresses that are listened on.

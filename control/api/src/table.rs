@@ -187,6 +187,43 @@ impl View {
         }
     }
 
+    /// A list of objects that are not stored, in this view.
+    pub(crate) fn computed_list(&self, resource: &Resource, items: &[Value]) -> Bytes {
+        let (kind, api_version, items) = match self.shape {
+            Shape::Object => (
+                &*resource.list_kind,
+                api_version_of(resource).to_string(),
+                items.to_vec(),
+            ),
+            Shape::Metadata { beta } => {
+                let version = meta_version(beta);
+                let partial = |item: &Value| json!({"kind": "PartialObjectMetadata", "apiVersion": version, "metadata": item["metadata"]});
+                (
+                    "PartialObjectMetadataList",
+                    version.to_owned(),
+                    items.iter().map(partial).collect(),
+                )
+            }
+            Shape::Table { beta } => {
+                let show = |item: &Value| {
+                    row(
+                        resource,
+                        item.to_string().as_bytes(),
+                        item,
+                        self.include,
+                        beta,
+                        meta::now(),
+                    )
+                };
+                let rows: Vec<String> = items.iter().map(show).collect();
+                return table(beta, &json!({}), columns(resource), &rows);
+            }
+        };
+        json!({"kind": kind, "apiVersion": api_version, "metadata": {}, "items": items})
+            .to_string()
+            .into()
+    }
+
     /// A bookmark in this view.
     pub(crate) fn bookmark(&self, resource: &Resource, revision: u64, initial_end: bool) -> Value {
         let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});

@@ -82,7 +82,7 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
             verb == "create"
         }
         ("networking.k8s.io", "networkpolicies", "") | ("", "namespaces", "") => read,
-        ("node.k8s.io", "runtimeclasses", "") => read,
+        ("node.k8s.io", "runtimeclasses", "") | ("certificates.k8s.io", "clustertrustbundles", "") => read,
         _ => false,
     };
     if allowed {

@@ -14,11 +14,13 @@ mod endpointslice;
 mod eviction;
 mod expiry;
 mod garbage;
+mod ipaddress;
 mod job;
 mod jobttl;
 mod loadbalancer;
 mod localvolume;
 mod machinery;
+mod migration;
 mod namespace;
 mod node;
 mod podgc;
@@ -112,7 +114,7 @@ pub struct DeleteOptions {
 /// own service-account identity (`system:serviceaccount:kube-system:<controller>` or `system:kube-scheduler`).
 #[async_trait]
 pub trait Api: Send + Sync + 'static {
-    /// Every kind that is stored now, once per kind and not per version.
+    /// Every kind that is stored now, here or by an extension API server, once per kind and not per version.
     fn kinds(&self) -> Vec<Arc<ResourceKind>>;
     /// Yields whenever [`kinds`](Self::kinds) may have changed.
     fn kind_changes(&self) -> BoxStream<'static, ()>;
@@ -191,6 +193,8 @@ pub struct ResourceKind {
     pub namespaced: bool,
     /// Comes from a CustomResourceDefinition.
     pub is_custom: bool,
+    /// Stored by an extension API server, which may be unavailable.
+    pub is_aggregated: bool,
 }
 
 impl ResourceKind {

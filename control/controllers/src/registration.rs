@@ -6,9 +6,9 @@ use futures::{FutureExt as _, future::BoxFuture};
 
 use crate::{
     Config, accounttoken, aggregation, certificate, crd, cronjob, daemonset, deployment, disruption,
-    endpointslice, eviction, expiry, garbage, job, jobttl, loadbalancer, localvolume,
+    endpointslice, eviction, expiry, garbage, ipaddress, job, jobttl, loadbalancer, localvolume,
     machinery::{Client, Controller, Metrics, Worker, supervise},
-    namespace, node, podgc, replicaset, replicationcontroller, resourcequota, rootca, scheduler,
+    migration, namespace, node, podgc, replicaset, replicationcontroller, resourcequota, rootca, scheduler,
     serviceaccount, statefulset, volume,
 };
 
@@ -56,6 +56,8 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("endpointslice", "endpointslice-controller", endpointslice::Controller::new);
     list.add("endpoints", "endpoint-controller", endpointslice::mirror::Controller::new);
     list.add("endpointslicemirroring", "endpointslicemirroring-controller", endpointslice::manual::Controller::new);
+    list.add("ipaddress", "service-cidrs-controller", ipaddress::Controller::new);
+    list.add("storage-version-migration", "storage-version-migrator-controller", migration::Controller::new);
     list.add("namespace", "namespace-controller", |client| namespace::Controller::new(client, graph));
     list.add("serviceaccount", "service-account-controller", serviceaccount::Controller::new);
     list.add("accounttoken", "service-account-controller", |client| accounttoken::Controller::new(client, config.root_ca.clone()));

@@ -31,6 +31,7 @@ const APPS: (&str, &str) = ("apps", "v1");
 const BATCH: (&str, &str) = ("batch", "v1");
 const RBAC: (&str, &str) = ("rbac.authorization.k8s.io", "v1");
 const ADMISSION: (&str, &str) = ("admissionregistration.k8s.io", "v1");
+const CERTIFICATES: (&str, &str) = ("certificates.k8s.io", "v1");
 const NETWORKING: (&str, &str) = ("networking.k8s.io", "v1");
 const STORAGE: (&str, &str) = ("storage.k8s.io", "v1");
 const FLOW_CONTROL: (&str, &str) = ("flowcontrol.apiserver.k8s.io", "v1");
@@ -166,6 +167,15 @@ static TABLE: LazyLock<Vec<Arc<Resource>>> = LazyLock::new(|| {
 fn rows() -> Vec<Resource> {
     vec![
         row(CORE, "Binding", "bindings", kinds::review::Virtual).verbs(CREATE),
+        row(
+            CORE,
+            "ComponentStatus",
+            "componentstatuses",
+            kinds::component_status::ComponentStatus,
+        )
+        .cluster()
+        .short(&["cs"])
+        .verbs(&["get", "list"]),
         row(CORE, "ConfigMap", "configmaps", kinds::config_map::ConfigMap).short(&["cm"]),
         row(CORE, "Endpoints", "endpoints", kinds::endpoints::Endpoints)
             .create_on_update()
@@ -537,6 +547,21 @@ fn rows() -> Vec<Resource> {
             "endpointslices",
             kinds::endpoint_slice::EndpointSlice,
         ),
+        row(
+            CERTIFICATES,
+            "ClusterTrustBundle",
+            "clustertrustbundles",
+            kinds::cluster_trust_bundle::TRUST_BUNDLE,
+        )
+        .cluster(),
+        row(
+            ("storagemigration.k8s.io", "v1"),
+            "StorageVersionMigration",
+            "storageversionmigrations",
+            kinds::storage_version_migration::MIGRATION,
+        )
+        .cluster()
+        .subs(&[STATUS]),
     ]
 }
 
@@ -629,12 +654,20 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
         row(DEVICES, "ResourceSlice", "resourceslices", device::SLICE).cluster(),
     ]
     .map(Resource::delete_returns_object);
+    let pod_certificates = row(
+        CERTIFICATES,
+        "PodCertificateRequest",
+        "podcertificaterequests",
+        kinds::pod_certificate_request::REQUEST,
+    )
+    .subs(&[STATUS]);
     let features = [
         ("horizontal pod autoscaling", Vec::from(autoscalers)),
         ("Service IP allocation through API objects", ranges),
         ("CSI", volumes),
         ("API Priority and Fairness", Vec::from(flows)),
         ("dynamic resource allocation", Vec::from(devices)),
+        ("podCertificate volumes", vec![pod_certificates]),
     ];
     features
         .into_iter()

@@ -21,6 +21,7 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
+pub(crate) use self::select::selects;
 use self::select::{PodFacts, World};
 use crate::{
     agent::Agent,

@@ -90,7 +90,7 @@ fn protocol(name: Option<&str>) -> Option<u8> {
 }
 
 /// Whether labels are selected. An empty selector selects everything.
-fn selects(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
+pub(crate) fn selects(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
     let mut wanted = selector.match_labels.iter().flatten();
     let mut expressions = selector.match_expressions.iter().flatten();
     wanted.all(|(key, value)| labels.get(key) == Some(value))

@@ -23,6 +23,8 @@ pub(crate) enum Error {
     Api(Box<kube::Error>),
     #[error("{kind} \"{name}\" not found")]
     NotFound { kind: &'static str, name: String },
+    #[error("no ClusterTrustBundle of the signer {0:?} matches the label selector")]
+    NoTrustBundle(String),
     #[error("references non-existent {object} key: {key}")]
     MissingKey { object: String, key: String },
     /// A field of the downward API cannot be resolved.

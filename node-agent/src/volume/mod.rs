@@ -16,6 +16,7 @@ mod plugin;
 mod projected;
 mod remove;
 mod subpath;
+mod trust_bundle;
 pub(crate) mod usage;
 mod walk;
 

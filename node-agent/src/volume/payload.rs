@@ -81,6 +81,10 @@ pub(super) async fn collect(agent: &Agent, pod: &Pod, volume: &Volume) -> Result
             )]
             .into());
         }
+        if let Some(part) = &source.cluster_trust_bundle {
+            let content = super::trust_bundle::content(agent, part).await?;
+            return Ok([(part.path.clone(), (content, mode))].into());
+        }
         Err(Error::UnsupportedProjection)
     });
     let parts: Vec<Files> = futures::future::try_join_all(parts).await?;

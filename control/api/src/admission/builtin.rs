@@ -80,6 +80,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
     escalation::check(storage, ctx, resource, object, old)?;
     certificate::check(attributes, object)?;
     policy::check_access(attributes, object)?;
+    super::signer::check(attributes, object)?;
     if matches!(
         operation,
         Operation::Create | Operation::Update(Part::Other("resize"))

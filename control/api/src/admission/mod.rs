@@ -21,6 +21,7 @@ mod review;
 mod runtime_class;
 mod security;
 mod service_account;
+mod signer;
 mod volumes;
 mod webhook;
 

@@ -1,8 +1,10 @@
 //! API aggregation: the APIServices, and the discovery documents of their servers.
 //!
 //! Requests only read what is here. `monitor` fills it in the background, `publish` tells extension API servers whom to trust,
-//! and `handlers::stream::aggregated` proxies.
+//! and `handlers::stream::aggregated` proxies. Controllers use `client` and `follow`.
 
+mod client;
+mod follow;
 pub(crate) mod headers;
 mod monitor;
 mod probe;
@@ -10,14 +12,16 @@ pub(crate) mod publish;
 
 use std::{collections::HashMap, sync::Arc};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use skiff_auth::User;
 use skiff_resources::{
     kinds::api_service,
     value::{flag, has, int, text},
 };
+use tokio::{sync::watch, time::Instant};
 
+pub use client::{ExtensionResource, Extensions};
 pub(crate) use monitor::run as monitor;
 
 use crate::{
@@ -46,6 +50,10 @@ impl ApiService {
 
     fn version(&self) -> &str {
         text(&self.0, "spec.version")
+    }
+
+    fn openapi_path(&self) -> String {
+        skiff_schema::openapi::group_path(self.group(), self.version())
     }
 
     /// Whether this server serves the group and version itself.
@@ -85,6 +93,12 @@ pub(crate) struct Aggregator {
     services: Derived<Vec<ApiService>>,
     /// The `APIResourceList` of each APIService whose last probe passed, by name.
     discovered: RwLock<HashMap<String, Arc<Value>>>,
+    /// The hash of the OpenAPI v3 document of each APIService that has one, by name.
+    openapi_hashes: RwLock<HashMap<String, String>>,
+    /// The resources for garbage collection and namespace deletion.
+    collectable: watch::Sender<Arc<Vec<ExtensionResource>>>,
+    /// Until when the requests of controllers to an APIService fail at once, by name.
+    breakers: Mutex<HashMap<String, Instant>>,
 }
 
 impl Default for Aggregator {
@@ -94,6 +108,9 @@ impl Default for Aggregator {
                 objects.iter().cloned().map(ApiService).collect()
             }),
             discovered: RwLock::default(),
+            openapi_hashes: RwLock::default(),
+            collectable: watch::Sender::default(),
+            breakers: Mutex::default(),
         }
     }
 }
@@ -116,6 +133,17 @@ impl Aggregator {
     /// The `APIResourceList` of an APIService, if its last probe passed.
     pub(crate) fn resources(&self, name: &str) -> Option<Arc<Value>> {
         self.discovered.read().get(name).cloned()
+    }
+
+    /// The path below `/openapi/v3/` and the hash of the document of each APIService that is available and has one.
+    pub(crate) fn openapi_documents(&self, storage: &Storage) -> Vec<(String, String)> {
+        let (services, hashes) = (self.services(storage), self.openapi_hashes.read());
+        let available = services
+            .iter()
+            .filter(|service| !service.is_local() && service.is_available());
+        available
+            .filter_map(|service| Some((service.openapi_path(), hashes.get(service.name())?.clone())))
+            .collect()
     }
 
     /// The contribution of each APIService to discovery.

@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skiff_resources::{
     Part, Resource,
@@ -10,7 +11,7 @@ use skiff_resources::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Aggregator, ApiService, GROUP, PLURAL, context, is_leader, probe};
+use super::{Aggregator, ApiService, GROUP, PLURAL, client, context, is_leader, probe};
 use crate::{
     dialer::Dialer,
     registry::{Registry, Target},
@@ -29,6 +30,8 @@ struct Monitor {
     registry: Registry,
     dialer: Arc<Dialer>,
     resource: &'static Resource,
+    /// The `APIResourceList` of the last successful probe of each APIService, by uid.
+    last_known: Arc<Mutex<HashMap<String, Arc<Value>>>>,
 }
 
 /// Runs until the store closes or the future is dropped.
@@ -42,6 +45,7 @@ pub(crate) async fn run(aggregator: Arc<Aggregator>, registry: Registry, dialer:
         registry,
         dialer,
         resource,
+        last_known: Arc::default(),
     };
     let mut tasks: HashMap<String, (ApiService, AbortOnDropHandle<()>)> = HashMap::new();
     while follower.next().await.is_some() {
@@ -59,6 +63,12 @@ pub(crate) async fn run(aggregator: Arc<Aggregator>, registry: Registry, dialer:
             .discovered
             .write()
             .retain(|name, _| tasks.contains_key(name));
+        monitor
+            .aggregator
+            .openapi_hashes
+            .write()
+            .retain(|name, _| tasks.contains_key(name));
+        monitor.publish_collectable();
     }
 }
 
@@ -81,6 +91,9 @@ impl Monitor {
             if let Err(error) = &reported {
                 tracing::debug!(name = service.name(), %error, "updating the status of an APIService failed");
             }
+            if available && !service.is_local() {
+                self.check_openapi(&service).await;
+            }
             tokio::time::sleep(if available && reported.is_ok() {
                 INTERVAL
             } else {
@@ -96,16 +109,52 @@ impl Monitor {
             return (true, "Local", "Local APIServices are always available".to_owned());
         }
         let probed = probe::run(&self.registry, &self.dialer, service).await;
-        let mut discovered = self.aggregator.discovered.write();
         match probed {
             Ok(document) => {
-                discovered.insert(service.name().to_owned(), Arc::new(document));
+                let (document, uid) = (Arc::new(document), meta::uid(&service.0).to_owned());
+                self.last_known.lock().insert(uid, document.clone());
+                self.publish_collectable();
+                self.aggregator
+                    .discovered
+                    .write()
+                    .insert(service.name().to_owned(), document);
                 (true, "Passed", "all checks passed".to_owned())
             }
             Err((reason, message)) => {
-                discovered.remove(service.name());
+                self.aggregator.discovered.write().remove(service.name());
                 (false, reason, message)
             }
+        }
+    }
+
+    /// Updates the resources that controllers follow, and forgets those of APIServices that are gone.
+    fn publish_collectable(&self) {
+        let mut known = self.last_known.lock();
+        let services = self.aggregator.services(&self.registry);
+        let remote = || services.iter().filter(|service| !service.is_local());
+        known.retain(|uid, _| remote().any(|service| meta::uid(&service.0) == uid));
+        let documents = remote().filter_map(|service| Some((service, &**known.get(meta::uid(&service.0))?)));
+        let resources = Arc::new(client::collectable(documents));
+        self.aggregator
+            .collectable
+            .send_if_modified(|current| std::mem::replace(current, resources.clone()) != resources);
+    }
+
+    /// Notes the hash of the OpenAPI document. A failure keeps the last one, and has no effect on availability.
+    async fn check_openapi(&self, service: &ApiService) {
+        match probe::openapi_hash(&self.registry, &self.dialer, service).await {
+            Ok(Some(hash)) => drop(
+                self.aggregator
+                    .openapi_hashes
+                    .write()
+                    .insert(service.name().to_owned(), hash),
+            ),
+            Ok(None) => drop(self.aggregator.openapi_hashes.write().remove(service.name())),
+            Err(error) => tracing::debug!(
+                name = service.name(),
+                error,
+                "reading the OpenAPI index of an APIService failed"
+            ),
         }
     }
 

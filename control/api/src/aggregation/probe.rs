@@ -48,6 +48,23 @@ pub(super) async fn run(storage: &Storage, dialer: &Dialer, service: &ApiService
         })
 }
 
+/// Returns the hash under which the server's OpenAPI v3 index lists the group and version of an APIService; empty if it gives none.
+pub(super) async fn openapi_hash(
+    storage: &Storage,
+    dialer: &Dialer,
+    service: &ApiService,
+) -> Result<Option<String>, String> {
+    let remote = service.remote(storage);
+    let index = tokio::time::timeout(TIMEOUT, fetch(storage, dialer, &remote, "/openapi/v3")).await;
+    let index = index.map_err(|error| error.to_string())??;
+    Ok(index["paths"].get(service.openapi_path()).map(|entry| {
+        let (_, hash) = text(entry, "serverRelativeURL")
+            .split_once("?hash=")
+            .unwrap_or_default();
+        hash.chars().take_while(char::is_ascii_alphanumeric).collect()
+    }))
+}
+
 fn check_endpoints(storage: &Storage, reference: &Value, port: u16) -> Result<(), Failure> {
     let (namespace, name) = (text(reference, "namespace"), text(reference, "name"));
     let subject = format!("service/{name} in {namespace:?}");

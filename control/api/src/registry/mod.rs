@@ -1,11 +1,12 @@
 //! The generic registry: every write of every kind, for HTTP requests and for controllers in this process.
 //!
-//! The way of a write: `create`, `update` or `delete` (metadata, defaults, mutating admission, strategy, validating admission, managed
-//! fields) → `allocate` (service addresses and ports) → the codec of [`Storage`] → one transaction on the store, retried by `commit`.
+//! The way of a write: `create`, `update` or `delete` (metadata, defaults, managed fields, mutating admission, strategy, validating
+//! admission) → `allocate` (service addresses and ports) → the codec of [`Storage`] → one transaction on the store, retried by `commit`.
 
 mod allocate;
 mod bind;
 mod bootstrap;
+pub(crate) mod built_in;
 mod canonical;
 mod commit;
 mod create;

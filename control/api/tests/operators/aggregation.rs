@@ -11,7 +11,7 @@ use crate::{
     support::{Client, Cluster, Frames, eventually},
 };
 
-const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+pub const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const AUTHENTICATION: &str = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
 const THINGS: &str = "/apis/ext.example.com/v1/namespaces/default/things";
@@ -27,7 +27,7 @@ fn served_by(server: &ExtensionServer, group: &str, version: &str) -> Value {
     object
 }
 
-async fn has_reason(admin: &Client, name: &str, reason: &str) -> anyhow::Result<()> {
+pub async fn has_reason(admin: &Client, name: &str, reason: &str) -> anyhow::Result<()> {
     eventually(&format!("{name} has the reason {reason}"), async || {
         let object = admin.get(&format!("{API_SERVICES}/{name}")).await?.json();
         Ok(object["status"]["conditions"][0]["reason"] == reason)
@@ -35,7 +35,7 @@ async fn has_reason(admin: &Client, name: &str, reason: &str) -> anyhow::Result<
     .await
 }
 
-async fn front_proxy_ca(admin: &Client) -> anyhow::Result<String> {
+pub async fn front_proxy_ca(admin: &Client) -> anyhow::Result<String> {
     answers(admin, AUTHENTICATION, 200).await?;
     let map = admin.get(AUTHENTICATION).await?.json();
     Ok(map["data"]["requestheader-client-ca-file"]
@@ -47,12 +47,17 @@ async fn front_proxy_ca(admin: &Client) -> anyhow::Result<String> {
 /// Starts a server that trusts the published CA, and registers it for `ext.example.com/v1`.
 async fn extend(admin: &Client) -> anyhow::Result<ExtensionServer> {
     let server = ExtensionServer::start(&front_proxy_ca(admin).await?).await?;
+    register(admin, &server, "ext.example.com").await?;
+    Ok(server)
+}
+
+/// Registers a server for version `v1` of a group, and waits until that is available.
+pub async fn register(admin: &Client, server: &ExtensionServer, group: &str) -> anyhow::Result<()> {
     let service =
         json!({"metadata": {"name": "api"}, "spec": {"type": "ExternalName", "externalName": "127.0.0.1"}});
     create(admin, SERVICES, service).await?;
-    create(admin, API_SERVICES, served_by(&server, "ext.example.com", "v1")).await?;
-    has_reason(admin, "v1.ext.example.com", "Passed").await?;
-    Ok(server)
+    create(admin, API_SERVICES, served_by(server, group, "v1")).await?;
+    has_reason(admin, &format!("v1.{group}"), "Passed").await
 }
 
 /// The groups of aggregated discovery that end in `example.com`.

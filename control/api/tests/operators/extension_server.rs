@@ -16,6 +16,10 @@ use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject as _};
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::support::Client;
+
+type Answer = http::Result<Response<UnsyncBoxBody<Bytes, Infallible>>>;
+
 /// Serves as the Service `api` in `default`. The group `hangs.example.com` never answers.
 pub struct ExtensionServer {
     pub port: u16,
@@ -25,6 +29,28 @@ pub struct ExtensionServer {
 
 impl ExtensionServer {
     pub async fn start(client_ca: &str) -> anyhow::Result<Self> {
+        Self::serve(client_ca, answer).await
+    }
+
+    /// Passes requests on to `backend`, after a SubjectAccessReview at `authorizer` for those about objects.
+    pub async fn in_front_of(client_ca: &str, backend: Client, authorizer: Client) -> anyhow::Result<Self> {
+        Self::serve(client_ca, move |request| {
+            let forwarded = forward(request, backend.clone(), authorizer.clone());
+            async {
+                forwarded.await.or_else(|_| {
+                    Response::builder()
+                        .status(500)
+                        .body(Full::default().boxed_unsync())
+                })
+            }
+        })
+        .await
+    }
+
+    async fn serve<F: Future<Output = Answer> + Send + 'static>(
+        client_ca: &str,
+        answer: impl Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    ) -> anyhow::Result<Self> {
         let key = rcgen::KeyPair::generate()?;
         let certificate = rcgen::CertificateParams::new(["api.default.svc".to_owned()])?.self_signed(&key)?;
         let mut roots = rustls::RootCertStore::empty();
@@ -41,7 +67,7 @@ impl ExtensionServer {
         let task = tokio::spawn(async move {
             let mut open = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let handshake = acceptor.accept(stream);
+                let (handshake, answer) = (acceptor.accept(stream), answer.clone());
                 open.spawn(async move {
                     let Ok(tls) = handshake.await else { return };
                     let http = hyper::server::conn::http1::Builder::new();
@@ -60,7 +86,50 @@ impl ExtensionServer {
     }
 }
 
-async fn answer(mut request: Request<Incoming>) -> http::Result<Response<UnsyncBoxBody<Bytes, Infallible>>> {
+async fn forward(
+    request: Request<Incoming>,
+    backend: Client,
+    authorizer: Client,
+) -> anyhow::Result<Response<UnsyncBoxBody<Bytes, Infallible>>> {
+    let (head, body) = request.into_parts();
+    let (uri, method) = (head.uri.to_string(), head.method.as_str());
+    let values = |name| {
+        Vec::from_iter(
+            head.headers
+                .get_all(name)
+                .iter()
+                .map(|value| value.to_str().unwrap()),
+        )
+    };
+    if uri.contains("/things") {
+        let verb = match method {
+            "GET" if uri.contains("watch=true") => "watch".to_owned(),
+            "GET" if uri.ends_with("/things") => "list".to_owned(),
+            _ => method.to_lowercase(),
+        };
+        let review = json!({"spec": {"user": values("x-remote-user")[0], "groups": values("x-remote-group"),
+            "resourceAttributes": {"verb": verb, "group": "example.com", "resource": "things"}}});
+        let reviewed = authorizer
+            .post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &review)
+            .await?;
+        anyhow::ensure!(reviewed.json()["status"]["allowed"] == true);
+    }
+    let headers = Vec::from_iter(
+        values("content-type")
+            .into_iter()
+            .map(|value| ("content-type", value)),
+    );
+    let response = backend
+        .open(method, &uri, &headers, body.collect().await?.to_bytes())
+        .await?;
+    let (status, data) = (response.status(), response.into_body().into_data_stream());
+    let frames = data.filter_map(|data| std::future::ready(data.ok().map(|data| Ok(Frame::data(data)))));
+    Ok(Response::builder()
+        .status(status)
+        .body(StreamBody::new(frames).boxed_unsync())?)
+}
+
+async fn answer(mut request: Request<Incoming>) -> Answer {
     let (uri, response) = (request.uri().to_string(), Response::builder());
     let full = |value: Value| Full::new(Bytes::from(value.to_string())).boxed_unsync();
     let empty = || Full::new(Bytes::new()).boxed_unsync();

@@ -1,14 +1,18 @@
 //! The API that operators extend: custom resources, admission webhooks and policies, and aggregation.
 
+mod aggregated_objects;
 mod aggregation;
+mod built_in;
 mod certificates;
 mod custom;
 mod extension_server;
 #[path = "../support/in_process.rs"]
 mod in_process;
 mod kinds;
+mod lifecycle;
 mod oidc;
 mod policies;
+mod signers;
 #[path = "../support/mod.rs"]
 mod support;
 mod webhook_server;

@@ -276,16 +276,16 @@ async fn a_deleted_service_frees_its_address_and_port_and_no_others() -> anyhow:
         json!({"metadata": {"name": name}, "spec": {"type": "NodePort", "clusterIP": format!("10.96.0.{number}"),
             "ports": [{"port": 80, "nodePort": 30000 + number}]}})
     };
-    create(&admin, &services, service("bad", 10)).await?;
+    create(&admin, &services, service("bad", 20)).await?;
     damage(&cluster, "core/services/default/bad", Damage::Binary).await?;
     create(&admin, &services, service("bad-too", 11)).await?;
-    assert_eq!(admin.post(&services, &service("next", 10)).await?.code, 422);
+    assert_eq!(admin.post(&services, &service("next", 20)).await?.code, 422);
     assert_eq!(
         admin.delete(&format!("{services}/bad"), &json!({})).await?.code,
         200
     );
     assert_eq!(admin.post(&services, &service("next", 11)).await?.code, 422);
-    create(&admin, &services, service("next", 10)).await?;
+    create(&admin, &services, service("next", 20)).await?;
     cluster.stop().await;
     Ok(())
 }

@@ -23,10 +23,13 @@ pub fn start_controllers(cluster: &Cluster) -> DropGuard {
         load_balancer_pool: None,
     };
     let (registry, stop) = (cluster.server.registry(), CancellationToken::new());
+    let extensions = cluster.server.extensions();
     let guard = stop.clone().drop_guard();
     tokio::spawn(async move {
         let _ca = ca;
-        let api = move |name| -> Arc<dyn Api> { Arc::new(ControllerApi::new(registry.clone(), name)) };
+        let api = move |name| -> Arc<dyn Api> {
+            Arc::new(ControllerApi::new(registry.clone(), extensions.clone(), name))
+        };
         skiff_controllers::run(api, config, stop).await;
     });
     guard

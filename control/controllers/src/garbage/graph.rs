@@ -182,10 +182,12 @@ impl Graph {
         loop {
             let mut kinds = api.kinds();
             // Events own nothing and nobody owns them.
-            kinds.retain(|kind| kind.is_custom || kind.kind != "Event");
+            kinds.retain(|kind| kind.is_custom || kind.is_aggregated || kind.kind != "Event");
             followed.retain(|kind, _| kinds.contains(kind));
             self.missing.send_modify(|missing| {
-                missing.get_or_insert_with(|| kinds.iter().cloned().collect());
+                // An extension API server may never answer.
+                let stored = kinds.iter().filter(|kind| !kind.is_aggregated);
+                missing.get_or_insert_with(|| stored.cloned().collect());
             });
             for kind in &kinds {
                 followed.entry(kind.clone()).or_insert_with(|| {
@@ -261,7 +263,7 @@ impl Graph {
                         WatchEvent::Synced => {
                             if listing == 1 {
                                 self.listed(kind);
-                                if kind.is_custom {
+                                if kind.is_custom || kind.is_aggregated {
                                     self.queue_dependents_of(kind);
                                 }
                             } else {
@@ -331,7 +333,7 @@ impl Graph {
 
     fn note_deleted(&self, kind: &ResourceKind, uid: &str) {
         let mut state = self.state.lock();
-        if kind.is_custom && state.dependents.contains_key(uid) {
+        if (kind.is_custom || kind.is_aggregated) && state.dependents.contains_key(uid) {
             state.deleted.insert(Uid::new(uid));
         }
     }

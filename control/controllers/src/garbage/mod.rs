@@ -117,7 +117,8 @@ impl Controller {
         // Whoever gave it another owner meanwhile has changed its revision.
         let options = DeleteOptions {
             uid: Some(entry.uid.to_string()),
-            resource_version: Some(entry.revision.to_string()),
+            // Zero if an extension API server has resourceVersions that are not numbers.
+            resource_version: (entry.revision > 0).then(|| entry.revision.to_string()),
             propagation: Some(propagation),
             grace_seconds: None,
         };

@@ -12,9 +12,11 @@ use k8s_openapi::api::{
         ReplicationController, ResourceQuota, Service, ServiceAccount,
     },
     discovery::v1::EndpointSlice,
+    networking::v1::IPAddress,
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
     storage::v1::StorageClass,
+    storagemigration::v1::StorageVersionMigration,
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -90,8 +92,10 @@ caches! {
     disruption_budgets: PodDisruptionBudget = Cache::default();
     endpoints: Endpoints = Cache::default();
     endpoint_slices: EndpointSlice = Cache::default();
+    ip_addresses: IPAddress = Cache::default();
     jobs: Job = Cache::default();
     leases: Lease = Cache::new(|json| json.contains(OF_NODES), |_| None);
+    migrations: StorageVersionMigration = Cache::default();
     namespaces: Namespace = Cache::default();
     nodes: Node = Cache::default();
     pods: Pod = Cache::new(|_| true, |p| p.spec.as_ref()?.node_name.as_deref().filter(|n| !n.is_empty()));

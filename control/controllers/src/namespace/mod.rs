@@ -81,8 +81,16 @@ impl Controller {
         let kinds = self.client.api.kinds().into_iter();
         let lists = kinds.filter(|kind| kind.namespaced).map(|kind| async move {
             let objects = self.client.api.list(kind.name(), namespace).await;
-            let objects = objects.map_err(api_error("list", kind.name(), namespace, ""))?;
-            Ok(Content { kind, objects })
+            let (objects, failure) = match objects {
+                Ok(objects) => (objects, None),
+                Err(error) if kind.is_aggregated => (Vec::new(), Some(error.message)),
+                Err(error) => return Err(api_error("list", kind.name(), namespace, "")(error)),
+            };
+            Ok(Content {
+                kind,
+                objects,
+                failure,
+            })
         });
         futures::future::try_join_all(lists).await
     }

@@ -12,6 +12,8 @@ use crate::{ResourceKind, machinery::seconds};
 pub struct Content {
     pub kind: Arc<ResourceKind>,
     pub objects: Vec<Arc<Value>>,
+    /// Why an extension API server did not list them. The other kinds are deleted, and the namespace waits for this one.
+    pub failure: Option<String>,
 }
 
 /// What to do.
@@ -54,7 +56,16 @@ pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan 
             }
         }
     }
-    let done = remaining.is_empty();
+    let failure = |c: &Content| {
+        Some(format!(
+            "{}.{}: {}",
+            c.kind.plural,
+            c.kind.group,
+            c.failure.as_ref()?
+        ))
+    };
+    let failures: Vec<String> = content.iter().filter_map(failure).collect();
+    let done = remaining.is_empty() && failures.is_empty();
     let waiting: Vec<String> = finalizers
         .iter()
         .map(|(f, n)| format!("{f} in {n} resource instances"))
@@ -78,9 +89,19 @@ pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan 
         "ParsedGroupVersions",
         text,
     );
-    let text = "All content successfully deleted, may be waiting on finalization".to_owned();
-    say("NamespaceDeletionContentFailure", "False", "ContentDeleted", text);
-    if done {
+    if failures.is_empty() {
+        let text = "All content successfully deleted, may be waiting on finalization".to_owned();
+        say("NamespaceDeletionContentFailure", "False", "ContentDeleted", text);
+    } else {
+        let text = format!("Some resources cannot be listed: {}", failures.join(", "));
+        say(
+            "NamespaceDeletionContentFailure",
+            "True",
+            "ContentDeletionFailed",
+            text,
+        );
+    }
+    if remaining.is_empty() {
         let text = "All content successfully removed".to_owned();
         say("NamespaceContentRemaining", "False", "ContentRemoved", text);
     } else {
@@ -144,10 +165,12 @@ mod tests {
         let maps = Content {
             kind: kind("configmaps"),
             objects: vec![object("m")],
+            failure: None,
         };
         let pods = Content {
             kind: kind("pods"),
             objects: vec![object("p")],
+            failure: None,
         };
         let namespace = Namespace::default();
         let first = plan(&namespace, &[maps, pods], Timestamp::UNIX_EPOCH);
@@ -166,6 +189,7 @@ mod tests {
         let maps = Content {
             kind: kind("configmaps"),
             objects: vec![object("m")],
+            failure: None,
         };
         assert_eq!(plan(&namespace, &[maps], Timestamp::UNIX_EPOCH).delete.len(), 1);
         assert!(plan(&namespace, &[], Timestamp::UNIX_EPOCH).done);

@@ -126,7 +126,8 @@ impl Controller {
         let now = self.client.now().as_second();
         let mut used = vec![Amounts::new(); quotas.len()];
         let mut releases = Vec::new();
-        for kind in self.client.api.kinds().into_iter().filter(|kind| kind.namespaced) {
+        let kinds = self.client.api.kinds().into_iter();
+        for kind in kinds.filter(|kind| kind.namespaced && !kind.is_aggregated) {
             let evaluator = Evaluator::new(&kind.group, &kind.plural);
             let is_limited = |evaluator: &Evaluator<'_>| {
                 quotas

@@ -532,6 +532,7 @@ pub fn kinds() -> Vec<Arc<ResourceKind>> {
             kind: kind.into(),
             namespaced,
             is_custom: false,
+            is_aggregated: false,
         })
     };
     vec![

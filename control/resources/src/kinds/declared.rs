@@ -21,6 +21,8 @@ pub(crate) struct Declared {
     pub(crate) has_generation: bool,
     /// Validates a write to `/status`; `None` for a kind without that subresource.
     pub(crate) status: Option<fn(&mut Errors, &Value)>,
+    /// Validates the same write against the stored object. Gets the new object, then the old one.
+    pub(crate) status_change: fn(&mut Errors, &Value, &Value),
     pub(crate) defaults: fn(&mut Value),
     /// Validates everything but metadata and status. Gets the new object and, on update, the old one.
     pub(crate) validate: fn(&mut Errors, &Value, Option<&Value>),
@@ -49,6 +51,7 @@ impl Declared {
         name_rule: names::dns1123_subdomain,
         has_generation: false,
         status: None,
+        status_change: |_, _, _| {},
         defaults: |_| {},
         validate: |_, _, _| {},
         immutable: &[],
@@ -120,7 +123,10 @@ impl Strategy for Declared {
         metadata::update(&mut errors, new, old);
         metadata::object(&mut errors, new, self.scope, self.name_rule);
         match self.status {
-            Some(status) if part == Part::Status => status(&mut errors, new),
+            Some(status) if part == Part::Status => {
+                status(&mut errors, new);
+                (self.status_change)(&mut errors, new, old);
+            }
             _ => (self.validate)(&mut errors, new, Some(old)),
         }
         for path in self.immutable {

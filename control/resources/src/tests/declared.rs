@@ -107,6 +107,36 @@ fn a_bad_field_is_named() {
             "spec.devices.requests[0]: Required",
         ),
         ("ResourceSlice", "spec.allNodes", json!(true), "spec: Invalid"),
+        (
+            "ClusterTrustBundle",
+            "metadata.name",
+            json!("a"),
+            "metadata.name: Invalid",
+        ),
+        (
+            "ClusterTrustBundle",
+            "spec.trustBundle",
+            json!("text"),
+            "spec.trustBundle: Invalid",
+        ),
+        (
+            "PodCertificateRequest",
+            "spec.stubPKCS10Request",
+            json!("YQ=="),
+            "spec.stubPKCS10Request: Invalid",
+        ),
+        (
+            "PodCertificateRequest",
+            "spec.maxExpirationSeconds",
+            json!(3599),
+            "spec.maxExpirationSeconds: Invalid",
+        ),
+        (
+            "StorageVersionMigration",
+            "spec.resource",
+            json!({}),
+            "spec.resource.resource: Required",
+        ),
     ] {
         let mut object = sample(kind);
         set(&mut object, path, value);
@@ -163,5 +193,39 @@ fn cells_show_the_defaults() {
         let object = sample(kind);
         let cells = super::row(&object).strategy.cells(&object, 0);
         assert_eq!(Value::from(cells[1..cells.len() - 1].to_vec()), expected);
+    }
+}
+
+#[test]
+fn certificate_projections_are_validated() {
+    let certificate = |seconds: i64| json!({"podCertificate": {"signerName": "example.com/a", "keyType": "ED25519", "keyPath": "k", "maxExpirationSeconds": seconds}});
+    for (source, expected) in [
+        (certificate(3600), ""),
+        (certificate(3599), "maxExpirationSeconds must be >= 3600"),
+        (certificate(7_862_401), "maxExpirationSeconds must be <= 7862400"),
+        (
+            json!({"clusterTrustBundle": {"name": "example.com:a:b", "path": "ca.pem"}}),
+            "",
+        ),
+        (
+            json!({"clusterTrustBundle": {"name": "a", "path": "../ca.pem"}}),
+            "must not contain '..'",
+        ),
+        (
+            json!({"clusterTrustBundle": {"signerName": "a,b", "path": "ca.pem"}}),
+            "signerName: Invalid",
+        ),
+        (
+            json!({"clusterTrustBundle": {"path": "ca.pem"}}),
+            "either name or signerName",
+        ),
+    ] {
+        let mut pod = sample("Pod");
+        pod["spec"]["volumes"][1]["projected"]["sources"] = json!([source]);
+        let errors = super::errors(pod).join("\n");
+        assert!(
+            errors.contains(expected) && errors.is_empty() == expected.is_empty(),
+            "{errors}"
+        );
     }
 }

@@ -24,6 +24,7 @@ macro_rules! known {
 fn every_row_is_a_kind_of_the_published_api() {
     let mut known = known![
         core::v1::Binding,
+        core::v1::ComponentStatus,
         core::v1::ConfigMap,
         core::v1::Endpoints,
         core::v1::Event,
@@ -74,6 +75,9 @@ fn every_row_is_a_kind_of_the_published_api() {
         storage::v1::VolumeAttributesClass,
         flowcontrol::v1::FlowSchema,
         flowcontrol::v1::PriorityLevelConfiguration,
+        certificates::v1::ClusterTrustBundle,
+        certificates::v1::PodCertificateRequest,
+        storagemigration::v1::StorageVersionMigration,
         resource::v1::DeviceClass,
         resource::v1::DeviceTaintRule,
         resource::v1::ResourceClaim,

@@ -1,5 +1,6 @@
 //! Validation that kinds share, with the messages of the Kubernetes API server.
 
+pub(crate) mod certificate;
 mod errors;
 pub(crate) mod expression;
 pub(crate) mod fields;

@@ -1,5 +1,6 @@
 //! Requests for resources: verbs and subresources to calls of the registry.
 
+mod components;
 mod exchange;
 mod read;
 mod subresource;
@@ -70,6 +71,7 @@ async fn dispatch(app: &Arc<App>, call: Call, resource: &Arc<Resource>) -> Resul
     }
     match info.verb {
         "create" if info.name.is_empty() && resource.is("", "bindings") => bind(app, call, resource).await,
+        "get" | "list" if resource.is("", "componentstatuses") => components::answer(app, &call, resource),
         "get" => get(app, call, resource).await,
         "list" => list(app, call, resource).await,
         "watch" => watch(app, call, resource).await,

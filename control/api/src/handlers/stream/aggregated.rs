@@ -22,18 +22,27 @@ pub(crate) fn service_of(app: &App, call: &Call) -> Option<ApiService> {
     if call.row.as_ref().is_some_and(|row| row.custom.is_none()) {
         return None;
     }
-    let mut segments = call.info.path.split('/').filter(|segment| !segment.is_empty());
+    let path = openapi_path(call).unwrap_or(&call.info.path);
+    let mut segments = path.split('/').filter(|segment| !segment.is_empty());
     match (segments.next()?, segments.next()?, segments.next()?) {
         ("apis", group, version) => app.aggregator.find(&app.registry, group, version),
         _ => None,
     }
 }
 
+/// The rest of the path, if the request is for the OpenAPI v3 document of one group and version.
+fn openapi_path(call: &Call) -> Option<&str> {
+    let rest = call.info.path.strip_prefix("/openapi/v3/")?;
+    (rest.split('/').count() == 3).then_some(rest)
+}
+
 /// Sends an authorized request on, in the name of its user.
 pub(crate) async fn answer(app: &App, call: Call, service: ApiService) -> Result<Response<Body>, Status> {
     service.require_available()?;
+    let is_openapi = openapi_path(&call).is_some();
     let mut request = call.request;
     if !call.info.is_resource
+        && !is_openapi
         && request.method() == Method::GET
         && let Some(document) = app.aggregator.resources(service.name())
     {
@@ -52,7 +61,9 @@ pub(crate) async fn answer(app: &App, call: Call, service: ApiService) -> Result
         return Err(Status::bad_request("the path may not contain '.' or '..'"));
     }
     headers::identify(request.headers_mut(), &call.user)?;
-    let path = with_query(call.info.path.clone(), request.uri().query());
+    // The server would answer an outdated `?hash=` with a redirect.
+    let query = request.uri().query().filter(|_| !is_openapi);
+    let path = with_query(call.info.path.clone(), query);
     let remote = service.remote(&app.registry);
     let failed = |code, reason, why: &str| {
         Status::new(code, reason, format!("APIService \"{}\": {why}", service.name()))

@@ -1,7 +1,7 @@
 // Written by generate.py: do not edit.
 use super::{Field, Kind::*, Message, Shape::*};
 
-pub(super) static MESSAGES: [Message; 599] = [
+pub(super) static MESSAGES: [Message; 603] = [
     Message { name: "api.admissionregistration.v1.ApplyConfiguration", fields: &[
         Field(1, "expression", String, One),
     ] },
@@ -21,22 +21,22 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "expression", String, One),
     ] },
     Message { name: "api.admissionregistration.v1.MatchResources", fields: &[
-        Field(1, "namespaceSelector", Message(577), One),
-        Field(2, "objectSelector", Message(577), One),
+        Field(1, "namespaceSelector", Message(581), One),
+        Field(2, "objectSelector", Message(581), One),
         Field(3, "resourceRules", Message(16), List),
         Field(4, "excludeResourceRules", Message(16), List),
         Field(7, "matchPolicy", String, One),
     ] },
     Message { name: "api.admissionregistration.v1.MutatingAdmissionPolicy", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(11), One),
     ] },
     Message { name: "api.admissionregistration.v1.MutatingAdmissionPolicyBinding", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(9), One),
     ] },
     Message { name: "api.admissionregistration.v1.MutatingAdmissionPolicyBindingList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(7), List),
     ] },
     Message { name: "api.admissionregistration.v1.MutatingAdmissionPolicyBindingSpec", fields: &[
@@ -45,7 +45,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "matchResources", Message(5), One),
     ] },
     Message { name: "api.admissionregistration.v1.MutatingAdmissionPolicyList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(6), List),
     ] },
     Message { name: "api.admissionregistration.v1.MutatingAdmissionPolicySpec", fields: &[
@@ -62,21 +62,21 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "clientConfig", Message(35), One),
         Field(3, "rules", Message(20), List),
         Field(4, "failurePolicy", String, One),
-        Field(5, "namespaceSelector", Message(577), One),
+        Field(5, "namespaceSelector", Message(581), One),
         Field(6, "sideEffects", String, One),
         Field(7, "timeoutSeconds", Int, One),
         Field(8, "admissionReviewVersions", String, List),
         Field(9, "matchPolicy", String, One),
         Field(10, "reinvocationPolicy", String, One),
-        Field(11, "objectSelector", Message(577), One),
+        Field(11, "objectSelector", Message(581), One),
         Field(12, "matchConditions", Message(4), List),
     ] },
     Message { name: "api.admissionregistration.v1.MutatingWebhookConfiguration", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "webhooks", Message(12), List),
     ] },
     Message { name: "api.admissionregistration.v1.MutatingWebhookConfigurationList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(13), List),
     ] },
     Message { name: "api.admissionregistration.v1.Mutation", fields: &[
@@ -95,7 +95,7 @@ pub(super) static MESSAGES: [Message; 599] = [
     Message { name: "api.admissionregistration.v1.ParamRef", fields: &[
         Field(1, "name", String, One),
         Field(2, "namespace", String, One),
-        Field(3, "selector", Message(577), One),
+        Field(3, "selector", Message(581), One),
         Field(4, "parameterNotFoundAction", String, One),
     ] },
     Message { name: "api.admissionregistration.v1.Rule", fields: &[
@@ -118,16 +118,16 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "expressionWarnings", Message(2), List),
     ] },
     Message { name: "api.admissionregistration.v1.ValidatingAdmissionPolicy", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(28), One),
         Field(3, "status", Message(29), One),
     ] },
     Message { name: "api.admissionregistration.v1.ValidatingAdmissionPolicyBinding", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(26), One),
     ] },
     Message { name: "api.admissionregistration.v1.ValidatingAdmissionPolicyBindingList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(24), List),
     ] },
     Message { name: "api.admissionregistration.v1.ValidatingAdmissionPolicyBindingSpec", fields: &[
@@ -137,7 +137,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "validationActions", String, List),
     ] },
     Message { name: "api.admissionregistration.v1.ValidatingAdmissionPolicyList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(23), List),
     ] },
     Message { name: "api.admissionregistration.v1.ValidatingAdmissionPolicySpec", fields: &[
@@ -152,27 +152,27 @@ pub(super) static MESSAGES: [Message; 599] = [
     Message { name: "api.admissionregistration.v1.ValidatingAdmissionPolicyStatus", fields: &[
         Field(1, "observedGeneration", Int, One),
         Field(2, "typeChecking", Message(22), One),
-        Field(3, "conditions", Message(571), List),
+        Field(3, "conditions", Message(575), List),
     ] },
     Message { name: "api.admissionregistration.v1.ValidatingWebhook", fields: &[
         Field(1, "name", String, One),
         Field(2, "clientConfig", Message(35), One),
         Field(3, "rules", Message(20), List),
         Field(4, "failurePolicy", String, One),
-        Field(5, "namespaceSelector", Message(577), One),
+        Field(5, "namespaceSelector", Message(581), One),
         Field(6, "sideEffects", String, One),
         Field(7, "timeoutSeconds", Int, One),
         Field(8, "admissionReviewVersions", String, List),
         Field(9, "matchPolicy", String, One),
-        Field(10, "objectSelector", Message(577), One),
+        Field(10, "objectSelector", Message(581), One),
         Field(11, "matchConditions", Message(4), List),
     ] },
     Message { name: "api.admissionregistration.v1.ValidatingWebhookConfiguration", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "webhooks", Message(30), List),
     ] },
     Message { name: "api.admissionregistration.v1.ValidatingWebhookConfigurationList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(31), List),
     ] },
     Message { name: "api.admissionregistration.v1.Validation", fields: &[
@@ -191,16 +191,16 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "url", String, One),
     ] },
     Message { name: "api.apps.v1.ControllerRevision", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "data", Raw, One),
         Field(3, "revision", Int, One),
     ] },
     Message { name: "api.apps.v1.ControllerRevisionList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(36), List),
     ] },
     Message { name: "api.apps.v1.DaemonSet", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(41), One),
         Field(3, "status", Message(42), One),
     ] },
@@ -212,11 +212,11 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "message", String, One),
     ] },
     Message { name: "api.apps.v1.DaemonSetList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(38), List),
     ] },
     Message { name: "api.apps.v1.DaemonSetSpec", fields: &[
-        Field(1, "selector", Message(577), One),
+        Field(1, "selector", Message(581), One),
         Field(2, "template", Message(310), One),
         Field(3, "updateStrategy", Message(43), One),
         Field(4, "minReadySeconds", Int, One),
@@ -239,7 +239,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "rollingUpdate", Message(55), One),
     ] },
     Message { name: "api.apps.v1.Deployment", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(47), One),
         Field(3, "status", Message(48), One),
     ] },
@@ -252,12 +252,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(7, "lastTransitionTime", Time, One),
     ] },
     Message { name: "api.apps.v1.DeploymentList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(44), List),
     ] },
     Message { name: "api.apps.v1.DeploymentSpec", fields: &[
         Field(1, "replicas", Int, One),
-        Field(2, "selector", Message(577), One),
+        Field(2, "selector", Message(581), One),
         Field(3, "template", Message(310), One),
         Field(4, "strategy", Message(49), One),
         Field(5, "minReadySeconds", Int, One),
@@ -281,7 +281,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "rollingUpdate", Message(56), One),
     ] },
     Message { name: "api.apps.v1.ReplicaSet", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(53), One),
         Field(3, "status", Message(54), One),
     ] },
@@ -293,12 +293,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "message", String, One),
     ] },
     Message { name: "api.apps.v1.ReplicaSetList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(50), List),
     ] },
     Message { name: "api.apps.v1.ReplicaSetSpec", fields: &[
         Field(1, "replicas", Int, One),
-        Field(2, "selector", Message(577), One),
+        Field(2, "selector", Message(581), One),
         Field(3, "template", Message(310), One),
         Field(4, "minReadySeconds", Int, One),
     ] },
@@ -324,7 +324,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "maxUnavailable", IntOrString, One),
     ] },
     Message { name: "api.apps.v1.StatefulSet", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(63), One),
         Field(3, "status", Message(64), One),
     ] },
@@ -336,7 +336,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "message", String, One),
     ] },
     Message { name: "api.apps.v1.StatefulSetList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(58), List),
     ] },
     Message { name: "api.apps.v1.StatefulSetOrdinals", fields: &[
@@ -348,7 +348,7 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "api.apps.v1.StatefulSetSpec", fields: &[
         Field(1, "replicas", Int, One),
-        Field(2, "selector", Message(577), One),
+        Field(2, "selector", Message(581), One),
         Field(3, "template", Message(310), One),
         Field(4, "volumeClaimTemplates", Message(277), List),
         Field(5, "serviceName", String, One),
@@ -385,14 +385,14 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "items", String, List),
     ] },
     Message { name: "api.authentication.v1.SelfSubjectReview", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "status", Message(69), One),
     ] },
     Message { name: "api.authentication.v1.SelfSubjectReviewStatus", fields: &[
         Field(1, "userInfo", Message(76), One),
     ] },
     Message { name: "api.authentication.v1.TokenRequest", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(71), One),
         Field(3, "status", Message(72), One),
     ] },
@@ -406,7 +406,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "expirationTimestamp", Time, One),
     ] },
     Message { name: "api.authentication.v1.TokenReview", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(74), One),
         Field(3, "status", Message(75), One),
     ] },
@@ -431,14 +431,14 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "api.authorization.v1.FieldSelectorAttributes", fields: &[
         Field(1, "rawSelector", String, One),
-        Field(2, "requirements", Message(573), List),
+        Field(2, "requirements", Message(577), List),
     ] },
     Message { name: "api.authorization.v1.LabelSelectorAttributes", fields: &[
         Field(1, "rawSelector", String, One),
-        Field(2, "requirements", Message(578), List),
+        Field(2, "requirements", Message(582), List),
     ] },
     Message { name: "api.authorization.v1.LocalSubjectAccessReview", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(90), One),
         Field(3, "status", Message(91), One),
     ] },
@@ -468,7 +468,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "resourceNames", String, List),
     ] },
     Message { name: "api.authorization.v1.SelfSubjectAccessReview", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(86), One),
         Field(3, "status", Message(91), One),
     ] },
@@ -477,7 +477,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "nonResourceAttributes", Message(81), One),
     ] },
     Message { name: "api.authorization.v1.SelfSubjectRulesReview", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(88), One),
         Field(3, "status", Message(92), One),
     ] },
@@ -485,7 +485,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "namespace", String, One),
     ] },
     Message { name: "api.authorization.v1.SubjectAccessReview", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(90), One),
         Field(3, "status", Message(91), One),
     ] },
@@ -515,12 +515,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "apiVersion", String, One),
     ] },
     Message { name: "api.autoscaling.v1.HorizontalPodAutoscaler", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(96), One),
         Field(3, "status", Message(97), One),
     ] },
     Message { name: "api.autoscaling.v1.HorizontalPodAutoscalerList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(94), List),
     ] },
     Message { name: "api.autoscaling.v1.HorizontalPodAutoscalerSpec", fields: &[
@@ -537,7 +537,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "currentCPUUtilizationPercentage", Int, One),
     ] },
     Message { name: "api.autoscaling.v1.Scale", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(99), One),
         Field(3, "status", Message(100), One),
     ] },
@@ -583,7 +583,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "tolerance", Quantity, One),
     ] },
     Message { name: "api.autoscaling.v2.HorizontalPodAutoscaler", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(112), One),
         Field(3, "status", Message(113), One),
     ] },
@@ -599,7 +599,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "message", String, One),
     ] },
     Message { name: "api.autoscaling.v2.HorizontalPodAutoscalerList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(108), List),
     ] },
     Message { name: "api.autoscaling.v2.HorizontalPodAutoscalerSpec", fields: &[
@@ -619,7 +619,7 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "api.autoscaling.v2.MetricIdentifier", fields: &[
         Field(1, "name", String, One),
-        Field(2, "selector", Message(577), One),
+        Field(2, "selector", Message(581), One),
     ] },
     Message { name: "api.autoscaling.v2.MetricSpec", fields: &[
         Field(1, "type", String, One),
@@ -675,12 +675,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "current", Message(118), One),
     ] },
     Message { name: "api.batch.v1.CronJob", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(127), One),
         Field(3, "status", Message(128), One),
     ] },
     Message { name: "api.batch.v1.CronJobList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(125), List),
     ] },
     Message { name: "api.batch.v1.CronJobSpec", fields: &[
@@ -699,7 +699,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "lastSuccessfulTime", Time, One),
     ] },
     Message { name: "api.batch.v1.Job", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(132), One),
         Field(3, "status", Message(133), One),
     ] },
@@ -712,14 +712,14 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(6, "message", String, One),
     ] },
     Message { name: "api.batch.v1.JobList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(129), List),
     ] },
     Message { name: "api.batch.v1.JobSpec", fields: &[
         Field(1, "parallelism", Int, One),
         Field(2, "completions", Int, One),
         Field(3, "activeDeadlineSeconds", Int, One),
-        Field(4, "selector", Message(577), One),
+        Field(4, "selector", Message(581), One),
         Field(5, "manualSelector", Bool, One),
         Field(6, "template", Message(310), One),
         Field(7, "backoffLimit", Int, One),
@@ -747,7 +747,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(11, "terminating", Int, One),
     ] },
     Message { name: "api.batch.v1.JobTemplateSpec", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(132), One),
     ] },
     Message { name: "api.batch.v1.PodFailurePolicy", fields: &[
@@ -779,7 +779,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "failed", String, List),
     ] },
     Message { name: "api.certificates.v1.CertificateSigningRequest", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(145), One),
         Field(3, "status", Message(146), One),
     ] },
@@ -792,7 +792,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(6, "status", String, One),
     ] },
     Message { name: "api.certificates.v1.CertificateSigningRequestList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(142), List),
     ] },
     Message { name: "api.certificates.v1.CertificateSigningRequestSpec", fields: &[
@@ -810,11 +810,11 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "certificate", Bytes, One),
     ] },
     Message { name: "api.certificates.v1.ClusterTrustBundle", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(149), One),
     ] },
     Message { name: "api.certificates.v1.ClusterTrustBundleList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(147), List),
     ] },
     Message { name: "api.certificates.v1.ClusterTrustBundleSpec", fields: &[
@@ -825,12 +825,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "items", String, List),
     ] },
     Message { name: "api.certificates.v1.PodCertificateRequest", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(153), One),
         Field(3, "status", Message(154), One),
     ] },
     Message { name: "api.certificates.v1.PodCertificateRequestList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(151), List),
     ] },
     Message { name: "api.certificates.v1.PodCertificateRequestSpec", fields: &[
@@ -845,20 +845,21 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(9, "pkixPublicKey", Bytes, One),
         Field(10, "proofOfPossession", Bytes, One),
         Field(11, "unverifiedUserAnnotations", String, Map),
+        Field(12, "stubPKCS10Request", Bytes, One),
     ] },
     Message { name: "api.certificates.v1.PodCertificateRequestStatus", fields: &[
-        Field(1, "conditions", Message(571), List),
+        Field(1, "conditions", Message(575), List),
         Field(2, "certificateChain", String, One),
         Field(4, "notBefore", Time, One),
         Field(5, "beginRefreshAt", Time, One),
         Field(6, "notAfter", Time, One),
     ] },
     Message { name: "api.coordination.v1.Lease", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(157), One),
     ] },
     Message { name: "api.coordination.v1.LeaseList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(155), List),
     ] },
     Message { name: "api.coordination.v1.LeaseSpec", fields: &[
@@ -909,7 +910,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "readOnly", Bool, One),
     ] },
     Message { name: "api.core.v1.Binding", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "target", Message(275), One),
     ] },
     Message { name: "api.core.v1.CSIPersistentVolumeSource", fields: &[
@@ -969,7 +970,7 @@ pub(super) static MESSAGES: [Message; 599] = [
     Message { name: "api.core.v1.ClusterTrustBundleProjection", fields: &[
         Field(1, "name", String, One),
         Field(2, "signerName", String, One),
-        Field(3, "labelSelector", Message(577), One),
+        Field(3, "labelSelector", Message(581), One),
         Field(4, "path", String, One),
         Field(5, "optional", Bool, One),
     ] },
@@ -980,15 +981,15 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "error", String, One),
     ] },
     Message { name: "api.core.v1.ComponentStatus", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "conditions", Message(175), List),
     ] },
     Message { name: "api.core.v1.ComponentStatusList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(176), List),
     ] },
     Message { name: "api.core.v1.ConfigMap", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "data", String, Map),
         Field(3, "binaryData", Bytes, Map),
         Field(4, "immutable", Bool, One),
@@ -1003,7 +1004,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "optional", Bool, One),
     ] },
     Message { name: "api.core.v1.ConfigMapList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(178), List),
     ] },
     Message { name: "api.core.v1.ConfigMapNodeConfigSource", fields: &[
@@ -1158,11 +1159,11 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "ports", Message(204), List),
     ] },
     Message { name: "api.core.v1.Endpoints", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "subsets", Message(205), List),
     ] },
     Message { name: "api.core.v1.EndpointsList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(206), List),
     ] },
     Message { name: "api.core.v1.EnvFromSource", fields: &[
@@ -1217,7 +1218,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "volumeClaimTemplate", Message(282), One),
     ] },
     Message { name: "api.core.v1.Event", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "involvedObject", Message(275), One),
         Field(3, "reason", String, One),
         Field(4, "message", String, One),
@@ -1234,7 +1235,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(15, "reportingInstance", String, One),
     ] },
     Message { name: "api.core.v1.EventList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(214), List),
     ] },
     Message { name: "api.core.v1.EventSeries", fields: &[
@@ -1374,7 +1375,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "sleep", Message(357), One),
     ] },
     Message { name: "api.core.v1.LimitRange", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(243), One),
     ] },
     Message { name: "api.core.v1.LimitRangeItem", fields: &[
@@ -1386,7 +1387,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(6, "maxLimitRequestRatio", Quantity, Map),
     ] },
     Message { name: "api.core.v1.LimitRangeList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(240), List),
     ] },
     Message { name: "api.core.v1.LimitRangeSpec", fields: &[
@@ -1423,7 +1424,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "readOnly", Bool, One),
     ] },
     Message { name: "api.core.v1.Namespace", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(254), One),
         Field(3, "status", Message(255), One),
     ] },
@@ -1435,7 +1436,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(6, "message", String, One),
     ] },
     Message { name: "api.core.v1.NamespaceList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(251), List),
     ] },
     Message { name: "api.core.v1.NamespaceSpec", fields: &[
@@ -1446,7 +1447,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "conditions", Message(252), List),
     ] },
     Message { name: "api.core.v1.Node", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(270), One),
         Field(3, "status", Message(271), One),
     ] },
@@ -1482,7 +1483,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "supplementalGroupsPolicy", Bool, One),
     ] },
     Message { name: "api.core.v1.NodeList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(256), List),
     ] },
     Message { name: "api.core.v1.NodeRuntimeHandler", fields: &[
@@ -1560,12 +1561,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(7, "fieldPath", String, One),
     ] },
     Message { name: "api.core.v1.PersistentVolume", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(286), One),
         Field(3, "status", Message(287), One),
     ] },
     Message { name: "api.core.v1.PersistentVolumeClaim", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(280), One),
         Field(3, "status", Message(281), One),
     ] },
@@ -1578,14 +1579,14 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(6, "message", String, One),
     ] },
     Message { name: "api.core.v1.PersistentVolumeClaimList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(277), List),
     ] },
     Message { name: "api.core.v1.PersistentVolumeClaimSpec", fields: &[
         Field(1, "accessModes", String, List),
         Field(2, "resources", Message(375), One),
         Field(3, "volumeName", String, One),
-        Field(4, "selector", Message(577), One),
+        Field(4, "selector", Message(581), One),
         Field(5, "storageClassName", String, One),
         Field(6, "volumeMode", String, One),
         Field(7, "dataSource", Message(367), One),
@@ -1603,7 +1604,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(9, "modifyVolumeStatus", Message(249), One),
     ] },
     Message { name: "api.core.v1.PersistentVolumeClaimTemplate", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(280), One),
     ] },
     Message { name: "api.core.v1.PersistentVolumeClaimVolumeSource", fields: &[
@@ -1611,7 +1612,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "readOnly", Bool, One),
     ] },
     Message { name: "api.core.v1.PersistentVolumeList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(276), List),
     ] },
     Message { name: "api.core.v1.PersistentVolumeSource", fields: &[
@@ -1661,7 +1662,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "fsType", String, One),
     ] },
     Message { name: "api.core.v1.Pod", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(306), One),
         Field(3, "status", Message(307), One),
     ] },
@@ -1670,10 +1671,10 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "preferredDuringSchedulingIgnoredDuringExecution", Message(378), List),
     ] },
     Message { name: "api.core.v1.PodAffinityTerm", fields: &[
-        Field(1, "labelSelector", Message(577), One),
+        Field(1, "labelSelector", Message(581), One),
         Field(2, "namespaces", String, List),
         Field(3, "topologyKey", String, One),
-        Field(4, "namespaceSelector", Message(577), One),
+        Field(4, "namespaceSelector", Message(581), One),
         Field(5, "matchLabelKeys", String, List),
         Field(6, "mismatchLabelKeys", String, List),
     ] },
@@ -1716,7 +1717,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "ip", String, One),
     ] },
     Message { name: "api.core.v1.PodList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(289), List),
     ] },
     Message { name: "api.core.v1.PodOS", fields: &[
@@ -1818,15 +1819,15 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(20, "resources", Message(332), One),
     ] },
     Message { name: "api.core.v1.PodTemplate", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "template", Message(310), One),
     ] },
     Message { name: "api.core.v1.PodTemplateList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(308), List),
     ] },
     Message { name: "api.core.v1.PodTemplateSpec", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(306), One),
     ] },
     Message { name: "api.core.v1.PortStatus", fields: &[
@@ -1891,7 +1892,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(8, "readOnly", Bool, One),
     ] },
     Message { name: "api.core.v1.ReplicationController", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(323), One),
         Field(3, "status", Message(324), One),
     ] },
@@ -1903,7 +1904,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "message", String, One),
     ] },
     Message { name: "api.core.v1.ReplicationControllerList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(320), List),
     ] },
     Message { name: "api.core.v1.ReplicationControllerSpec", fields: &[
@@ -1934,12 +1935,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "health", String, One),
     ] },
     Message { name: "api.core.v1.ResourceQuota", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(330), One),
         Field(3, "status", Message(331), One),
     ] },
     Message { name: "api.core.v1.ResourceQuotaList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(328), List),
     ] },
     Message { name: "api.core.v1.ResourceQuotaSpec", fields: &[
@@ -2003,7 +2004,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "localhostProfile", String, One),
     ] },
     Message { name: "api.core.v1.Secret", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "data", Bytes, Map),
         Field(3, "type", String, One),
         Field(4, "stringData", String, Map),
@@ -2019,7 +2020,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "optional", Bool, One),
     ] },
     Message { name: "api.core.v1.SecretList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(340), List),
     ] },
     Message { name: "api.core.v1.SecretProjection", fields: &[
@@ -2052,18 +2053,18 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(12, "appArmorProfile", Message(160), One),
     ] },
     Message { name: "api.core.v1.Service", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(354), One),
         Field(3, "status", Message(355), One),
     ] },
     Message { name: "api.core.v1.ServiceAccount", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "secrets", Message(275), List),
         Field(3, "imagePullSecrets", Message(247), List),
         Field(4, "automountServiceAccountToken", Bool, One),
     ] },
     Message { name: "api.core.v1.ServiceAccountList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(349), List),
     ] },
     Message { name: "api.core.v1.ServiceAccountTokenProjection", fields: &[
@@ -2072,7 +2073,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "path", String, One),
     ] },
     Message { name: "api.core.v1.ServiceList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(348), List),
     ] },
     Message { name: "api.core.v1.ServicePort", fields: &[
@@ -2107,7 +2108,7 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "api.core.v1.ServiceStatus", fields: &[
         Field(1, "loadBalancer", Message(246), One),
-        Field(2, "conditions", Message(571), List),
+        Field(2, "conditions", Message(575), List),
     ] },
     Message { name: "api.core.v1.SessionAffinityConfig", fields: &[
         Field(1, "clientIP", Message(173), One),
@@ -2161,7 +2162,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "maxSkew", Int, One),
         Field(2, "topologyKey", String, One),
         Field(3, "whenUnsatisfiable", String, One),
-        Field(4, "labelSelector", Message(577), One),
+        Field(4, "labelSelector", Message(581), One),
         Field(5, "minDomains", Int, One),
         Field(6, "nodeAffinityPolicy", String, One),
         Field(7, "nodeTaintsPolicy", String, One),
@@ -2295,13 +2296,13 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "appProtocol", String, One),
     ] },
     Message { name: "api.discovery.v1.EndpointSlice", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "endpoints", Message(381), List),
         Field(3, "ports", Message(384), List),
         Field(4, "addressType", String, One),
     ] },
     Message { name: "api.discovery.v1.EndpointSliceList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(385), List),
     ] },
     Message { name: "api.discovery.v1.ForNode", fields: &[
@@ -2311,7 +2312,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "name", String, One),
     ] },
     Message { name: "api.events.v1.Event", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "eventTime", MicroTime, One),
         Field(3, "series", Message(391), One),
         Field(4, "reportingController", String, One),
@@ -2328,7 +2329,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(15, "deprecatedCount", Int, One),
     ] },
     Message { name: "api.events.v1.EventList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(389), List),
     ] },
     Message { name: "api.events.v1.EventSeries", fields: &[
@@ -2343,7 +2344,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "type", String, One),
     ] },
     Message { name: "api.flowcontrol.v1.FlowSchema", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(397), One),
         Field(3, "status", Message(398), One),
     ] },
@@ -2355,7 +2356,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "message", String, One),
     ] },
     Message { name: "api.flowcontrol.v1.FlowSchemaList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(394), List),
     ] },
     Message { name: "api.flowcontrol.v1.FlowSchemaSpec", fields: &[
@@ -2390,7 +2391,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "nonResourceRules", Message(402), List),
     ] },
     Message { name: "api.flowcontrol.v1.PriorityLevelConfiguration", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(408), One),
         Field(3, "status", Message(409), One),
     ] },
@@ -2402,7 +2403,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "message", String, One),
     ] },
     Message { name: "api.flowcontrol.v1.PriorityLevelConfigurationList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(404), List),
     ] },
     Message { name: "api.flowcontrol.v1.PriorityLevelConfigurationReference", fields: &[
@@ -2450,11 +2451,11 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "paths", Message(415), List),
     ] },
     Message { name: "api.networking.v1.IPAddress", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(419), One),
     ] },
     Message { name: "api.networking.v1.IPAddressList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(417), List),
     ] },
     Message { name: "api.networking.v1.IPAddressSpec", fields: &[
@@ -2465,7 +2466,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "except", String, List),
     ] },
     Message { name: "api.networking.v1.Ingress", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(434), One),
         Field(3, "status", Message(435), One),
     ] },
@@ -2474,11 +2475,11 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "service", Message(433), One),
     ] },
     Message { name: "api.networking.v1.IngressClass", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(426), One),
     ] },
     Message { name: "api.networking.v1.IngressClassList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(423), List),
     ] },
     Message { name: "api.networking.v1.IngressClassParametersReference", fields: &[
@@ -2493,7 +2494,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "parameters", Message(425), One),
     ] },
     Message { name: "api.networking.v1.IngressList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(421), List),
     ] },
     Message { name: "api.networking.v1.IngressLoadBalancerIngress", fields: &[
@@ -2534,7 +2535,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "secretName", String, One),
     ] },
     Message { name: "api.networking.v1.NetworkPolicy", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(443), One),
     ] },
     Message { name: "api.networking.v1.NetworkPolicyEgressRule", fields: &[
@@ -2546,12 +2547,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "from", Message(441), List),
     ] },
     Message { name: "api.networking.v1.NetworkPolicyList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(437), List),
     ] },
     Message { name: "api.networking.v1.NetworkPolicyPeer", fields: &[
-        Field(1, "podSelector", Message(577), One),
-        Field(2, "namespaceSelector", Message(577), One),
+        Field(1, "podSelector", Message(581), One),
+        Field(2, "namespaceSelector", Message(581), One),
         Field(3, "ipBlock", Message(420), One),
     ] },
     Message { name: "api.networking.v1.NetworkPolicyPort", fields: &[
@@ -2560,7 +2561,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "endPort", Int, One),
     ] },
     Message { name: "api.networking.v1.NetworkPolicySpec", fields: &[
-        Field(1, "podSelector", Message(577), One),
+        Field(1, "podSelector", Message(581), One),
         Field(2, "ingress", Message(439), List),
         Field(3, "egress", Message(438), List),
         Field(4, "policyTypes", String, List),
@@ -2576,31 +2577,31 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "number", Int, One),
     ] },
     Message { name: "api.networking.v1.ServiceCIDR", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(448), One),
         Field(3, "status", Message(449), One),
     ] },
     Message { name: "api.networking.v1.ServiceCIDRList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(446), List),
     ] },
     Message { name: "api.networking.v1.ServiceCIDRSpec", fields: &[
         Field(1, "cidrs", String, List),
     ] },
     Message { name: "api.networking.v1.ServiceCIDRStatus", fields: &[
-        Field(1, "conditions", Message(571), List),
+        Field(1, "conditions", Message(575), List),
     ] },
     Message { name: "api.node.v1.Overhead", fields: &[
         Field(1, "podFixed", Quantity, Map),
     ] },
     Message { name: "api.node.v1.RuntimeClass", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "handler", String, One),
         Field(3, "overhead", Message(450), One),
         Field(4, "scheduling", Message(453), One),
     ] },
     Message { name: "api.node.v1.RuntimeClassList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(451), List),
     ] },
     Message { name: "api.node.v1.Scheduling", fields: &[
@@ -2608,21 +2609,21 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "tolerations", Message(363), List),
     ] },
     Message { name: "api.policy.v1.Eviction", fields: &[
-        Field(1, "metadata", Message(582), One),
-        Field(2, "deleteOptions", Message(572), One),
+        Field(1, "metadata", Message(586), One),
+        Field(2, "deleteOptions", Message(576), One),
     ] },
     Message { name: "api.policy.v1.PodDisruptionBudget", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(457), One),
         Field(3, "status", Message(458), One),
     ] },
     Message { name: "api.policy.v1.PodDisruptionBudgetList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(455), List),
     ] },
     Message { name: "api.policy.v1.PodDisruptionBudgetSpec", fields: &[
         Field(1, "minAvailable", IntOrString, One),
-        Field(2, "selector", Message(577), One),
+        Field(2, "selector", Message(581), One),
         Field(3, "maxUnavailable", IntOrString, One),
         Field(4, "unhealthyPodEvictionPolicy", String, One),
     ] },
@@ -2633,27 +2634,27 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "currentHealthy", Int, One),
         Field(5, "desiredHealthy", Int, One),
         Field(6, "expectedPods", Int, One),
-        Field(7, "conditions", Message(571), List),
+        Field(7, "conditions", Message(575), List),
     ] },
     Message { name: "api.rbac.v1.AggregationRule", fields: &[
-        Field(1, "clusterRoleSelectors", Message(577), List),
+        Field(1, "clusterRoleSelectors", Message(581), List),
     ] },
     Message { name: "api.rbac.v1.ClusterRole", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "rules", Message(464), List),
         Field(3, "aggregationRule", Message(459), One),
     ] },
     Message { name: "api.rbac.v1.ClusterRoleBinding", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "subjects", Message(470), List),
         Field(3, "roleRef", Message(469), One),
     ] },
     Message { name: "api.rbac.v1.ClusterRoleBindingList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(461), List),
     ] },
     Message { name: "api.rbac.v1.ClusterRoleList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(460), List),
     ] },
     Message { name: "api.rbac.v1.PolicyRule", fields: &[
@@ -2664,20 +2665,20 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "nonResourceURLs", String, List),
     ] },
     Message { name: "api.rbac.v1.Role", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "rules", Message(464), List),
     ] },
     Message { name: "api.rbac.v1.RoleBinding", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "subjects", Message(470), List),
         Field(3, "roleRef", Message(469), One),
     ] },
     Message { name: "api.rbac.v1.RoleBindingList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(466), List),
     ] },
     Message { name: "api.rbac.v1.RoleList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(465), List),
     ] },
     Message { name: "api.rbac.v1.RoleRef", fields: &[
@@ -2695,7 +2696,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "driver", String, One),
         Field(2, "pool", String, One),
         Field(3, "device", String, One),
-        Field(4, "conditions", Message(571), List),
+        Field(4, "conditions", Message(575), List),
         Field(5, "data", Raw, One),
         Field(6, "networkData", Message(505), One),
         Field(7, "shareID", String, One),
@@ -2771,14 +2772,14 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "", Message(490), One),
     ] },
     Message { name: "api.resource.v1.DeviceClass", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(489), One),
     ] },
     Message { name: "api.resource.v1.DeviceClassConfiguration", fields: &[
         Field(1, "", Message(490), One),
     ] },
     Message { name: "api.resource.v1.DeviceClassList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(486), List),
     ] },
     Message { name: "api.resource.v1.DeviceClassSpec", fields: &[
@@ -2834,12 +2835,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "timeAdded", Time, One),
     ] },
     Message { name: "api.resource.v1.DeviceTaintRule", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(500), One),
         Field(3, "status", Message(501), One),
     ] },
     Message { name: "api.resource.v1.DeviceTaintRuleList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(498), List),
     ] },
     Message { name: "api.resource.v1.DeviceTaintRuleSpec", fields: &[
@@ -2847,7 +2848,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "taint", Message(497), One),
     ] },
     Message { name: "api.resource.v1.DeviceTaintRuleStatus", fields: &[
-        Field(1, "conditions", Message(571), List),
+        Field(1, "conditions", Message(575), List),
     ] },
     Message { name: "api.resource.v1.DeviceTaintSelector", fields: &[
         Field(2, "driver", String, One),
@@ -2880,7 +2881,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "parameters", Raw, One),
     ] },
     Message { name: "api.resource.v1.ResourceClaim", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(510), One),
         Field(3, "status", Message(511), One),
     ] },
@@ -2891,7 +2892,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "uid", String, One),
     ] },
     Message { name: "api.resource.v1.ResourceClaimList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(507), List),
     ] },
     Message { name: "api.resource.v1.ResourceClaimSpec", fields: &[
@@ -2903,15 +2904,15 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "devices", Message(471), List),
     ] },
     Message { name: "api.resource.v1.ResourceClaimTemplate", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(514), One),
     ] },
     Message { name: "api.resource.v1.ResourceClaimTemplateList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(512), List),
     ] },
     Message { name: "api.resource.v1.ResourceClaimTemplateSpec", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(510), One),
     ] },
     Message { name: "api.resource.v1.ResourcePool", fields: &[
@@ -2920,11 +2921,11 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(3, "resourceSliceCount", Int, One),
     ] },
     Message { name: "api.resource.v1.ResourceSlice", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(518), One),
     ] },
     Message { name: "api.resource.v1.ResourceSliceList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(516), List),
     ] },
     Message { name: "api.resource.v1.ResourceSliceSpec", fields: &[
@@ -2938,22 +2939,22 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(8, "sharedCounters", Message(478), List),
     ] },
     Message { name: "api.scheduling.v1.PriorityClass", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "value", Int, One),
         Field(3, "globalDefault", Bool, One),
         Field(4, "description", String, One),
         Field(5, "preemptionPolicy", String, One),
     ] },
     Message { name: "api.scheduling.v1.PriorityClassList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(519), List),
     ] },
     Message { name: "api.storage.v1.CSIDriver", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(523), One),
     ] },
     Message { name: "api.storage.v1.CSIDriverList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(521), List),
     ] },
     Message { name: "api.storage.v1.CSIDriverSpec", fields: &[
@@ -2969,7 +2970,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(10, "serviceAccountTokenInSecrets", Bool, One),
     ] },
     Message { name: "api.storage.v1.CSINode", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(527), One),
     ] },
     Message { name: "api.storage.v1.CSINodeDriver", fields: &[
@@ -2979,25 +2980,25 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "allocatable", Message(541), One),
     ] },
     Message { name: "api.storage.v1.CSINodeList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(524), List),
     ] },
     Message { name: "api.storage.v1.CSINodeSpec", fields: &[
         Field(1, "drivers", Message(525), List),
     ] },
     Message { name: "api.storage.v1.CSIStorageCapacity", fields: &[
-        Field(1, "metadata", Message(582), One),
-        Field(2, "nodeTopology", Message(577), One),
+        Field(1, "metadata", Message(586), One),
+        Field(2, "nodeTopology", Message(581), One),
         Field(3, "storageClassName", String, One),
         Field(4, "capacity", Quantity, One),
         Field(5, "maximumVolumeSize", Quantity, One),
     ] },
     Message { name: "api.storage.v1.CSIStorageCapacityList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(528), List),
     ] },
     Message { name: "api.storage.v1.StorageClass", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "provisioner", String, One),
         Field(3, "parameters", String, Map),
         Field(4, "reclaimPolicy", String, One),
@@ -3007,7 +3008,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(8, "allowedTopologies", Message(365), List),
     ] },
     Message { name: "api.storage.v1.StorageClassList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(530), List),
     ] },
     Message { name: "api.storage.v1.TokenRequest", fields: &[
@@ -3015,12 +3016,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "expirationSeconds", Int, One),
     ] },
     Message { name: "api.storage.v1.VolumeAttachment", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "spec", Message(536), One),
         Field(3, "status", Message(537), One),
     ] },
     Message { name: "api.storage.v1.VolumeAttachmentList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(533), List),
     ] },
     Message { name: "api.storage.v1.VolumeAttachmentSource", fields: &[
@@ -3039,12 +3040,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(4, "detachError", Message(540), One),
     ] },
     Message { name: "api.storage.v1.VolumeAttributesClass", fields: &[
-        Field(1, "metadata", Message(582), One),
+        Field(1, "metadata", Message(586), One),
         Field(2, "driverName", String, One),
         Field(3, "parameters", String, Map),
     ] },
     Message { name: "api.storage.v1.VolumeAttributesClassList", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "items", Message(538), List),
     ] },
     Message { name: "api.storage.v1.VolumeError", fields: &[
@@ -3054,6 +3055,22 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "api.storage.v1.VolumeNodeResources", fields: &[
         Field(1, "count", Int, One),
+    ] },
+    Message { name: "api.storagemigration.v1.StorageVersionMigration", fields: &[
+        Field(1, "metadata", Message(586), One),
+        Field(2, "spec", Message(544), One),
+        Field(3, "status", Message(545), One),
+    ] },
+    Message { name: "api.storagemigration.v1.StorageVersionMigrationList", fields: &[
+        Field(1, "metadata", Message(583), One),
+        Field(2, "items", Message(542), List),
+    ] },
+    Message { name: "api.storagemigration.v1.StorageVersionMigrationSpec", fields: &[
+        Field(1, "resource", Message(579), One),
+    ] },
+    Message { name: "api.storagemigration.v1.StorageVersionMigrationStatus", fields: &[
+        Field(1, "conditions", Message(575), List),
+        Field(2, "resourceVersion", String, One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceColumnDefinition", fields: &[
         Field(1, "name", String, One),
@@ -3065,12 +3082,12 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceConversion", fields: &[
         Field(1, "strategy", String, One),
-        Field(2, "webhook", Message(565), One),
+        Field(2, "webhook", Message(569), One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition", fields: &[
-        Field(1, "metadata", Message(582), One),
-        Field(2, "spec", Message(548), One),
-        Field(3, "status", Message(549), One),
+        Field(1, "metadata", Message(586), One),
+        Field(2, "spec", Message(552), One),
+        Field(3, "status", Message(553), One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionCondition", fields: &[
         Field(1, "type", String, One),
@@ -3081,8 +3098,8 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(6, "observedGeneration", Int, One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionList", fields: &[
-        Field(1, "metadata", Message(579), One),
-        Field(2, "items", Message(544), List),
+        Field(1, "metadata", Message(583), One),
+        Field(2, "items", Message(548), List),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionNames", fields: &[
         Field(1, "plural", String, One),
@@ -3094,15 +3111,15 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionSpec", fields: &[
         Field(1, "group", String, One),
-        Field(3, "names", Message(547), One),
+        Field(3, "names", Message(551), One),
         Field(4, "scope", String, One),
-        Field(7, "versions", Message(550), List),
-        Field(9, "conversion", Message(543), One),
+        Field(7, "versions", Message(554), List),
+        Field(9, "conversion", Message(547), One),
         Field(10, "preserveUnknownFields", Bool, One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionStatus", fields: &[
-        Field(1, "conditions", Message(545), List),
-        Field(2, "acceptedNames", Message(547), One),
+        Field(1, "conditions", Message(549), List),
+        Field(2, "acceptedNames", Message(551), One),
         Field(3, "storedVersions", String, List),
         Field(4, "observedGeneration", Int, One),
     ] },
@@ -3110,12 +3127,12 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "name", String, One),
         Field(2, "served", Bool, One),
         Field(3, "storage", Bool, One),
-        Field(4, "schema", Message(554), One),
-        Field(5, "subresources", Message(553), One),
-        Field(6, "additionalPrinterColumns", Message(542), List),
+        Field(4, "schema", Message(558), One),
+        Field(5, "subresources", Message(557), One),
+        Field(6, "additionalPrinterColumns", Message(546), List),
         Field(7, "deprecated", Bool, One),
         Field(8, "deprecationWarning", String, One),
-        Field(9, "selectableFields", Message(561), List),
+        Field(9, "selectableFields", Message(565), List),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceSubresourceScale", fields: &[
         Field(1, "specReplicasPath", String, One),
@@ -3125,11 +3142,11 @@ pub(super) static MESSAGES: [Message; 599] = [
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceSubresourceStatus", fields: &[
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceSubresources", fields: &[
-        Field(1, "status", Message(552), One),
-        Field(2, "scale", Message(551), One),
+        Field(1, "status", Message(556), One),
+        Field(2, "scale", Message(555), One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceValidation", fields: &[
-        Field(1, "openAPIV3Schema", Message(557), One),
+        Field(1, "openAPIV3Schema", Message(561), One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.ExternalDocumentation", fields: &[
         Field(1, "description", String, One),
@@ -3162,18 +3179,18 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(21, "maxProperties", Int, One),
         Field(22, "minProperties", Int, One),
         Field(23, "required", String, List),
-        Field(24, "items", Union(558), One),
-        Field(25, "allOf", Message(557), List),
-        Field(26, "oneOf", Message(557), List),
-        Field(27, "anyOf", Message(557), List),
-        Field(28, "not", Message(557), One),
-        Field(29, "properties", Message(557), Map),
-        Field(30, "additionalProperties", Union(559), One),
-        Field(31, "patternProperties", Message(557), Map),
-        Field(32, "dependencies", Union(560), Map),
-        Field(33, "additionalItems", Union(559), One),
-        Field(34, "definitions", Message(557), Map),
-        Field(35, "externalDocs", Message(555), One),
+        Field(24, "items", Union(562), One),
+        Field(25, "allOf", Message(561), List),
+        Field(26, "oneOf", Message(561), List),
+        Field(27, "anyOf", Message(561), List),
+        Field(28, "not", Message(561), One),
+        Field(29, "properties", Message(561), Map),
+        Field(30, "additionalProperties", Union(563), One),
+        Field(31, "patternProperties", Message(561), Map),
+        Field(32, "dependencies", Union(564), Map),
+        Field(33, "additionalItems", Union(563), One),
+        Field(34, "definitions", Message(561), Map),
+        Field(35, "externalDocs", Message(559), One),
         Field(36, "example", Raw, One),
         Field(37, "nullable", Bool, One),
         Field(38, "x-kubernetes-preserve-unknown-fields", Bool, One),
@@ -3182,18 +3199,18 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(41, "x-kubernetes-list-map-keys", String, List),
         Field(42, "x-kubernetes-list-type", String, One),
         Field(43, "x-kubernetes-map-type", String, One),
-        Field(44, "x-kubernetes-validations", Message(563), List),
+        Field(44, "x-kubernetes-validations", Message(567), List),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrArray", fields: &[
-        Field(1, "schema", Message(557), One),
-        Field(2, "jSonSchemas", Message(557), List),
+        Field(1, "schema", Message(561), One),
+        Field(2, "jSonSchemas", Message(561), List),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrBool", fields: &[
         Field(1, "allows", Bool, One),
-        Field(2, "schema", Message(557), One),
+        Field(2, "schema", Message(561), One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrStringArray", fields: &[
-        Field(1, "schema", Message(557), One),
+        Field(1, "schema", Message(561), One),
         Field(2, "property", String, List),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.SelectableField", fields: &[
@@ -3214,22 +3231,22 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(6, "optionalOldSelf", Bool, One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.WebhookClientConfig", fields: &[
-        Field(1, "service", Message(562), One),
+        Field(1, "service", Message(566), One),
         Field(2, "caBundle", Bytes, One),
         Field(3, "url", String, One),
     ] },
     Message { name: "apiextensions-apiserver.pkg.apis.apiextensions.v1.WebhookConversion", fields: &[
-        Field(2, "clientConfig", Message(564), One),
+        Field(2, "clientConfig", Message(568), One),
         Field(3, "conversionReviewVersions", String, List),
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.APIGroup", fields: &[
         Field(1, "name", String, One),
-        Field(2, "versions", Message(576), List),
-        Field(3, "preferredVersion", Message(576), One),
-        Field(4, "serverAddressByClientCIDRs", Message(586), List),
+        Field(2, "versions", Message(580), List),
+        Field(3, "preferredVersion", Message(580), One),
+        Field(4, "serverAddressByClientCIDRs", Message(590), List),
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.APIGroupList", fields: &[
-        Field(1, "groups", Message(566), List),
+        Field(1, "groups", Message(570), List),
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.APIResource", fields: &[
         Field(1, "name", String, One),
@@ -3245,11 +3262,11 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.APIResourceList", fields: &[
         Field(1, "groupVersion", String, One),
-        Field(2, "resources", Message(568), List),
+        Field(2, "resources", Message(572), List),
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.APIVersions", fields: &[
         Field(1, "versions", String, List),
-        Field(2, "serverAddressByClientCIDRs", Message(586), List),
+        Field(2, "serverAddressByClientCIDRs", Message(590), List),
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.Condition", fields: &[
         Field(1, "type", String, One),
@@ -3261,7 +3278,7 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.DeleteOptions", fields: &[
         Field(1, "gracePeriodSeconds", Int, One),
-        Field(2, "preconditions", Message(585), One),
+        Field(2, "preconditions", Message(589), One),
         Field(3, "orphanDependents", Bool, One),
         Field(4, "propagationPolicy", String, One),
         Field(5, "dryRun", String, List),
@@ -3285,7 +3302,7 @@ pub(super) static MESSAGES: [Message; 599] = [
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.LabelSelector", fields: &[
         Field(1, "matchLabels", String, Map),
-        Field(2, "matchExpressions", Message(578), List),
+        Field(2, "matchExpressions", Message(582), List),
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.LabelSelectorRequirement", fields: &[
         Field(1, "key", String, One),
@@ -3324,9 +3341,9 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(10, "deletionGracePeriodSeconds", Int, One),
         Field(11, "labels", String, Map),
         Field(12, "annotations", String, Map),
-        Field(13, "ownerReferences", Message(583), List),
+        Field(13, "ownerReferences", Message(587), List),
         Field(14, "finalizers", String, List),
-        Field(17, "managedFields", Message(580), List),
+        Field(17, "managedFields", Message(584), List),
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.OwnerReference", fields: &[
         Field(1, "kind", String, One),
@@ -3347,11 +3364,11 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "serverAddress", String, One),
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.Status", fields: &[
-        Field(1, "metadata", Message(579), One),
+        Field(1, "metadata", Message(583), One),
         Field(2, "status", String, One),
         Field(3, "message", String, One),
         Field(4, "reason", String, One),
-        Field(5, "details", Message(589), One),
+        Field(5, "details", Message(593), One),
         Field(6, "code", Int, One),
     ] },
     Message { name: "apimachinery.pkg.apis.meta.v1.StatusCause", fields: &[
@@ -3363,7 +3380,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(1, "name", String, One),
         Field(2, "group", String, One),
         Field(3, "kind", String, One),
-        Field(4, "causes", Message(588), List),
+        Field(4, "causes", Message(592), List),
         Field(5, "retryAfterSeconds", Int, One),
         Field(6, "uid", String, One),
     ] },
@@ -3379,9 +3396,9 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(2, "object", Raw, One),
     ] },
     Message { name: "kube-aggregator.pkg.apis.apiregistration.v1.APIService", fields: &[
-        Field(1, "metadata", Message(582), One),
-        Field(2, "spec", Message(596), One),
-        Field(3, "status", Message(597), One),
+        Field(1, "metadata", Message(586), One),
+        Field(2, "spec", Message(600), One),
+        Field(3, "status", Message(601), One),
     ] },
     Message { name: "kube-aggregator.pkg.apis.apiregistration.v1.APIServiceCondition", fields: &[
         Field(1, "type", String, One),
@@ -3391,11 +3408,11 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(5, "message", String, One),
     ] },
     Message { name: "kube-aggregator.pkg.apis.apiregistration.v1.APIServiceList", fields: &[
-        Field(1, "metadata", Message(579), One),
-        Field(2, "items", Message(593), List),
+        Field(1, "metadata", Message(583), One),
+        Field(2, "items", Message(597), List),
     ] },
     Message { name: "kube-aggregator.pkg.apis.apiregistration.v1.APIServiceSpec", fields: &[
-        Field(1, "service", Message(598), One),
+        Field(1, "service", Message(602), One),
         Field(2, "group", String, One),
         Field(3, "version", String, One),
         Field(4, "insecureSkipTLSVerify", Bool, One),
@@ -3404,7 +3421,7 @@ pub(super) static MESSAGES: [Message; 599] = [
         Field(8, "versionPriority", Int, One),
     ] },
     Message { name: "kube-aggregator.pkg.apis.apiregistration.v1.APIServiceStatus", fields: &[
-        Field(1, "conditions", Message(594), List),
+        Field(1, "conditions", Message(598), List),
     ] },
     Message { name: "kube-aggregator.pkg.apis.apiregistration.v1.ServiceReference", fields: &[
         Field(1, "namespace", String, One),

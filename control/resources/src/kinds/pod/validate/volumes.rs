@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{super::defaults::source_names, env};
 use crate::{
-    kinds::persistent_volume_claim::validate as claim,
+    kinds::{cluster_trust_bundle, persistent_volume_claim::validate as claim, pod_certificate_request},
     validate::{Errors, Path, file_mode, names, no_backsteps, quantity, required_text, volume_path},
     value::{get, has, int, list, text},
 };
@@ -222,6 +222,13 @@ fn projected(errors: &mut Errors, path: &Path<'_>, source: &Value) {
                 }
                 "downwardAPI" => downward(errors, &at, source),
                 "serviceAccountToken" => token(errors, &at, source),
+                "clusterTrustBundle" => {
+                    cluster_trust_bundle::projection(errors, &at, source);
+                    if required_text(errors, &at, source, "path") {
+                        volume_path(errors, &at.field("path"), text(source, "path"));
+                    }
+                }
+                "podCertificate" => pod_certificate_request::projection(errors, &at, source),
                 _ => {}
             }
         }

@@ -1,6 +1,10 @@
 //! FlowSchema and PriorityLevelConfiguration.
 
+mod built_in;
+
 use serde_json::Value;
+
+pub use built_in::built_in;
 
 use super::declared::Declared;
 use crate::{

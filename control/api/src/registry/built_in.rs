@@ -1,0 +1,90 @@
+//! Built-in objects that clients expect but the server can work without: the ServiceCIDR `kubernetes`, the Service `kube-dns`, and
+//! the flow control configuration. Unlike those of `bootstrap`, a failure to create them does not keep the server from becoming ready.
+
+use std::{net::Ipv4Addr, time::Duration};
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use skiff_resources::{Part, kinds::flow_control, value::list};
+
+use super::{Registry, Target, bootstrap, meta};
+use crate::{DualRange, status::Status};
+
+const INTERVAL: Duration = Duration::from_secs(60);
+/// Bounds the wait for an admission webhook or a quorum.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The name of the ServiceCIDR with the cluster's ranges.
+const DEFAULT_RANGE: &str = "kubernetes";
+/// The offset of the cluster DNS address in the IPv4 Service range.
+const DNS_OFFSET: u32 = 10;
+
+/// Creates the objects again after their deletion, while this server is the leader, until the future is dropped.
+pub(crate) async fn keep(registry: &Registry) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if registry.store().leadership().borrow().is_leader {
+            create_missing(registry).await;
+        }
+    }
+}
+
+/// Creates the objects that do not exist, and logs failures.
+pub(crate) async fn create_missing(registry: &Registry) {
+    let ranges = registry.ranges.service_cidr;
+    let mut objects = flow_control::built_in();
+    objects.extend([service_cidr(ranges), dns_service(ranges)]);
+    let writes = async {
+        let creates = objects
+            .into_iter()
+            .map(|object| bootstrap::ensure(registry, object, false));
+        let mut results = join_all(creates).await;
+        results.push(mark_range_ready(registry).await);
+        results.into_iter().collect::<Result<(), Status>>()
+    };
+    let written = tokio::time::timeout(TIMEOUT, writes).await;
+    if let Err(error) = written.unwrap_or_else(|_| Err(Status::unavailable("timed out"))) {
+        tracing::warn!(%error, "creating a built-in object failed");
+    }
+}
+
+fn service_cidr(ranges: DualRange) -> Value {
+    let mut cidrs = vec![ranges.v4.trunc().to_string()];
+    cidrs.extend(ranges.v6.map(|range| range.trunc().to_string()));
+    json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
+        "metadata": {"name": DEFAULT_RANGE}, "spec": {"cidrs": cidrs}})
+}
+
+async fn mark_range_ready(registry: &Registry) -> Result<(), Status> {
+    let (group, plural) = ("networking.k8s.io", "servicecidrs");
+    let live = registry.peek(group, plural, "", DEFAULT_RANGE);
+    let live = live.filter(|live| list(live, "status.conditions").is_empty());
+    let (Some(live), Some(resource)) = (live, registry.any_version(group, plural)) else {
+        return Ok(());
+    };
+    let mut new = (*live).clone();
+    new["status"] = json!({"conditions": [{"type": "Ready", "status": "True", "reason": "Configured",
+        "message": "Cluster IPs are allocated from this range", "lastTransitionTime": meta::rfc3339(meta::now())}]});
+    let target = Target {
+        resource,
+        namespace: "",
+        name: DEFAULT_RANGE,
+    };
+    let written = registry
+        .update(&bootstrap::context(), &target, Part::Status, new)
+        .await;
+    match written {
+        Err(status) if status.code != 409 => Err(status),
+        _ => Ok(()),
+    }
+}
+
+/// It has no selector and no endpoints: every node answers at this address itself.
+fn dns_service(ranges: DualRange) -> Value {
+    let address = Ipv4Addr::from_bits(ranges.v4.network().to_bits().saturating_add(DNS_OFFSET));
+    let labels = json!({"k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true"});
+    json!({"apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": "kube-dns", "namespace": "kube-system", "labels": labels},
+        "spec": {"clusterIP": address.to_string(), "ports": [
+            {"name": "dns", "port": 53, "protocol": "UDP"},
+            {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]}})
+}

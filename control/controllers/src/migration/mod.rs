@@ -1,0 +1,156 @@
+//! StorageVersionMigration: rewrites the objects of a custom resource in its storage version, then drops the other versions from
+//! `status.storedVersions` of its definition. A built-in resource has only one stored version, so its migration succeeds at once.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use k8s_openapi::{
+    api::storagemigration::v1::StorageVersionMigration as Migration,
+    apimachinery::pkg::apis::meta::v1::Condition,
+};
+use serde_json::{Value, json};
+use skiff_resources::value::{flag, list, text};
+
+use crate::{
+    PatchKind, ResourceKind,
+    crd::Definition,
+    machinery::{self, Client, Error, Key, Outcome, Queue, Worker, client::api_error, listen, resource_of},
+};
+
+const RUNNING: &str = "Running";
+const SUCCEEDED: &str = "Succeeded";
+const FAILED: &str = "Failed";
+/// Objects that are rewritten at once.
+const PARALLEL: usize = 16;
+/// Until the catalog has a new storage version.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The controller.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.migrations.keys();
+        worker
+            .process(&self.queue, 2, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
+impl Controller {
+    /// Registers its listeners.
+    pub fn new(client: Client) -> Self {
+        let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
+        listen::own_keys::<Migration>(&client.caches, &queue);
+        Self { client, queue }
+    }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let migration = self.client.caches.migrations.get_key(&key);
+        let Some(migration) = migration.filter(|found| !holds(found, SUCCEEDED) && !holds(found, FAILED))
+        else {
+            return Ok(None);
+        };
+        let Some(wanted) = migration.spec.as_ref().map(|spec| &spec.resource) else {
+            return Ok(None);
+        };
+        let mut kinds = self.client.api.kinds().into_iter();
+        let kind = kinds.find(|kind| kind.group == wanted.group && kind.plural == wanted.resource);
+        let Some(kind) = kind.filter(|kind| !kind.is_aggregated) else {
+            return self
+                .report(&migration, FAILED, "this server stores no such resource")
+                .await;
+        };
+        if !holds(&migration, RUNNING) {
+            // The change queues it again.
+            return self
+                .report(&migration, RUNNING, "objects are being rewritten")
+                .await;
+        }
+        if kind.is_custom && !self.migrate(&kind).await? {
+            return Ok(Some(RETRY));
+        }
+        self.report(&migration, SUCCEEDED, "all objects are in the storage version")
+            .await
+    }
+
+    /// Returns false if `kind` is not in the current storage version.
+    async fn migrate(&self, kind: &ResourceKind) -> Result<bool, Error> {
+        let (api, definitions) = (&self.client.api, resource_of::<Definition>());
+        let name = format!("{}.{}", kind.plural, kind.group);
+        let definition = api.get(definitions, "", &name).await;
+        let definition = definition.map_err(api_error("get", definitions, "", &name))?;
+        let mut versions = list(&definition, "spec.versions").iter();
+        if !versions.any(|version| flag(version, "storage") && version["name"] == kind.version) {
+            return Ok(false);
+        }
+        let objects = api.list(kind.name(), "").await;
+        let objects = objects.map_err(api_error("list", kind.name(), "", ""))?;
+        let writes: Vec<_> = objects.iter().map(|object| self.rewrite(kind, object)).collect();
+        stream::iter(writes)
+            .buffer_unordered(PARALLEL)
+            .try_collect::<()>()
+            .await?;
+        // If the definition has changed meanwhile, this conflicts and the migration starts again.
+        let patch = json!({"metadata": {"resourceVersion": definition["metadata"]["resourceVersion"]},
+            "status": {"storedVersions": [kind.version]}});
+        let patched = api
+            .patch(definitions, "", &name, "status", PatchKind::Merge, &patch)
+            .await;
+        patched.map_err(api_error("patch", definitions, "", &name))?;
+        Ok(true)
+    }
+
+    /// An empty patch stores a custom object in the storage version.
+    async fn rewrite(&self, kind: &ResourceKind, object: &Value) -> Result<(), Error> {
+        let (namespace, name) = (text(object, "metadata.namespace"), text(object, "metadata.name"));
+        let (api, empty) = (&self.client.api, json!({}));
+        match api
+            .patch(kind.name(), namespace, name, "", PatchKind::Merge, &empty)
+            .await
+        {
+            Err(error) if error.code != 404 => Err(api_error("patch", kind.name(), namespace, name)(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes `phase` the only true one of the three conditions.
+    async fn report(&self, old: &Migration, phase: &str, message: &str) -> Outcome {
+        let mut new = old.clone();
+        let conditions = new
+            .status
+            .get_or_insert_default()
+            .conditions
+            .get_or_insert_default();
+        conditions.retain(|condition| condition.type_ != phase);
+        for running in conditions
+            .iter_mut()
+            .filter(|condition| condition.type_ == RUNNING)
+        {
+            running.status = "False".into();
+            running.message.clear();
+            running.last_transition_time = self.client.time();
+        }
+        conditions.push(Condition {
+            type_: phase.into(),
+            status: "True".into(),
+            reason: format!("StorageVersionMigration{phase}"),
+            message: message.into(),
+            last_transition_time: self.client.time(),
+            observed_generation: None,
+        });
+        self.client.patch(old, &new, "status").await?;
+        Ok(None)
+    }
+}
+
+fn holds(migration: &Migration, type_: &str) -> bool {
+    let mut conditions = migration
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
+}
