@@ -452,7 +452,7 @@ fn rows() -> Vec<Resource> {
             .subs(&[STATUS])
             .all(),
         row(
-            ("certificates.k8s.io", "v1"),
+            CERTIFICATES,
             "CertificateSigningRequest",
             "certificatesigningrequests",
             kinds::certificate_signing_request::CertificateSigningRequest,

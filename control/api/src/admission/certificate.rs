@@ -75,21 +75,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
         Operation::Update(Part::Status) if attributes.old.is_some_and(is_status_changed) => "sign",
         _ => return Ok(()),
     };
-    let whole_domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
-    let is_allowed = [signer, &whole_domain].into_iter().any(|name| {
-        let what = skiff_auth::Attributes {
-            verb,
-            group: GROUP,
-            resource: "signers",
-            name,
-            ..Default::default()
-        };
-        attributes
-            .storage
-            .authorize(&attributes.ctx.user, &what)
-            .is_allowed()
-    });
-    if is_allowed {
+    if super::signer::is_allowed(attributes, verb, signer) {
         return Ok(());
     }
     refuse(format!(

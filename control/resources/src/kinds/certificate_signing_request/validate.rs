@@ -9,7 +9,9 @@ use super::{APPROVAL, DECISIONS, Request, condition};
 use crate::{
     Part,
     validate::{
-        Errors, Path, fields,
+        Errors, Path,
+        certificate::{certificates, signer_name},
+        fields,
         meta::{self, Scope},
         names, required_text,
     },
@@ -45,9 +47,6 @@ const USAGES: [&str; 23] = [
 /// Condition types that are always `True` and can never be removed.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 const MIN_EXPIRATION_SECONDS: i64 = 600;
-const MAX_DOMAIN: usize = 253;
-/// A domain, a slash, and `namespace.name`.
-const MAX_SIGNER_NAME: usize = MAX_DOMAIN + 1 + 63 + 1 + 253;
 
 pub(super) fn create(errors: &mut Errors, object: &Value) {
     meta::object(errors, object, Scope::Cluster, names::path_segment);
@@ -56,7 +55,11 @@ pub(super) fn create(errors: &mut Errors, object: &Value) {
         errors.invalid_without_value(&Path::root("spec.request"), &error.to_string());
     }
     usages(errors, object);
-    signer_name(errors, text(object, "spec.signerName"));
+    signer_name(
+        errors,
+        &Path::root("spec.signerName"),
+        text(object, "spec.signerName"),
+    );
     if let Some(seconds) = int(object, "spec.expirationSeconds").filter(|s| *s < MIN_EXPIRATION_SECONDS) {
         let detail = "may not specify a duration less than 600 seconds (10 minutes)";
         errors.invalid(&Path::root("spec.expirationSeconds"), seconds, detail);
@@ -113,47 +116,6 @@ fn usages(errors: &mut Errors, object: &Value) {
     );
 }
 
-fn signer_name(errors: &mut Errors, name: &str) {
-    let path = Path::root("spec.signerName");
-    if name.is_empty() {
-        return errors.required(&path, "");
-    }
-    if name.len() > MAX_SIGNER_NAME {
-        return errors.too_long(&path, MAX_SIGNER_NAME);
-    }
-    if name == "kubernetes.io/legacy-unknown" {
-        return errors.invalid(
-            &path,
-            name,
-            "the legacy signerName is not allowed via this API version",
-        );
-    }
-    let Some((domain, rest)) = name.split_once('/').filter(|(_, rest)| !rest.contains('/')) else {
-        let detail = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        return errors.invalid(&path, name, detail);
-    };
-    if domain.len() > MAX_DOMAIN {
-        errors.too_long(&path, MAX_DOMAIN);
-    }
-    let rules: [(&str, meta::NameRule); 2] =
-        [(domain, names::dns1123_label), (rest, names::dns1123_subdomain)];
-    for (segment, rule) in rules {
-        let mut faults = segment.split('.').map(|label| (label, rule(label)));
-        if let Some((label, messages)) = faults.find(|(_, messages)| !messages.is_empty()) {
-            for message in messages {
-                errors.invalid(&path, segment, &format!("validating label {label:?}: {message}"));
-            }
-        }
-    }
-    if !domain.contains('.') {
-        errors.invalid(
-            &path,
-            domain,
-            "should be a domain with at least two segments separated by dots",
-        );
-    }
-}
-
 fn conditions(errors: &mut Errors, object: &Value) {
     let (path, status) = (Path::root("status"), &object["status"]);
     fields::each(errors, &path, status, "conditions", |errors, path, condition| {
@@ -171,27 +133,4 @@ fn conditions(errors: &mut Errors, object: &Value) {
         let detail = "Approved and Denied conditions are mutually exclusive";
         errors.invalid(&path.field("conditions"), "Denied", detail);
     }
-}
-
-/// Requires one or more certificates in PEM, with any text between them.
-fn certificates(text: &[u8]) -> Result<(), String> {
-    let blocks = pem::parse_many(text).unwrap_or_default();
-    if blocks.is_empty() {
-        return Err("must contain at least one CERTIFICATE PEM block".into());
-    }
-    for block in blocks {
-        if block.tag() != "CERTIFICATE" {
-            return Err(format!(
-                "only CERTIFICATE PEM blocks are allowed, found {:?}",
-                block.tag()
-            ));
-        }
-        if block.headers().iter().next().is_some() {
-            return Err("no PEM block headers are permitted".into());
-        }
-        if x509_parser::parse_x509_certificate(block.contents()).is_err() {
-            return Err("a CERTIFICATE PEM block does not contain an X.509 certificate".into());
-        }
-    }
-    Ok(())
 }
