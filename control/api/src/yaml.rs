@@ -102,7 +102,11 @@ fn cause(error: &Error) -> &Error {
 
 fn describe(error: &Error) -> String {
     let what = match cause(error) {
-        Error::DuplicateMappingKey { key: Some(key), .. } => format!("key {key:?} already set in map"),
+        Error::DuplicateMappingKey { key: Some(key), .. } => {
+            // Worded as in Kubernetes, whose conformance tests look for it.
+            let line = error.location().map(|at| format!("line {}: ", at.line()));
+            return format!("{}key {key:?} already set in map", line.unwrap_or_default());
+        }
         Error::Budget {
             breach: BudgetBreach::Depth { .. },
             ..
@@ -168,7 +172,7 @@ mod tests {
     fn the_last_key_and_the_first_document_count_and_the_rest_is_reported() {
         let (value, problems) = read("a: 1\na: 2\n---\nb: 3").unwrap();
         assert_eq!(value, json!({"a": 2}));
-        assert_eq!(problems[0], "key \"a\" already set in map at line 2, column 1");
+        assert_eq!(problems[0], "line 2: key \"a\" already set in map");
         assert!(problems[1].starts_with("only the first"));
     }
 

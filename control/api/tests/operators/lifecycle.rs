@@ -162,7 +162,11 @@ async fn a_strict_apply_names_the_unknown_or_duplicate_field_of_a_custom_resourc
             400,
             ".spec.template.metadata.extra: field not declared",
         ),
-        ("spec:\n  twice: 1\n  twice: 2", 400, "twice"),
+        (
+            "spec:\n  twice: 1\n  twice: 2",
+            400,
+            "line 7: key \"twice\" already set in map",
+        ),
         ("spec: {extra: 1}", 201, ""),
     ] {
         let body = format!("apiVersion: example.com/v1\nkind: Widget\nmetadata:\n  name: w\n{rest}");
