@@ -19,6 +19,7 @@ mod saved;
 mod security;
 mod sidecars;
 mod storage;
+mod trust_bundles;
 mod users;
 
 use anyhow::{Context, Result};

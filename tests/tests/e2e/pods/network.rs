@@ -59,6 +59,8 @@ fn names_resolve_as_the_specification_says(cluster: &Cluster) -> Result<()> {
     resolves(format!("headless.{domain}"), &address)?;
     resolves(format!("one.headless.{domain}"), &address)?;
     resolves(format!("outside.{domain}"), "10.96.0.1")?;
+    let dns = "kube-dns.kube-system.svc.cluster.local";
+    resolves(dns.to_owned(), &format!("{dns}\nAddress: 10.96.0.10"))?;
     resolves(
         format!("{}.{}.pod.cluster.local", address.replace('.', "-"), ns.name()),
         &address,
