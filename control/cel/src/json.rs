@@ -129,7 +129,7 @@ fn formatted(text: &str, scalar: Scalar) -> Option<Box<dyn Val>> {
         Scalar::Json | Scalar::Double => return None,
         Scalar::Bytes => Box::new(CelBytes::from(library::formats::decode_base64(text)?)),
         Scalar::Date => Box::new(timestamp(&format!("{text}T00:00:00Z"))?),
-        Scalar::DateTime => Box::new(timestamp(text)?),
+        Scalar::DateTime => Box::new(timestamp(&text.replace(',', "."))?),
         Scalar::Duration => Box::new(cel::common::types::CelDuration::from(duration(text)?)),
     })
 }

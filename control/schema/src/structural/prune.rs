@@ -136,6 +136,10 @@ impl Pruner {
                 self.report(format!("{}.{field}", self.path));
             }
         }
+        // The object's own metadata is put into canonical form when it is written.
+        if self.path != "metadata" {
+            crate::canonicalize(metadata, Type::object_meta());
+        }
         Ok(())
     }
 

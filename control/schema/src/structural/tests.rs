@@ -26,7 +26,7 @@ fn unknown_fields_are_pruned_and_named_except_where_preserved() {
     let mut object = json!({"apiVersion": "a/v1", "kind": "K", "metadata": {"name": "n", "odd": 1}, "extra": 1, "spec": {
         "size": 2.0, "note": null, "maybe": null,
         "free": {"any": {"deep": null}, "strict": {"gone": 1}},
-        "pod": {"kind": "Pod", "metadata": {"name": "p", "odd": 1}},
+        "pod": {"kind": "Pod", "metadata": {"name": "p", "odd": 1, "labels": {}}},
         "ports": [{"port": 1, "gone": 1}],
     }});
     let unknown = schema(true).prune(&mut object).unwrap();

@@ -273,6 +273,16 @@ fn a_rule_that_cannot_be_evaluated_is_not_ratcheted() {
 }
 
 #[test]
+fn a_rule_reads_a_timestamp_with_a_decimal_comma() {
+    let schema =
+        json!({"type": "string", "format": "date-time", RULES: [{"rule": "self.getFullYear() == 2024"}]});
+    assert_eq!(
+        rule_errors(schema, json!("2024-02-29T01:02:03,5Z"), None),
+        [""; 0]
+    );
+}
+
+#[test]
 fn a_failed_rule_shows_the_declared_type() {
     let found = rule_errors(
         json!({"type": "number", RULES: [{"rule": "false"}]}),
