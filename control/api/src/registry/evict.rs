@@ -221,7 +221,7 @@ fn refused(why: &str) -> Status {
 #[cfg(test)]
 mod tests {
     use skiff_auth::{User, token::Tokens};
-    use skiff_store::{Op, Store, Txn};
+    use skiff_store::{Compare, Op, Store, Txn};
 
     use super::*;
     use crate::storage::{Codec, Storage};
@@ -245,7 +245,7 @@ mod tests {
             namespace: "default",
             name: "p",
         };
-        let write = async |ready: &str| {
+        let put = |ready: &str, compare| {
             let pod = json!({
                 "apiVersion": "v1", "kind": "Pod",
                 "metadata": {"name": "p", "namespace": "default", "uid": "u"},
@@ -254,11 +254,13 @@ mod tests {
             });
             let codec = registry.codec();
             let value = codec.encode(target.resource, &target.key(), &pod).unwrap();
-            let txn = Txn {
-                compare: vec![],
+            Txn {
+                compare,
                 ops: vec![Op::Put(target.key(), value)],
-            };
-            registry.store().commit(txn).await.unwrap();
+            }
+        };
+        let write = async |ready: &str| {
+            registry.store().commit(put(ready, vec![])).await.unwrap();
             registry.get_value(&target).await.unwrap()
         };
         let seen = write("False").await;
@@ -276,11 +278,20 @@ mod tests {
         let seen = write("False").await;
         let revision = registry.store().revision();
         let mut evicting = std::pin::pin!(registry.evict_seen(&ctx, &target, &seen, &options));
-        assert!(futures::poll!(&mut evicting).is_pending());
-        let mut watch = registry.store().watch(&target.key(), revision).unwrap();
-        watch.next().await.unwrap();
-        write("True").await;
-        evicting.await.unwrap();
+        // One poll usually ends at the mark. It gets further if the store's thread answers first, and then no pod may be left to change.
+        if let std::task::Poll::Ready(evicted) = futures::poll!(&mut evicting) {
+            evicted.unwrap();
+        } else {
+            let mut watch = registry.store().watch(&target.key(), revision).unwrap();
+            watch.next().await.unwrap();
+            let change = put("True", vec![Compare::Present(target.key())]);
+            let changed = registry.store().commit(change).await;
+            assert!(matches!(
+                changed,
+                Ok(_) | Err(skiff_store::Error::Conflict { .. })
+            ));
+            evicting.await.unwrap();
+        }
         assert!(registry.get_value(&target).await.is_err());
     }
 }
