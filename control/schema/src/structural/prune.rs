@@ -48,7 +48,7 @@ struct Pruner {
     path: String,
     unknown: Vec<StrictError>,
     is_apply: bool,
-    /// Unknown fields here are dropped without a report.
+    /// Unknown fields here are dropped without a report, except in metadata, which has a schema of its own.
     is_quiet: bool,
 }
 
@@ -105,7 +105,9 @@ impl Pruner {
                 _ if embedded && (name == "apiVersion" || name == "kind") => {}
                 Some(schema) if member.is_null() && self.drops_null(schema) => dropped.push(name.clone()),
                 None if !preserve => {
-                    self.report(self.path.clone());
+                    if !self.is_quiet {
+                        self.report(self.path.clone());
+                    }
                     dropped.push(name.clone());
                 }
                 schema => self.visit(member, schema, schema.is_none())?,
@@ -144,7 +146,7 @@ impl Pruner {
     }
 
     fn report(&mut self, path: String) {
-        if !self.is_quiet && self.unknown.len() < MAX_STRICT_ERRORS {
+        if self.unknown.len() < MAX_STRICT_ERRORS {
             self.unknown
                 .push(StrictError(format!("unknown field \"{path}\"")));
         }
