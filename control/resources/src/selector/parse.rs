@@ -166,7 +166,7 @@ fn exact_value(lexer: &mut Lexer<'_>) -> Result<String, SelectorError> {
     }
 }
 
-/// `(a,b)`; an empty place between commas is the empty value.
+/// `(a,b)`; an empty place between commas or parentheses is the empty value.
 fn values(lexer: &mut Lexer<'_>) -> Result<BTreeSet<String>, SelectorError> {
     let mut set = BTreeSet::new();
     match lexer.next() {
@@ -175,7 +175,7 @@ fn values(lexer: &mut Lexer<'_>) -> Result<BTreeSet<String>, SelectorError> {
     }
     if lexer.peek() == Token::Close {
         lexer.next();
-        return Ok(set);
+        return Ok(BTreeSet::from([String::new()]));
     }
     loop {
         match lexer.next() {
@@ -224,6 +224,8 @@ mod tests {
             ("c,a=b", "a=b,c"),
             ("x in (b, a,)", "x in (,a,b)"),
             ("x notin (a)", "x notin (a)"),
+            ("x in (,)", "x in ()"),
+            ("x notin ()", "x notin ()"),
             ("!x", "!x"),
             ("x!=", "x!="),
             ("x=", "x="),
@@ -256,7 +258,6 @@ mod tests {
         for (from, message) in cases {
             assert_eq!(LabelSelector::parse(from).unwrap_err().0, message, "{from}");
         }
-        assert!(LabelSelector::parse("a in ()").is_err());
         assert!(LabelSelector::parse("a>b").is_err());
         assert!(
             LabelSelector::parse("a=b$").unwrap_err().0.starts_with(
