@@ -97,34 +97,47 @@ fn creates_and_deletes_through_three_servers_never_exceed_a_quota() -> Result<()
     let map: ConfigMap =
         serde_json::from_value(json!({"metadata": {"generateName": "m-", "labels": {"test": "quota"}}}))?;
     let ours = ListParams::default().labels("test=quota");
-    // Creates `count` ConfigMaps at once, and returns all that exist afterwards.
-    let burst = |count: usize| -> Result<Vec<ConfigMap>> {
+    // On a busy machine the leader may change. A request is then answered with 503 and may or may not have taken effect, and the
+    // quota must hold all the same.
+    let has_code =
+        |error: &kube::Error, code| matches!(error, kube::Error::Api(status) if status.code == code);
+    // Creates `count` ConfigMaps at once, and returns the refusals.
+    let burst = |count: usize| -> Vec<String> {
         let creates = maps.iter().cycle().take(count).map(|api| api.create(&post, &map));
-        for error in members
+        let errors = members
             .block_on(join_all(creates))
             .into_iter()
-            .filter_map(Result::err)
-        {
-            has(&error.to_string(), &["exceeded quota: q"])?;
-        }
-        Ok(members.block_on(maps[0].list(&ours))?.items)
+            .filter_map(Result::err);
+        errors
+            .filter(|error| !has_code(error, 503))
+            .map(|error| error.to_string())
+            .collect()
     };
-    let mut stored = burst(LIMIT)?;
-    same(stored.len(), LIMIT)?;
-    for _ in 0..10 {
-        for (map, api) in stored.iter().zip(&maps) {
-            let name = map.metadata.name.as_deref().unwrap_or_default();
-            members.block_on(api.delete(name, &DeleteParams::default()))?;
-        }
-        stored = eventually("the quota to be full again", || {
-            let stored = burst(9);
-            ensure!(
-                !stored.as_ref().is_ok_and(|stored| stored.len() < LIMIT),
-                "not released yet"
-            );
+    // Asks for more than fits until the quota is full, and returns all that exist then.
+    let fill = || -> Result<Vec<ConfigMap>> {
+        let mut refusals = Vec::new();
+        let stored = eventually("the quota to be full", || {
+            refusals.extend(burst(9));
+            let stored = members.block_on(maps[0].list(&ours))?.items;
+            ensure!(stored.len() >= LIMIT, "not released yet");
             Ok(stored)
-        })??;
+        })?;
+        refusals
+            .iter()
+            .try_for_each(|refusal| has(refusal, &["exceeded quota: q"]))?;
         same(stored.len(), LIMIT)?;
+        Ok(stored)
+    };
+    let refusals = burst(LIMIT);
+    ensure!(refusals.is_empty(), "refused within the quota: {refusals:?}");
+    for _ in 0..10 {
+        for (map, api) in fill()?.iter().zip(&maps) {
+            let name = map.metadata.name.as_deref().unwrap_or_default();
+            // 404: an earlier delete took effect after its 503.
+            if let Err(error) = members.block_on(api.delete(name, &DeleteParams::default())) {
+                ensure!(has_code(&error, 503) || has_code(&error, 404), "{error}");
+            }
+        }
     }
-    Ok(())
+    fill().map(drop)
 }
