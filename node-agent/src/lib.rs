@@ -96,7 +96,7 @@ pub struct Config {
     pub allowed_unsafe_sysctls: Vec<String>,
     /// When pods are evicted to protect the node.
     pub eviction: EvictionConfig,
-    /// Registries spoken to without TLS.
+    /// Registries that may use plain HTTP or an unverified certificate.
     pub insecure_registries: Vec<String>,
     /// Registry mirrors, `(registry, mirror)`.
     pub mirrors: Vec<(String, String)>,
@@ -226,5 +226,6 @@ fn image_config(config: &Config, entered: enter::Entered) -> skiff_image::Config
         insecure_registries: config.insecure_registries.clone(),
         mirrors: config.mirrors.clone(),
         user_xattr: entered.rootless,
+        user_files: skiff_image::UserFiles::from_environment(),
     }
 }

@@ -13,9 +13,7 @@ fn open_copy() -> (tempfile::TempDir, ImageStore) {
     assert!(copied.unwrap().success());
     let store = ImageStore::open(Config {
         dir: dir.path().to_owned(),
-        insecure_registries: Vec::new(),
-        mirrors: Vec::new(),
-        user_xattr: false,
+        ..Config::default()
     });
     (dir, store.unwrap())
 }

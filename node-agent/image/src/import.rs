@@ -1,6 +1,7 @@
 //! Importing what is on disk: an OCI layout (folder or tar, image-spec image-layout.md) or an archive of `docker save`.
 
 use std::{
+    collections::BTreeSet,
     fs::File,
     io::{self, Read},
     path::{Component, Path, PathBuf},
@@ -8,29 +9,39 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
 
 use crate::{
-    Error, Image, ImageStore,
-    index::Record,
-    layer::{Hashing, decompress},
+    Error, Image, ImageStore, Progress, Reference,
+    index::{Names, Record},
+    layer::decompress,
+    manifest::{self, Descriptor, Document, ImageConfig, MAX_DOCUMENT_BYTES, NoPlatform, Search, Step},
     parse,
-    registry::parse_config,
+    platform::Host,
 };
 
 /// Imports all images of `source`; blocks.
-pub fn import(store: &ImageStore, source: &Path, name: Option<&str>) -> Result<Vec<Image>, Error> {
+pub fn import(
+    store: &ImageStore,
+    source: &Path,
+    name: Option<&Reference>,
+    progress: &Progress,
+) -> Result<Vec<Image>, Error> {
     let failed = |e: anyhow::Error| Error::store("import", source, e);
     if source.is_dir() {
-        return import_dir(store, source, name).map_err(failed);
+        return import_dir(store, source, name, progress).map_err(failed);
     }
     let extracted = store.scratch("import-")?;
-    extract(source, extracted.path()).map_err(failed)?;
-    import_dir(store, extracted.path(), name).map_err(failed)
+    extract(source, extracted.path(), progress).map_err(failed)?;
+    import_dir(store, extracted.path(), name, progress).map_err(failed)
 }
 
-fn import_dir(store: &ImageStore, dir: &Path, name: Option<&str>) -> Result<Vec<Image>> {
-    let found = if dir.join("manifest.json").exists() {
+fn import_dir(
+    store: &ImageStore,
+    dir: &Path,
+    name: Option<&Reference>,
+    progress: &Progress,
+) -> Result<Vec<Image>> {
+    let mut found = if dir.join("manifest.json").exists() {
         docker_archive(dir)?
     } else if dir.join("index.json").exists() {
         oci_layout(dir)?
@@ -39,79 +50,62 @@ fn import_dir(store: &ImageStore, dir: &Path, name: Option<&str>) -> Result<Vec<
             "this is neither an OCI layout (no index.json) nor an archive of `docker save` (no manifest.json)"
         );
     };
-    ensure!(!found.is_empty(), "it holds no image for this platform");
+    ensure!(!found.is_empty(), "it holds no image");
+    if let Some(name) = name {
+        let images = found.iter().map(|image| &image.id).collect::<BTreeSet<_>>().len();
+        ensure!(
+            images == 1,
+            "it holds {images} images: they can't all have one name"
+        );
+        found.truncate(1);
+        found[0].names = vec![name.clone()];
+    }
+    // An image may be listed once more without a name.
+    let named: BTreeSet<_> = found
+        .iter()
+        .filter(|image| !image.names.is_empty())
+        .map(|image| image.id.clone())
+        .collect();
     ensure!(
-        name.is_none() || found.len() == 1,
-        "it holds {} images: they can't all have one name",
-        found.len()
+        found.iter().all(|image| named.contains(&image.id)),
+        "the image carries no name: give one with --name"
     );
-    found.iter().map(|image| add(store, dir, image, name)).collect()
+    let mut images = Vec::<Image>::new();
+    for image in found {
+        let image = add(store, &image, progress)?;
+        images.retain(|earlier| earlier.id != image.id);
+        images.push(image);
+    }
+    Ok(images)
 }
 
 /// An image found in a folder.
 struct Found {
-    /// Names it carries.
-    names: Vec<String>,
-    /// Digest of its manifest, when it has one.
-    manifest: Option<String>,
-    config: PathBuf,
-    config_digest: String,
+    names: Vec<Reference>,
+    /// Digests of the indexes that lead to it and of its manifest, outermost first. Empty for old `docker save` archives.
+    digests: Vec<String>,
+    /// Digest of the config.
+    id: String,
+    config: Vec<u8>,
     layers: Vec<PathBuf>,
 }
 
-fn add(store: &ImageStore, dir: &Path, found: &Found, name: Option<&str>) -> Result<Image> {
-    let bytes = std::fs::read(dir.join(&found.config)).with_context(|| format!("read {:?}", found.config))?;
-    let config = parse_config(&bytes, &found.config_digest)?;
-    let diff_ids = config.rootfs.diff_ids;
-    ensure!(
-        diff_ids.len() == found.layers.len(),
-        "{} layers, {} in the config",
-        found.layers.len(),
-        diff_ids.len()
-    );
-    let _hold = store.hold(diff_ids.iter().map(|l| store.layer_dir(l)).collect());
-    for (diff_id, layer) in diff_ids.iter().zip(&found.layers) {
-        if !store.has_layer(diff_id) {
-            let file = File::open(dir.join(layer)).with_context(|| format!("open {layer:?}"))?;
-            store.unpack_layer(diff_id, file)?;
-        }
+fn add(store: &ImageStore, found: &Found, progress: &Progress) -> Result<Image> {
+    let config = ImageConfig::parse(&found.config, found.layers.len())?;
+    let _hold = store.hold(store.layer_dirs(&config.diff_ids));
+    let missing = store.missing_layers(&config.diff_ids, &found.layers);
+    let sizes = missing.iter().filter_map(|(_, layer)| layer.metadata().ok());
+    progress.start(sizes.map(|metadata| metadata.len()).sum());
+    for (diff_id, layer) in missing {
+        let file = File::open(layer).with_context(|| format!("open {layer:?}"))?;
+        store.unpack_layer(diff_id, progress.counting(file))?;
     }
-    let names: Vec<String> = match name {
-        Some(name) => vec![name.to_owned()],
-        None => found
-            .names
-            .iter()
-            .filter_map(|n| parse(n).ok())
-            .map(|r| r.whole())
-            .collect(),
-    };
-    ensure!(
-        !names.is_empty(),
-        "the image carries no name: give one with --name"
-    );
-    let repository = |name: &str| {
-        parse(name)
-            .map(|r| format!("{}/{}", r.registry(), r.repository()))
-            .ok()
-    };
-    let digest = found
-        .manifest
-        .as_ref()
-        .and_then(|d| Some(format!("{}@{d}", repository(&names[0])?)));
     let record = Record {
-        layers: diff_ids,
-        process: config.config.into(),
+        layers: config.diff_ids,
+        process: config.process,
         ..Record::default()
     };
-    let mut image = None;
-    for name in &names {
-        image = store.add(
-            &found.config_digest,
-            record.clone(),
-            Some(name),
-            digest.as_deref(),
-        )?;
-    }
+    let image = store.add(&found.id, record, &Names::new(&found.names, &found.digests))?;
     image.context("a layer has been removed meanwhile: import it again")
 }
 
@@ -119,124 +113,109 @@ fn add(store: &ImageStore, dir: &Path, found: &Found, name: Option<&str>) -> Res
 #[serde(rename_all = "PascalCase")]
 struct DockerImage {
     config: String,
-    #[serde(default)]
-    repo_tags: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "manifest::nullable")]
+    repo_tags: Vec<String>,
+    #[serde(deserialize_with = "manifest::nullable")]
     layers: Vec<String>,
 }
 
 fn docker_archive(dir: &Path) -> Result<Vec<Found>> {
-    let images: Vec<DockerImage> = read_json(dir, Path::new("manifest.json"))?;
-    images
-        .into_iter()
-        .map(|image| {
-            let config = inside(&image.config)?;
-            let bytes = std::fs::read(dir.join(&config)).with_context(|| format!("read {config:?}"))?;
-            Ok(Found {
-                names: image.repo_tags.unwrap_or_default(),
-                manifest: None,
-                config_digest: format!("sha256:{}", hex::encode(Sha256::digest(&bytes))),
-                config,
-                layers: image.layers.iter().map(|l| inside(l)).collect::<Result<_>>()?,
-            })
-        })
-        .collect()
-}
-
-#[derive(Deserialize)]
-struct Manifests {
-    manifests: Vec<Descriptor>,
-}
-
-#[derive(Deserialize)]
-struct Descriptor {
-    digest: String,
-    #[serde(default)]
-    annotations: std::collections::BTreeMap<String, String>,
-    platform: Option<Platform>,
-}
-
-#[derive(Deserialize)]
-struct Platform {
-    architecture: String,
-    os: String,
-}
-
-/// An image manifest or an index: told by what it has, since media types are optional.
-#[derive(Deserialize)]
-struct Manifest {
-    config: Option<Descriptor>,
-    #[serde(default)]
-    layers: Vec<Descriptor>,
-    manifests: Option<Vec<Descriptor>>,
-}
-
-fn oci_layout(dir: &Path) -> Result<Vec<Found>> {
-    let index: Manifests = read_json(dir, Path::new("index.json"))?;
+    let images: Vec<DockerImage> = read_json(&dir.join("manifest.json"))?;
+    // Since Docker 25 the archive is an OCI layout too, and only that has the digests.
+    let layout = oci_layout(dir).unwrap_or_default();
     let mut found = Vec::new();
-    for entry in index.manifests {
-        let annotation = |key: &str| entry.annotations.get(key).cloned();
-        // The full name where the tool wrote one; `ref.name` alone may be a bare tag, which names nothing.
-        let name = annotation("io.containerd.image.name")
-            .or_else(|| annotation("org.opencontainers.image.ref.name").filter(|n| n.contains(['/', ':'])));
-        let Some((digest, manifest)) = resolve(dir, &entry, 0)? else {
-            continue;
-        };
-        let config = manifest.config.context("the manifest has no config")?;
+    for image in images {
+        let config = read_document(&dir.join(inside(&image.config)?))?;
+        let id = manifest::sha256(&config);
+        let in_layout = layout.iter().find(|other| other.id == id);
+        let mut names: Vec<_> = image.repo_tags.iter().filter_map(|tag| parse(tag).ok()).collect();
+        if let Some(other) = in_layout.filter(|_| names.is_empty()) {
+            names.clone_from(&other.names);
+        }
+        let layers = image.layers.iter().map(|layer| Ok(dir.join(inside(layer)?)));
         found.push(Found {
-            names: name.into_iter().collect(),
-            manifest: Some(digest),
-            config: blob(&config.digest)?,
-            config_digest: config.digest,
-            layers: manifest
-                .layers
-                .iter()
-                .map(|l| blob(&l.digest))
-                .collect::<Result<_>>()?,
+            names,
+            digests: in_layout.map(|other| other.digests.clone()).unwrap_or_default(),
+            id,
+            config,
+            layers: layers.collect::<Result<_>>()?,
         });
     }
     Ok(found)
 }
 
-/// Follows indexes to the manifest for this platform.
-fn resolve(dir: &Path, entry: &Descriptor, depth: u32) -> Result<Option<(String, Manifest)>> {
-    ensure!(depth < 8, "indexes are nested too deeply");
-    if let Some(platform) = &entry.platform
-        && (platform.os != "linux" || platform.architecture != architecture())
-    {
-        return Ok(None);
-    }
-    let manifest: Manifest = read_json(dir, &blob(&entry.digest)?)?;
-    let Some(nested) = &manifest.manifests else {
-        return Ok(Some((entry.digest.clone(), manifest)));
-    };
-    for entry in nested {
-        if let Some(found) = resolve(dir, entry, depth + 1)? {
-            return Ok(Some(found));
+fn oci_layout(dir: &Path) -> Result<Vec<Found>> {
+    let index: Document = read_json(&dir.join("index.json"))?;
+    let (entries, host) = (index.manifests.unwrap_or_default(), Host::current());
+    let rank = |entry: &Descriptor| host.rank(entry.platform.as_ref());
+    let (mut found, mut no_platform) = (Vec::new(), None);
+    for entry in &entries {
+        // Entries with one name are the platforms of one image.
+        let rivals = entries.iter().filter(|other| label(other) == label(entry));
+        if rank(entry).is_none() || rank(entry) != rivals.filter_map(rank).min() {
+            continue;
+        }
+        match resolve(dir, entry) {
+            Ok(image) => found.push(image),
+            Err(error) if error.is::<NoPlatform>() => no_platform = Some(error),
+            Err(error) => return Err(error),
         }
     }
-    Ok(None)
-}
-
-/// Go's name of this machine's architecture, as images use it.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
+    if found.is_empty() && !entries.is_empty() {
+        let platforms = entries
+            .iter()
+            .filter_map(|entry| Some(entry.platform.as_ref()?.to_string()));
+        return Err(no_platform.unwrap_or_else(|| NoPlatform::new(&host, platforms.collect()).into()));
     }
+    Ok(found)
 }
 
-fn blob(digest: &str) -> Result<PathBuf> {
-    let (algorithm, hex) = digest.split_once(':').context("a digest without algorithm")?;
-    ensure!(
-        !hex.is_empty() && hex.bytes().all(|b| b.is_ascii_hexdigit()),
-        "{digest:?} is not a digest"
-    );
-    ensure!(
-        algorithm.bytes().all(|b| b.is_ascii_alphanumeric()),
-        "{digest:?} is not a digest"
-    );
-    Ok(Path::new("blobs").join(algorithm).join(hex))
+const FULL_NAME: &str = "io.containerd.image.name";
+const REF_NAME: &str = "org.opencontainers.image.ref.name";
+
+fn label(entry: &Descriptor) -> Option<&String> {
+    entry
+        .annotations
+        .get(FULL_NAME)
+        .or(entry.annotations.get(REF_NAME))
+}
+
+/// Follows an entry of `index.json` to the manifest for this platform.
+fn resolve(dir: &Path, entry: &Descriptor) -> Result<Found> {
+    let (mut search, mut digests) = (Search::new(), vec![entry.digest.clone()]);
+    let mut step = search.visit(&read_blob(dir, &entry.digest)?)?;
+    let manifest = loop {
+        match step {
+            Step::Found(manifest) => break manifest,
+            Step::Read(digest) => {
+                step = search.visit(&read_blob(dir, &digest)?)?;
+                digests.push(digest);
+            }
+        }
+    };
+    // `ref.name` alone may be a bare tag, which names nothing.
+    let name =
+        label(entry).filter(|name| entry.annotations.contains_key(FULL_NAME) || name.contains(['/', ':']));
+    let layers = manifest.layers.iter().map(|layer| blob(dir, &layer.digest));
+    Ok(Found {
+        names: name.and_then(|name| parse(name).ok()).into_iter().collect(),
+        digests,
+        config: read_blob(dir, &manifest.config.digest)?,
+        layers: layers.collect::<Result<_>>()?,
+        id: manifest.config.digest,
+    })
+}
+
+fn blob(dir: &Path, digest: &str) -> Result<PathBuf> {
+    let (algorithm, hex) = manifest::split_digest(digest)?;
+    Ok(dir.join("blobs").join(algorithm).join(hex))
+}
+
+fn read_blob(dir: &Path, digest: &str) -> Result<Vec<u8>> {
+    let path = blob(dir, digest)?;
+    let bytes = read_document(&path)?;
+    manifest::verify(&bytes, digest).with_context(|| format!("read {path:?}"))?;
+    Ok(bytes)
 }
 
 /// A path of the archive, which must stay inside.
@@ -250,17 +229,29 @@ fn inside(path: &str) -> Result<PathBuf> {
     Ok(path.to_owned())
 }
 
-fn read_json<T: serde::de::DeserializeOwned>(dir: &Path, path: &Path) -> Result<T> {
-    let bytes = std::fs::read(dir.join(path)).with_context(|| format!("read {path:?}"))?;
-    serde_json::from_slice(&bytes).with_context(|| format!("parse {path:?}"))
+fn read_document(path: &Path) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let read = |file: File| file.take(MAX_DOCUMENT_BYTES as u64 + 1).read_to_end(&mut bytes);
+    File::open(path)
+        .and_then(read)
+        .with_context(|| format!("read {path:?}"))?;
+    ensure!(
+        bytes.len() <= MAX_DOCUMENT_BYTES,
+        "{path:?} is larger than 16 MiB"
+    );
+    Ok(bytes)
+}
+
+fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
+    serde_json::from_slice(&read_document(path)?).with_context(|| format!("parse {path:?}"))
 }
 
 /// Takes the plain files of an archive apart (compressed or not); links and anything else are left out, but for links
 /// between layers, which old `docker save` makes.
-fn extract(archive: &Path, to: &Path) -> Result<()> {
+fn extract(archive: &Path, to: &Path, progress: &Progress) -> Result<()> {
     let file = File::open(archive)?;
-    let mut hashing = Hashing::new(decompress(io::BufReader::new(file))?);
-    let mut tar = tar::Archive::new(&mut hashing as &mut dyn Read);
+    progress.start(file.metadata()?.len());
+    let mut tar = tar::Archive::new(decompress(progress.counting(file))?);
     let mut links = Vec::new();
     for entry in tar.entries()? {
         let mut entry = entry?;
@@ -330,7 +321,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("archive");
         std::fs::write(&file, archive.into_inner().unwrap()).unwrap();
-        extract(&file, dir.path()).unwrap();
+        extract(&file, dir.path(), &Progress::default()).unwrap();
         assert_eq!(std::fs::read(dir.path().join("a/layer.tar")).unwrap(), b"layer");
         assert!(!dir.path().join("d/layer.tar").exists());
     }

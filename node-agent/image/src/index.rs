@@ -12,7 +12,7 @@ use std::{
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, ImageProcess};
+use crate::{Error, ImageProcess, Reference, repository};
 
 /// `index.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,9 +30,12 @@ pub struct Record {
     pub tags: Vec<String>,
     /// Names with a digest, each `registry/repository@sha256:…`.
     pub digests: Vec<String>,
+    /// More names of that form, for the manifest and the nested indexes that those digests lead to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inner_digests: Vec<String>,
     /// What to run.
     pub process: ImageProcess,
-    /// Diff ids, lowest first.
+    /// Diff ids, lowest first; then the name of the layer of inherited directories, if the image needs one.
     pub layers: Vec<String>,
     /// Bytes of the unpacked layers.
     #[serde(default)]
@@ -40,6 +43,34 @@ pub struct Record {
     /// When it was pulled or last seen in use. None: it was imported, perhaps from where it can't be had again.
     #[serde(default)]
     pub used: Option<SystemTime>,
+}
+
+/// The names that a pull or an import gives to an image; see [`Record`].
+#[derive(Default)]
+pub struct Names {
+    pub tags: Vec<String>,
+    pub digests: Vec<String>,
+    pub inner_digests: Vec<String>,
+}
+
+impl Names {
+    /// `digests` lead to the image's manifest, outermost first. A tag beside a digest names nothing.
+    pub fn new(references: &[Reference], digests: &[String]) -> Self {
+        let mut names = Self::default();
+        for reference in references {
+            if reference.digest().is_none() {
+                names.tags.push(reference.whole());
+            }
+            let all = reference
+                .digest()
+                .into_iter()
+                .chain(digests.iter().map(String::as_str));
+            let mut all = all.map(|digest| format!("{}@{digest}", repository(reference)));
+            names.digests.extend(all.next());
+            names.inner_digests.extend(all);
+        }
+        names
+    }
 }
 
 #[derive(Deserialize)]
@@ -108,10 +139,26 @@ impl Index {
 
     /// The image with this canonical name.
     pub fn find(&self, name: &str) -> Option<(&String, &Record)> {
-        let known = |record: &Record| record.tags.iter().chain(&record.digests).any(|n| n == name);
-        self.images
-            .iter()
-            .find(|(id, record)| *id == name || known(record))
+        self.images.iter().find(|(id, record)| {
+            let mut names = record
+                .tags
+                .iter()
+                .chain(&record.digests)
+                .chain(&record.inner_digests);
+            *id == name || names.any(|known| known == name)
+        })
+    }
+
+    /// The image that a user means: by name, or by at least 12 hex digits that only its id starts with.
+    pub fn lookup(&self, reference: &str) -> Result<Option<(&String, &Record)>, Error> {
+        let by_id = || {
+            let prefix = format!("sha256:{}", reference.trim_start_matches("sha256:"));
+            let mut matching = self.images.iter().filter(|(id, _)| id.starts_with(&prefix));
+            matching
+                .next()
+                .filter(|_| prefix.len() >= "sha256:".len() + 12 && matching.next().is_none())
+        };
+        Ok(self.find(&crate::name(reference)?).or_else(by_id))
     }
 
     /// Images that nobody has used since `before`, the longest unused first; never imported ones.
@@ -122,6 +169,27 @@ impl Index {
             .collect();
         unused.sort();
         unused.into_iter().map(|(_, id)| id.clone()).collect()
+    }
+
+    /// Gives an image these names, taking them from whichever had them.
+    pub fn add_names(&mut self, id: &str, names: &Names) {
+        for (other, record) in &mut self.images {
+            for (known, given) in [
+                (&mut record.digests, &names.digests),
+                (&mut record.inner_digests, &names.inner_digests),
+            ] {
+                if other != id {
+                    known.retain(|name| !names.digests.contains(name) && !names.inner_digests.contains(name));
+                    continue;
+                }
+                for name in given {
+                    if !known.contains(name) {
+                        known.push(name.clone());
+                    }
+                }
+            }
+        }
+        names.tags.iter().for_each(|tag| self.tag(id, tag));
     }
 
     /// Gives an image a name, taking it from whichever had it.

@@ -3,53 +3,63 @@
 //!
 //! The store's directory: `index.json` (names, images; one file, replaced under a lock), `layers/<hex of the diff id>`
 //! (unpacked, complete as long as it has that name), `tmp/` (being unpacked or removed; what a crash left is removed at the
-//! next open).
+//! next open). `layers/<hex>.dirs` is a layer that the store makes itself; see `stack.rs`.
 
+mod credentials;
 #[cfg(test)]
 mod golden_tests;
 mod import;
 mod index;
 mod layer;
+mod manifest;
+mod platform;
+mod progress;
 mod registry;
 mod remove;
 mod scratch;
+mod stack;
+#[cfg(test)]
+mod stack_tests;
+#[cfg(test)]
+mod testing;
+mod user_files;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs::File,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
 };
 
-use oci_client::Reference;
+use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 
-use index::{Index, Record};
+pub use credentials::{Credentials, Keyring};
+use index::{Index, Names, Record};
 use layer::Options;
+pub use progress::Progress;
+pub use registry::{check_mirror, check_registry};
 use scratch::Scratch;
+pub use user_files::UserFiles;
+
+/// Ends the name of an image's layer of inherited directories, so that it is never taken for a diff id.
+const DIRECTORIES_SUFFIX: &str = ".dirs";
 
 /// Where images are kept and how they are fetched.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Config {
     /// Store directory.
     pub dir: PathBuf,
-    /// Registries (`host` or `host:port`) spoken to without TLS; loopback addresses always are, when TLS fails.
+    /// Registries (`host` or `host:port`) that may use plain HTTP or an unverified certificate. Loopback addresses always may.
     pub insecure_registries: Vec<String>,
-    /// Mirrors by registry host: tried in order before the registry itself.
+    /// Mirrors by registry, as [`check_mirror`] accepts them: tried in order before the registry itself.
     pub mirrors: Vec<(String, String)>,
     /// Write `user.overlay.*` instead of `trusted.overlay.*` marks (layers are used inside a user namespace).
     pub user_xattr: bool,
-}
-
-/// Registry credentials.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Credentials {
-    /// None.
-    Anonymous,
-    /// User and password.
-    Basic(String, String),
+    /// Where the node's logins and per-registry certificates are.
+    pub user_files: UserFiles,
 }
 
 /// An image in the store, ready to run. As long as one lives that was found, pulled or imported, this process removes none of
@@ -66,7 +76,7 @@ pub struct Image {
     pub size: u64,
     /// What the image says about the process to run.
     pub process: ImageProcess,
-    /// Unpacked layer directories, lowest first.
+    /// The lower directories of an overlay mount, lowest first. None comes twice.
     pub layers: Vec<PathBuf>,
     /// The layers again, for the store to see who needs them.
     hold: Arc<Vec<PathBuf>>,
@@ -127,6 +137,17 @@ pub enum Error {
         #[source]
         source: anyhow::Error,
     },
+    /// A mirror failed, and so did the next source.
+    #[error("mirror {mirror} failed ({reason}), and so did the next source")]
+    Mirror {
+        /// Its URL.
+        mirror: String,
+        /// Why it failed.
+        reason: String,
+        /// Why the next mirror or the registry failed.
+        #[source]
+        source: Box<Error>,
+    },
     /// The local store failed.
     #[error("image store: {operation} {path:?}")]
     Store {
@@ -176,7 +197,6 @@ struct Inner {
     busy: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Layers of images that others have from us, or that are being fetched.
     held: Mutex<Vec<Weak<Vec<PathBuf>>>>,
-    clients: registry::Clients,
 }
 
 impl ImageStore {
@@ -201,7 +221,6 @@ impl ImageStore {
             tmp,
             busy: Mutex::default(),
             held: Mutex::default(),
-            clients: registry::Clients::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),
@@ -210,23 +229,47 @@ impl ImageStore {
 
     /// Finds an image that is here already, by the name a pod would use.
     pub fn find(&self, reference: &str) -> Result<Option<Image>, Error> {
-        let name = name(reference)?;
         let index = Index::read(&self.inner.config.dir)?;
-        let found = index.find(&name).map(|(id, record)| self.held_image(id, record));
+        let found = index
+            .lookup(reference)?
+            .map(|(id, record)| self.held_image(id, record));
         // Removal looks for holders before it takes layers away: those that are here now stay.
         Ok(found.filter(|image| image.layers.iter().all(|layer| layer.is_dir())))
     }
 
-    /// Pulls an image. Concurrent pulls of one image or layer do the work once.
+    /// Pulls an image with these credentials for its registry; see [`Self::pull_with`].
     pub async fn pull(&self, reference: &str, credentials: &Credentials) -> Result<Image, Error> {
-        registry::pull(self, &parse(reference)?, credentials).await
+        let mut keyring = Keyring::default();
+        keyring.add(parse(reference)?.registry(), credentials.clone());
+        self.pull_with(reference, &keyring, &Progress::default()).await
+    }
+
+    /// Pulls an image, trying the matching credentials of `keyring`, then the node's logins, then none. Concurrent pulls of
+    /// one image or layer do the work once.
+    pub async fn pull_with(
+        &self,
+        reference: &str,
+        keyring: &Keyring,
+        progress: &Progress,
+    ) -> Result<Image, Error> {
+        registry::pull(self, &parse(reference)?, keyring, progress).await
     }
 
     /// Imports an OCI layout directory or tar, or a `docker save` archive; `name` overrides its names.
     pub async fn import(&self, source: &Path, name: Option<&str>) -> Result<Vec<Image>, Error> {
-        let name = name.map(parse).transpose()?.map(|r| r.whole());
-        let (store, source) = (self.clone(), source.to_owned());
-        tokio::task::spawn_blocking(move || import::import(&store, &source, name.as_deref()))
+        self.import_with(source, name, &Progress::default()).await
+    }
+
+    /// Like [`Self::import`], and reports its progress.
+    pub async fn import_with(
+        &self,
+        source: &Path,
+        name: Option<&str>,
+        progress: &Progress,
+    ) -> Result<Vec<Image>, Error> {
+        let name = name.map(parse).transpose()?;
+        let (store, source, progress) = (self.clone(), source.to_owned(), progress.clone());
+        tokio::task::spawn_blocking(move || import::import(&store, &source, name.as_ref(), &progress))
             .await
             .map_err(|e| Error::store("import into", &self.inner.config.dir, e))?
     }
@@ -248,14 +291,14 @@ impl ImageStore {
             digests: record.digests.clone(),
             size: record.size,
             process: record.process.clone(),
-            layers: record.layers.iter().map(|diff| self.layer_dir(diff)).collect(),
+            layers: stack::mountable(&self.layer_dirs(&record.layers)),
             hold: Arc::default(),
         }
     }
 
     fn held_image(&self, id: &str, record: &Record) -> Image {
         let mut image = self.image(id, record);
-        image.hold = self.hold(image.layers.clone());
+        image.hold = self.hold(self.layer_dirs(&record.layers));
         image
     }
 
@@ -274,6 +317,19 @@ impl ImageStore {
             .dir
             .join("layers")
             .join(diff_id.trim_start_matches("sha256:"))
+    }
+
+    fn layer_dirs(&self, layers: &[String]) -> Vec<PathBuf> {
+        layers.iter().map(|layer| self.layer_dir(layer)).collect()
+    }
+
+    /// Pairs each layer that is not in the store with its source, once.
+    fn missing_layers<'a, T>(&self, diff_ids: &'a [String], sources: &'a [T]) -> Vec<(&'a str, &'a T)> {
+        let mut seen = HashSet::new();
+        let layers = diff_ids.iter().map(String::as_str).zip(sources);
+        layers
+            .filter(|(diff_id, _)| seen.insert(*diff_id) && !self.has_layer(diff_id))
+            .collect()
     }
 
     fn has_layer(&self, diff_id: &str) -> bool {
@@ -297,41 +353,49 @@ impl ImageStore {
             let text = format!("its content has the digest {digest}");
             return Err(Error::store("unpack", &target, anyhow::anyhow!(text)));
         }
-        // A crash must not leave a layer with its name but without its content.
-        let synced = File::open(dir.path()).and_then(|f| Ok(rustix::fs::syncfs(f)?));
-        synced.map_err(|e| Error::store("sync", &target, e))?;
-        match dir.persist(&target) {
-            Ok(()) => Ok(()),
-            // Another process was quicker; its content is the same by digest.
-            Err(_) if target.is_dir() => Ok(()),
-            Err(e) => Err(Error::store("rename", &target, e)),
-        }
+        publish(dir, &target)
     }
 
-    /// Records an image and names it. None: a layer that was here has been removed meanwhile.
-    fn add(
-        &self,
-        id: &str,
-        mut record: Record,
-        tag: Option<&str>,
-        digest: Option<&str>,
-    ) -> Result<Option<Image>, Error> {
-        record.size = record.layers.iter().map(|l| size_of(&self.layer_dir(l))).sum();
+    /// Makes the layer of inherited directories for these layers, if they need one, and returns its name; blocks. An image
+    /// without layers gets an empty one, because an overlay needs a lower directory.
+    fn directory_layer(&self, diff_ids: &[String]) -> Result<Option<String>, Error> {
+        let name = manifest::sha256(diff_ids.join(" ").as_bytes()) + DIRECTORIES_SUFFIX;
+        let target = self.layer_dir(&name);
+        if target.is_dir() {
+            return Ok(Some(name));
+        }
+        let failed = |error| Error::store("create", &target, error);
+        let directories = stack::inherited_directories(&self.layer_dirs(diff_ids)).map_err(failed)?;
+        if directories.is_empty() && !diff_ids.is_empty() {
+            return Ok(None);
+        }
+        let dir = self.scratch("layer-")?;
+        stack::make_directories(dir.path(), &directories).map_err(failed)?;
+        publish(dir, &target).map(|()| Some(name))
+    }
+
+    /// Records an image and names it; blocks. None: a layer that was here has been removed meanwhile.
+    fn add(&self, id: &str, mut record: Record, names: &Names) -> Result<Option<Image>, Error> {
+        record.layers.retain(|layer| !layer.ends_with(DIRECTORIES_SUFFIX));
+        let is_complete = |layers: &[String]| layers.iter().all(|layer| self.has_layer(layer));
+        match self.directory_layer(&record.layers) {
+            Err(_) if !is_complete(&record.layers) => return Ok(None),
+            layer => record.layers.extend(layer?),
+        }
+        if record.size == 0 {
+            let distinct: HashSet<_> = self.layer_dirs(&record.layers).into_iter().collect();
+            record.size = distinct.iter().map(|layer| size_of(layer)).sum();
+        }
         Index::update(&self.inner.config.dir, |index| {
-            if !record.layers.iter().all(|layer| self.has_layer(layer)) {
+            if !is_complete(&record.layers) {
                 return Ok(None);
             }
-            let is_imported = record.used.is_none();
+            let (is_imported, layers) = (record.used.is_none(), record.layers.clone());
             let known = index.images.entry(id.to_owned()).or_insert(record);
             known.used = known.used.filter(|_| !is_imported);
-            if let Some(digest) = digest
-                && !known.digests.iter().any(|d| d == digest)
-            {
-                known.digests.push(digest.to_owned());
-            }
-            if let Some(tag) = tag {
-                index.tag(id, tag);
-            }
+            // A record of 0.1.0 lacks the layer of inherited directories.
+            known.layers = layers;
+            index.add_names(id, names);
             Ok(Some(self.held_image(id, &index.images[id])))
         })
     }
@@ -344,13 +408,22 @@ impl ImageStore {
     }
 }
 
-/// The registry of names without a host: as names spell it, and as it is reached (and listed in docker configurations).
-pub fn default_registry() -> Option<(String, String)> {
-    let reference = parse("name").ok()?;
-    Some((
-        reference.registry().to_owned(),
-        reference.resolve_registry().to_owned(),
-    ))
+/// Gives a complete layer its name.
+fn publish(layer: Scratch, target: &Path) -> Result<(), Error> {
+    // A crash must not leave a layer with its name but without its content.
+    let synced = File::open(layer.path()).and_then(|f| Ok(rustix::fs::syncfs(f)?));
+    synced.map_err(|e| Error::store("sync", target, e))?;
+    match layer.persist(target) {
+        Ok(()) => Ok(()),
+        // Another process was quicker; its content is the same by digest.
+        Err(_) if target.is_dir() => Ok(()),
+        Err(e) => Err(Error::store("rename", target, e)),
+    }
+}
+
+/// Returns `registry/repository`.
+fn repository(reference: &Reference) -> String {
+    format!("{}/{}", reference.registry(), reference.repository())
 }
 
 /// Parses a name as users write it and completes it (`nginx` has a registry, a repository and a tag).
@@ -368,7 +441,7 @@ fn name(reference: &str) -> Result<String, Error> {
     }
     let reference = parse(reference)?;
     Ok(match reference.digest() {
-        Some(digest) => format!("{}/{}@{digest}", reference.registry(), reference.repository()),
+        Some(digest) => format!("{}@{digest}", repository(&reference)),
         None => reference.whole(),
     })
 }

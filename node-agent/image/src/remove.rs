@@ -18,18 +18,20 @@ impl ImageStore {
         let dir = &self.inner.config.dir;
         let lock = index::lock(dir)?;
         let mut index = Index::read(dir)?;
-        let Some((id, record)) = index.find(&name) else {
+        let Some((id, record)) = index.lookup(reference)? else {
             return Err(Error::NotFound {
                 reference: reference.to_owned(),
             });
         };
         let id = id.clone();
-        if name == id || record.tags.iter().all(|t| *t == name) {
+        let is_by_id = name == id || index.find(&name).is_none();
+        if is_by_id || record.tags.iter().all(|t| *t == name) {
             return self.remove_image(lock, index, &id).map(drop);
         }
         if let Some(record) = index.images.get_mut(&id) {
             record.tags.retain(|t| *t != name);
             record.digests.retain(|d| *d != name);
+            record.inner_digests.retain(|d| *d != name);
         }
         index.write(dir)
     }
@@ -192,15 +194,16 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{Config, index::Record};
+    use crate::{
+        Config,
+        index::{Names, Record},
+    };
 
     /// A store with images: name, layers (each of 100 bytes), seconds since the last use.
     fn store(dir: &std::path::Path, images: &[(&str, &[&str], Option<u64>)]) -> ImageStore {
         let store = ImageStore::open(Config {
             dir: dir.to_owned(),
-            insecure_registries: Vec::new(),
-            mirrors: Vec::new(),
-            user_xattr: false,
+            ..Config::default()
         })
         .unwrap();
         for (name, layers, age) in images {
@@ -213,8 +216,8 @@ mod tests {
                 used: age.map(|age| SystemTime::now() - Duration::from_secs(age)),
                 ..Record::default()
             };
-            let tag = format!("r.test/{name}:1");
-            let added = store.add(&format!("sha256:{name}"), record, Some(&tag), None);
+            let names = Names::new(&[format!("r.test/{name}:1").parse().unwrap()], &[]);
+            let added = store.add(&format!("sha256:{name}"), record, &names);
             assert!(added.unwrap().is_some());
         }
         store
@@ -379,7 +382,7 @@ mod tests {
             layers: vec!["test-l0".into(), "test-l1".into()],
             ..Record::default()
         };
-        assert_eq!(store.add("sha256:a", record, None, None).unwrap(), None);
+        assert_eq!(store.add("sha256:a", record, &Names::default()).unwrap(), None);
         store.remove("r.test/a:1").unwrap();
         assert!(names(&store).is_empty());
     }

@@ -109,9 +109,7 @@ fn build(dir: &Path, push_to: &str, text: &str) -> PathBuf {
 fn store(dir: &Path) -> ImageStore {
     ImageStore::open(Config {
         dir: dir.join("store"),
-        insecure_registries: Vec::new(),
-        mirrors: Vec::new(),
-        user_xattr: false,
+        ..Config::default()
     })
     .unwrap()
 }

@@ -7,8 +7,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use kube::Api;
-use serde::Deserialize;
-use skiff_image::{Credentials, Image};
+use skiff_image::{Image, Keyring, Progress};
 
 use crate::{
     agent::Agent,
@@ -102,28 +101,22 @@ pub(crate) async fn ensure(agent: &Agent, pod: &Pod, container: &Container) -> R
         format!("Pulling image \"{name}\""),
     );
     let begin = Instant::now();
-    let mut last = None;
-    for credentials in credentials(agent, pod, &name).await {
-        match agent.images.pull(&name, &credentials).await {
-            Ok(image) => {
-                let took = took(begin.elapsed());
-                let text = format!(
-                    "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {} bytes.",
-                    image.size
-                );
-                agent.events.pod(pod, field, false, "Pulled", text);
-                return Ok(Source::Image(Box::new(image)));
-            }
-            Err(error @ skiff_image::Error::Denied { .. }) => last = Some(error),
-            Err(error) => return Err(failed(agent, pod, field, &name, &error)),
+    let keyring = pull_secrets(agent, pod).await;
+    match agent
+        .images
+        .pull_with(&name, &keyring, &Progress::default())
+        .await
+    {
+        Ok(image) => {
+            let took = took(begin.elapsed());
+            let text = format!(
+                "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {} bytes.",
+                image.size
+            );
+            agent.events.pod(pod, field, false, "Pulled", text);
+            Ok(Source::Image(Box::new(image)))
         }
-    }
-    match last {
-        Some(error) => Err(failed(agent, pod, field, &name, &error)),
-        None => Err(Missing {
-            reason: "ErrImagePull",
-            message: "no credentials to try".into(),
-        }),
+        Err(error) => Err(failed(agent, pod, field, &name, &error)),
     }
 }
 
@@ -221,9 +214,9 @@ fn bundle(path: PathBuf) -> Result<Source, Missing> {
     })
 }
 
-/// Credentials to try in order: those of the pod's pull secrets for this registry, then none.
-async fn credentials(agent: &Agent, pod: &Pod, image: &str) -> Vec<Credentials> {
-    let mut found = Vec::new();
+/// Reads the pod's pull secrets. One that is missing or malformed gets a warning event.
+async fn pull_secrets(agent: &Agent, pod: &Pod) -> Keyring {
+    let mut keyring = Keyring::default();
     let secrets = pod
         .spec
         .as_ref()
@@ -233,7 +226,12 @@ async fn credentials(agent: &Agent, pod: &Pod, image: &str) -> Vec<Credentials> 
     for reference in secrets.into_iter().filter(|secret| !secret.name.is_empty()) {
         let api: Api<Secret> = Api::namespaced(agent.client.clone(), model::namespace(pod));
         match api.get_opt(&reference.name).await {
-            Ok(Some(secret)) => found.extend(from_secret(&secret, image)),
+            Ok(Some(secret)) => {
+                if let Err(error) = add_secret(&mut keyring, &secret) {
+                    let text = format!("Image pull secret {} is invalid: {error:#}", reference.name);
+                    agent.events.pod(pod, None, true, "InvalidImagePullSecret", text);
+                }
+            }
             Ok(None) | Err(_) => {
                 let text = format!(
                     "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
@@ -245,112 +243,20 @@ async fn credentials(agent: &Agent, pod: &Pod, image: &str) -> Vec<Credentials> 
             }
         }
     }
-    found.push(Credentials::Anonymous);
-    found
+    keyring
 }
 
-#[derive(Default, Deserialize)]
-struct Auth {
-    #[serde(default)]
-    username: String,
-    #[serde(default)]
-    password: String,
-    #[serde(default)]
-    auth: String,
-}
-
-#[derive(Deserialize)]
-struct DockerConfig {
-    auths: std::collections::BTreeMap<String, Auth>,
-}
-
-/// The entries of a `dockerconfigjson` or `dockercfg` secret that are for the image's registry.
-fn from_secret(secret: &Secret, image: &str) -> Vec<Credentials> {
-    let data = secret.data.clone().unwrap_or_default();
-    let auths = if let Some(text) = data.get(".dockerconfigjson") {
-        serde_json::from_slice::<DockerConfig>(&text.0)
-            .map(|config| config.auths)
-            .unwrap_or_default()
-    } else if let Some(text) = data.get(".dockercfg") {
-        serde_json::from_slice(&text.0).unwrap_or_default()
-    } else {
-        return Vec::new();
-    };
-    // The longest key first: it is the most specific.
-    let mut matching: Vec<_> = auths.into_iter().filter(|(key, _)| covers(key, image)).collect();
-    matching.sort_by_key(|(key, _)| std::cmp::Reverse(key.len()));
-    matching
-        .into_iter()
-        .filter_map(|(_, auth)| decode(auth))
-        .collect()
-}
-
-fn decode(auth: Auth) -> Option<Credentials> {
-    use base64::Engine as _;
-    if !auth.username.is_empty() {
-        return Some(Credentials::Basic(auth.username, auth.password));
+fn add_secret(keyring: &mut Keyring, secret: &Secret) -> anyhow::Result<()> {
+    let mut keys = [".dockerconfigjson", ".dockercfg"].into_iter();
+    match keys.find_map(|key| secret.data.as_ref()?.get(key)) {
+        Some(config) => keyring.add_docker_config(&config.0),
+        None => anyhow::bail!("it has no key .dockerconfigjson or .dockercfg"),
     }
-    let text = base64::engine::general_purpose::STANDARD
-        .decode(auth.auth.trim())
-        .ok()?;
-    let text = String::from_utf8(text).ok()?;
-    let (user, password) = text.split_once(':')?;
-    Some(Credentials::Basic(user.into(), password.into()))
-}
-
-/// Whether a key of a docker config (`https://host/v1/`, `host:5000`, `*.host/path`) covers an image.
-fn covers(key: &str, image: &str) -> bool {
-    let key = key
-        .trim_start_matches("https://")
-        .trim_start_matches("http://")
-        .trim_end_matches('/');
-    let key = key
-        .strip_suffix("/v1")
-        .or_else(|| key.strip_suffix("/v2"))
-        .unwrap_or(key);
-    let (key_host, key_path) = key.split_once('/').unwrap_or((key, ""));
-    let first = image.split('/').next().unwrap_or_default();
-    let named = image.contains('/') && (first.contains(['.', ':']) || first == "localhost");
-    let (host, path) = if named {
-        image.split_once('/').unwrap_or((image, ""))
-    } else {
-        ("", image)
-    };
-    let default = skiff_image::default_registry().unwrap_or_default();
-    // No host at all is that of the default registry.
-    let reached = |host: &'_ str| -> String {
-        let is_default = host.is_empty() || host == default.0;
-        if is_default {
-            default.1.clone()
-        } else {
-            host.to_owned()
-        }
-    };
-    let (key_host, host) = (reached(key_host), reached(host));
-    let host_matches = match key_host.strip_prefix("*.") {
-        Some(suffix) => host.split_once('.').is_some_and(|(_, rest)| rest == suffix),
-        None => host == key_host,
-    };
-    host_matches && path.starts_with(key_path)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn credentials_belong_to_their_registry() {
-        assert!(covers(
-            "https://registry.test:5000/v1/",
-            "registry.test:5000/app:1"
-        ));
-        assert!(covers("*.registry.test", "a.registry.test/app"));
-        assert!(!covers("registry.test", "other.test/app"));
-        assert!(covers("registry.test/team", "registry.test/team/app"));
-        assert!(!covers("registry.test/team", "registry.test/other/app"));
-        let (_, reached) = skiff_image::default_registry().unwrap();
-        assert!(covers(&format!("https://{reached}/v1/"), "nginx"));
-    }
 
     #[test]
     fn spans_of_time_are_written_as_go_does() {
@@ -387,23 +293,5 @@ mod tests {
                 "spec.ephemeralContainers{debugger}"
             ]
         );
-    }
-
-    #[test]
-    fn credentials_come_from_both_forms_of_secret() {
-        let config = serde_json::json!({"auths": {"r.test": {"auth": "dTpw"}}}).to_string();
-        let data = [(
-            ".dockerconfigjson".to_owned(),
-            k8s_openapi::ByteString(config.into_bytes()),
-        )];
-        let secret = Secret {
-            data: Some(data.into()),
-            ..Secret::default()
-        };
-        assert_eq!(
-            from_secret(&secret, "r.test/x"),
-            vec![Credentials::Basic("u".into(), "p".into())]
-        );
-        assert!(from_secret(&secret, "s.test/x").is_empty());
     }
 }

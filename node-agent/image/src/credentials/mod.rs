@@ -1,0 +1,242 @@
+//! Registry credentials in Docker's format, matched to images by the kubelet's rules.
+//! Source: Kubernetes, "Images", "Interpretation of config.json".
+
+mod node;
+
+use std::fmt;
+
+use anyhow::{Context, Result, anyhow};
+use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+use serde_json::Value;
+
+pub use self::node::node_logins;
+use crate::registry::canonical_host;
+
+/// Registry credentials.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Credentials {
+    /// None.
+    Anonymous,
+    /// User and password.
+    Basic(String, String),
+    /// An OAuth 2 refresh token, which the token service exchanges for access tokens.
+    IdentityToken(String),
+    /// A bearer token for the registry itself.
+    RegistryToken(String),
+}
+
+/// Names the credentials without their secret.
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Anonymous => f.write_str("no credentials"),
+            Self::Basic(user, _) => write!(f, "the password of user {user:?}"),
+            Self::IdentityToken(_) => f.write_str("an identity token"),
+            Self::RegistryToken(_) => f.write_str("a registry token"),
+        }
+    }
+}
+
+/// Credentials with the registries and repositories that they are for.
+#[derive(Clone, Debug, Default)]
+pub struct Keyring(Vec<(Scope, Credentials)>);
+
+impl Keyring {
+    /// Adds the logins of a `config.json` or of the older `.dockercfg`. They are tried after those added before, and the most
+    /// specific first.
+    ///
+    /// # Errors
+    /// If the text is not a JSON object, or an entry is malformed. The other entries are still added. The message has no secret.
+    pub fn add_docker_config(&mut self, text: &[u8]) -> Result<()> {
+        self.add_auths(&parse_json(text)?)
+    }
+
+    fn add_auths(&mut self, config: &Value) -> Result<()> {
+        let auths = field(config, "auths").unwrap_or(config).as_object();
+        let (first, mut result) = (self.0.len(), Ok(()));
+        for (key, entry) in auths.into_iter().flatten() {
+            match decode(entry) {
+                Ok(credentials) => self.add(key, credentials),
+                Err(error) => result = Err(error.context(format!("the entry for {key:?}"))),
+            }
+        }
+        self.0[first..]
+            .sort_by_key(|(scope, _)| std::cmp::Reverse((scope.path.len(), !is_glob(&scope.host))));
+        result
+    }
+
+    pub(crate) fn add(&mut self, key: &str, credentials: Credentials) {
+        if credentials != Credentials::Anonymous {
+            self.0.push((Scope::parse(key), credentials));
+        }
+    }
+
+    /// The credentials for a repository of the registry at `host` (`HOST` or `HOST:PORT`), in the order to try them.
+    pub(crate) fn lookup(&self, host: &str, repository: &str) -> Vec<Credentials> {
+        let matching = self.0.iter().filter(|(scope, _)| scope.covers(host, repository));
+        matching.map(|(_, credentials)| credentials.clone()).collect()
+    }
+}
+
+fn parse_json(text: &[u8]) -> Result<Value> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    let config: Value = serde_json::from_slice(text).context("invalid JSON")?;
+    anyhow::ensure!(config.is_object(), "not a JSON object");
+    Ok(config)
+}
+
+/// Go matches JSON field names in any case.
+fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut fields = object.as_object()?.iter();
+    fields.find_map(|(key, value)| key.eq_ignore_ascii_case(name).then_some(value))
+}
+
+fn text_field<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
+    field(object, name)?.as_str().filter(|text| !text.is_empty())
+}
+
+fn decode(entry: &Value) -> Result<Credentials> {
+    let text = |name| text_field(entry, name).map(str::to_owned);
+    if let Some(token) = text("identitytoken") {
+        return Ok(Credentials::IdentityToken(token));
+    }
+    // `auth` wins over `username` and `password`, as in the kubelet.
+    let from_auth = text("auth").map(|mut auth| {
+        auth.retain(|c| !c.is_ascii_whitespace() && c != '=');
+        let pair = String::from_utf8(STANDARD_NO_PAD.decode(auth).ok()?).ok()?;
+        let (user, password) = pair.split_once(':')?;
+        Some(Credentials::Basic(user.into(), password.into()))
+    });
+    let from_fields =
+        text("username").map(|user| Credentials::Basic(user, text("password").unwrap_or_default()));
+    match (
+        from_auth,
+        from_fields.or(text("registrytoken").map(Credentials::RegistryToken)),
+    ) {
+        (Some(Some(credentials)), _) | (_, Some(credentials)) => Ok(credentials),
+        (Some(None), None) => Err(anyhow!("`auth` is not USER:PASSWORD in base64")),
+        (None, None) => Ok(Credentials::Anonymous),
+    }
+}
+
+/// A key of a Docker config: `HOST[:PORT][/PATH]`, optionally as a URL, with globs in the labels of the host.
+#[derive(Clone, Debug)]
+struct Scope {
+    host: String,
+    /// A prefix of the repositories.
+    path: String,
+}
+
+impl Scope {
+    fn parse(key: &str) -> Self {
+        let key = key.split_once("://").map_or(key, |(_, rest)| rest);
+        let (host, path) = key.split_once('/').unwrap_or((key, ""));
+        let path = match path.split_once('/').unwrap_or((path, "")) {
+            ("v1" | "v2", rest) => rest,
+            _ => path,
+        };
+        Self {
+            host: canonical_host(host),
+            path: path.to_owned(),
+        }
+    }
+
+    fn covers(&self, host: &str, repository: &str) -> bool {
+        let host = canonical_host(host);
+        let is_host = self.host == host || is_glob(&self.host) && glob_matches(&self.host, &host);
+        is_host && format!("{repository}/").starts_with(&self.path)
+    }
+}
+
+fn is_glob(host: &str) -> bool {
+    host.contains(['*', '?'])
+}
+
+/// `*` and `?` match within one label, and never the port.
+fn glob_matches(glob: &str, host: &str) -> bool {
+    let pattern = regex::escape(glob)
+        .replace(r"\*", "[^.:]*")
+        .replace(r"\?", "[^.:]");
+    regex::Regex::new(&format!("^{pattern}$")).is_ok_and(|pattern| pattern.is_match(host))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn basic(user: &str, password: &str) -> Credentials {
+        Credentials::Basic(user.into(), password.into())
+    }
+
+    fn lookup(config: &Value) -> Vec<Credentials> {
+        let mut keyring = Keyring::default();
+        keyring.add_docker_config(config.to_string().as_bytes()).unwrap();
+        keyring.lookup("r.test", "team/app")
+    }
+
+    #[test]
+    fn keys_cover_images_as_in_the_kubelet() {
+        let hub = crate::parse("nginx").unwrap();
+        let hub_url = format!("https://{}/v1/", hub.resolve_registry());
+        for (key, image, covers) in [
+            ("https://r.test:5000/v1/", "r.test:5000/app:1", true),
+            ("http://R.test/", "r.test/app", true),
+            ("r.test", "r.test:5000/app", false),
+            ("r.test", "other.test/app", false),
+            ("r.test", "r.test.evil.test/app", false),
+            ("*.r.test", "a.r.test/app", true),
+            ("*.r.test", "a.b.r.test/app", false),
+            ("*.r.test", "r.test/app", false),
+            ("*.*.r.test", "a.b.r.test/app", true),
+            ("app*.r.*", "app1.r.test/app", true),
+            ("r.*", "r.test:5000/app", false),
+            ("r.test/team", "r.test/team/app", true),
+            ("r.test/team/", "r.test/teamwork/app", false),
+            ("r.test/team", "r.test/other/app", false),
+            ("r.test/v2/team", "r.test/team/app", true),
+            (&hub_url, "nginx", true),
+            (hub.registry(), "someone/app", true),
+            (&hub_url, "r.test/nginx", false),
+        ] {
+            let image = crate::parse(image).unwrap();
+            let found = Scope::parse(key).covers(image.registry(), image.repository());
+            assert_eq!(found, covers, "{key} {image}");
+        }
+    }
+
+    #[test]
+    fn every_form_of_an_entry_gives_its_credentials() {
+        for entry in [
+            json!({"auth": "dTpwOg=="}),
+            json!({"auth": "dTpwOg"}),
+            json!({"auth": "dTpw\nOg==\n"}),
+            json!({"auth": "dTpwOg==", "username": "u"}),
+            json!({"auth": "dTpwOg==", "username": "stale", "password": "stale"}),
+            json!({"Username": "u", "Password": "p:", "auth": "", "email": null}),
+        ] {
+            let auths = json!({"r.test": entry, "s.test": null, "r.test/team": {}});
+            assert_eq!(lookup(&json!({"auths": auths})), [basic("u", "p:")], "{entry}");
+            assert_eq!(lookup(&auths), [basic("u", "p:")], "{entry}");
+        }
+    }
+
+    #[test]
+    fn the_most_specific_key_comes_first_and_a_bad_entry_spoils_no_other() {
+        let user = |name: &str| json!({"username": name});
+        let config = json!({"*.test": user("c"), "r.test": user("b"), "r.test/team": user("a")});
+        assert_eq!(lookup(&config), ["a", "b", "c"].map(|name| basic(name, "")));
+
+        let config = json!({"auths": {"a.test": {"auth": "hunter2!"}, "r.test": user("b")}});
+        let mut keyring = Keyring::default();
+        let error = keyring
+            .add_docker_config(config.to_string().as_bytes())
+            .unwrap_err();
+        assert_eq!(
+            format!("{error:#}"),
+            "the entry for \"a.test\": `auth` is not USER:PASSWORD in base64"
+        );
+        assert_eq!(keyring.lookup("r.test", "app"), [basic("b", "")]);
+    }
+}

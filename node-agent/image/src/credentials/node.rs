@@ -1,0 +1,141 @@
+//! The logins of the user who runs the node: the files of `docker login` and `podman login`, and credential helpers.
+//! Source: containers-auth.json(5); the README of docker-credential-helpers.
+
+use std::{
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+use tokio::{io::AsyncWriteExt, process::Command};
+
+use super::{Credentials, Keyring, Scope, field, parse_json, text_field};
+use crate::registry::docker_hub;
+
+/// A helper may be waiting for a passphrase that nobody types.
+const HELPER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The result of looking for logins.
+#[derive(Default)]
+pub struct Logins {
+    pub credentials: Vec<Credentials>,
+    /// Files and helpers that failed. They do not stop a pull, but may explain why it is denied.
+    pub problems: Vec<String>,
+}
+
+/// Reads the logins in `files` for a repository of the registry at `host`.
+pub async fn node_logins(files: &[PathBuf], host: &str, repository: &str) -> Logins {
+    let mut logins = Logins::default();
+    for file in files {
+        if let Err(error) = read(file, host, repository, &mut logins.credentials).await {
+            let problem = format!("{}: {error:#}", file.display());
+            tracing::warn!(problem, "cannot use a registry login");
+            logins.problems.push(problem);
+        }
+    }
+    logins
+}
+
+async fn read(file: &Path, host: &str, repository: &str, found: &mut Vec<Credentials>) -> Result<()> {
+    let config = match tokio::fs::read(file).await {
+        Ok(text) if text.trim_ascii().is_empty() => return Ok(()),
+        Ok(text) => parse_json(&text)?,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        // podman's directory of another user, or the home of root.
+        Err(_) if !file.exists() => return Ok(()),
+        Err(error) => return Err(error.into()),
+    };
+    let mut result = Ok(());
+    if let Some((helper, server)) = helper_for(&config, host, repository) {
+        let asked = ask_helper(helper, &server).await;
+        let asked = asked.with_context(|| format!("docker-credential-{helper}"));
+        result = asked.map(|credentials| found.extend(credentials));
+    }
+    let mut keyring = Keyring::default();
+    let added = keyring.add_auths(&config);
+    found.extend(keyring.lookup(host, repository));
+    result.and(added)
+}
+
+/// The helper for a registry, and the name under which `docker login` has stored the credentials there.
+fn helper_for<'a>(config: &'a Value, host: &str, repository: &str) -> Option<(&'a str, String)> {
+    let entry = |section| {
+        let mut entries = field(config, section)?.as_object()?.iter();
+        entries.find(|(key, _)| Scope::parse(key).covers(host, repository))
+    };
+    let helper = match entry("credHelpers") {
+        Some((_, helper)) => helper.as_str().filter(|helper| !helper.is_empty())?,
+        None => text_field(config, "credsStore")?,
+    };
+    let hub = docker_hub();
+    let server = match entry("auths") {
+        Some((key, _)) if !super::is_glob(key) => key.clone(),
+        _ if host == hub.registry() => format!("https://{}/v1/", hub.resolve_registry()),
+        _ => host.to_owned(),
+    };
+    Some((helper, server))
+}
+
+async fn ask_helper(helper: &str, server: &str) -> Result<Option<Credentials>> {
+    ensure!(
+        !helper.contains('/'),
+        "the name of a helper cannot contain a slash"
+    );
+    let mut child = Command::new(format!("docker-credential-{helper}"))
+        .arg("get")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .context("cannot run it from PATH")?;
+    if let Some(mut input) = child.stdin.take() {
+        // A helper that does not read its input still answers.
+        let _ = input.write_all(server.as_bytes()).await;
+    }
+    let Ok(output) = tokio::time::timeout(HELPER_TIMEOUT, child.wait_with_output()).await else {
+        bail!("no answer within {HELPER_TIMEOUT:?}");
+    };
+    let output = output?;
+    if !output.status.success() {
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        ensure!(
+            text.contains("credentials not found"),
+            "{}: {}",
+            output.status,
+            text.trim()
+        );
+        return Ok(None);
+    }
+    let answer = parse_json(&output.stdout).context("read its answer")?;
+    let secret = text_field(&answer, "Secret").map(str::to_owned);
+    Ok(secret.map(|secret| match text_field(&answer, "Username") {
+        Some("<token>") => Credentials::IdentityToken(secret),
+        user => Credentials::Basic(user.unwrap_or_default().to_owned(), secret),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_registry_has_its_own_helper_or_the_default_store() {
+        let config = json!({
+            "auths": {"https://b.test": {}},
+            "credHelpers": {"a.test": "cloud", "plain.test": ""},
+            "credsStore": "pass",
+        });
+        let helper = |host| helper_for(&config, host, "app");
+        assert_eq!(helper("a.test"), Some(("cloud", "a.test".into())));
+        assert_eq!(helper("b.test"), Some(("pass", "https://b.test".into())));
+        assert_eq!(helper("plain.test"), None);
+        let hub = docker_hub();
+        assert!(helper(hub.registry()).unwrap().1.ends_with("/v1/"));
+    }
+}

@@ -1,0 +1,43 @@
+//! Progress of a pull or an import.
+
+use std::{
+    io::{self, Read},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+
+/// Counts the bytes of the layers that a pull or an import has to read. Clones share the count.
+#[derive(Clone, Debug, Default)]
+pub struct Progress(Arc<Mutex<(u64, u64)>>);
+
+impl Progress {
+    /// Bytes read and bytes expected. Both are 0 until the layers are known, and start again for each phase or image.
+    pub fn bytes(&self) -> (u64, u64) {
+        *self.0.lock()
+    }
+
+    pub(crate) fn start(&self, total: u64) {
+        *self.0.lock() = (0, total);
+    }
+
+    pub(crate) fn advance(&self, bytes: u64) {
+        let (done, total) = &mut *self.0.lock();
+        *done = done.saturating_add(bytes).min(*total);
+    }
+
+    /// Wraps a reader whose bytes count as progress.
+    pub(crate) fn counting(&self, reader: impl Read) -> impl Read {
+        Counting(reader, self)
+    }
+}
+
+struct Counting<'a, R>(R, &'a Progress);
+
+impl<R: Read> Read for Counting<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0
+            .read(buffer)
+            .inspect(|length| self.1.advance(*length as u64))
+    }
+}

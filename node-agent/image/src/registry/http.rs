@@ -1,0 +1,205 @@
+//! HTTP requests to registries and token services: retries, and errors that name their cause.
+
+use std::{
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use reqwest::{RequestBuilder, Response, StatusCode, Url, header::RETRY_AFTER};
+use serde_json::Value;
+
+use super::{endpoint::Endpoint, tls};
+use crate::manifest::MAX_DOCUMENT_BYTES;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
+const RETRIES: u32 = 4;
+/// A pull fails rather than wait longer than this for `Retry-After`. The pod's backoff takes over.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
+/// Most characters of a server's error text that are shown.
+const MAX_REASON: usize = 300;
+
+/// Why a request failed. No message has a query string, which may hold a signature.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// No response, or an incomplete one.
+    #[error("{0}")]
+    Transport(String),
+    #[error("{server} answered {status}{reason}")]
+    Status {
+        server: String,
+        status: StatusCode,
+        /// Empty, or starts with a separator.
+        reason: String,
+    },
+    /// A response that makes no sense, or a local setting that does not work.
+    #[error(transparent)]
+    Invalid(#[from] anyhow::Error),
+}
+
+impl RequestError {
+    pub fn transport(error: &reqwest::Error, url: &Url) -> Self {
+        let host = authority(error.url().unwrap_or(url));
+        let causes = std::iter::successors(Some(error as &dyn std::error::Error), |&error| error.source());
+        let causes: Vec<_> = causes.skip(1).map(ToString::to_string).collect();
+        let cause = match causes.last() {
+            _ if error.is_timeout() => "timed out",
+            Some(cause) => cause,
+            None => "the request failed",
+        };
+        let action = if error.is_connect() {
+            "connect to"
+        } else {
+            "read from"
+        };
+        Self::Transport(tls::explain(error, &host).unwrap_or_else(|| format!("{action} {host}: {cause}")))
+    }
+
+    /// Describes an unsuccessful response. `role` is "the registry" or "the token service".
+    pub async fn status(role: &str, mut response: Response) -> Self {
+        let (status, wait) = (response.status(), retry_after(&response));
+        let body = read_body(&mut response).await.unwrap_or_default();
+        let mut reason = error_text(&body)
+            .map(|text| format!(": {text}"))
+            .unwrap_or_default();
+        if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
+            reason += &format!(" (retry after {} s)", wait.as_secs());
+        }
+        let server = format!("{role} at {}", authority(response.url()));
+        Self::Status {
+            server,
+            status,
+            reason,
+        }
+    }
+}
+
+/// Extracts the messages of a registry or OAuth error, or else plain text, as one short line.
+fn error_text(body: &[u8]) -> Option<String> {
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    let errors = json["errors"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|error| &error["message"]);
+    let fields = ["error_description", "details", "message"].map(|name| &json[name]);
+    let messages: Vec<_> = errors.chain(fields).filter_map(Value::as_str).collect();
+    let text = if messages.is_empty() {
+        String::from_utf8_lossy(body).into_owned()
+    } else {
+        messages.join("; ")
+    };
+    let line = text.trim().chars().map(|c| if c.is_control() { ' ' } else { c });
+    Some(line.take(MAX_REASON).collect::<String>()).filter(|line| !line.is_empty() && !line.starts_with('<'))
+}
+
+/// Returns `HOST` or `HOST:PORT`.
+pub fn authority(url: &Url) -> String {
+    let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+    format!("{}{port}", url.host_str().unwrap_or_default())
+}
+
+/// Reads a body of at most [`MAX_DOCUMENT_BYTES`].
+pub async fn read_body(response: &mut Response) -> Result<Vec<u8>, RequestError> {
+    let (mut body, url) = (Vec::new(), response.url().clone());
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .map_err(|e| RequestError::transport(&e, &url))?
+    {
+        body.extend_from_slice(&chunk);
+        if body.len() > MAX_DOCUMENT_BYTES {
+            return Err(anyhow::anyhow!("{} sent a document larger than 16 MiB", authority(&url)).into());
+        }
+    }
+    Ok(body)
+}
+
+/// Whether the same request may succeed later.
+pub fn is_transient(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 408 | 429 | 500 | 502 | 503 | 504)
+}
+
+/// `Retry-After` is a number of seconds or a date (RFC 9110, 10.2.3).
+fn retry_after(response: &Response) -> Option<Duration> {
+    let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
+    text.parse().map(Duration::from_secs).ok().or_else(|| {
+        let date = jiff::fmt::rfc2822::parse(text).ok()?.timestamp();
+        Some(
+            date.duration_since(jiff::Timestamp::now())
+                .try_into()
+                .unwrap_or_default(),
+        )
+    })
+}
+
+/// Pauses that double, for a limited number of retries.
+#[derive(Default)]
+pub struct Backoff(u32);
+
+impl Backoff {
+    /// Waits before a retry, for `asked` if the server has asked for a pause. Returns false at once if there is to be no retry.
+    pub async fn wait(&mut self, asked: Option<Duration>) -> bool {
+        let pause = asked.unwrap_or(FIRST_BACKOFF * (1 << self.0));
+        if self.0 == RETRIES || pause > MAX_RETRY_AFTER {
+            return false;
+        }
+        self.0 += 1;
+        tokio::time::sleep(pause).await;
+        true
+    }
+}
+
+/// The connections of one pull to one endpoint, its token service and the servers that it redirects to.
+pub struct Http {
+    pub client: reqwest::Client,
+    /// Until then a failure to connect is final, so that the next endpoint is tried without delay.
+    has_answered: AtomicBool,
+}
+
+impl Http {
+    pub async fn new(
+        endpoint: &Endpoint,
+        certificate_dirs: Vec<PathBuf>,
+        use_proxy: bool,
+    ) -> anyhow::Result<Self> {
+        let endpoint = endpoint.clone();
+        let tls = tokio::task::spawn_blocking(move || tls::config(&endpoint, &certificate_dirs)).await??;
+        let builder = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(READ_TIMEOUT)
+            .referer(false)
+            .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")));
+        Ok(Self {
+            client: if use_proxy { builder } else { builder.no_proxy() }.build()?,
+            has_answered: AtomicBool::new(false),
+        })
+    }
+
+    /// Sends the request that `build` makes, and again after transient failures. Returns the last response, of any status.
+    pub async fn send(&self, build: impl Fn() -> RequestBuilder) -> Result<Response, RequestError> {
+        let mut backoff = Backoff::default();
+        loop {
+            let request = build()
+                .build()
+                .map_err(|error| anyhow::Error::new(error.without_url()))?;
+            let url = request.url().clone();
+            match self.client.execute(request).await {
+                Ok(response) => {
+                    self.has_answered.store(true, Ordering::Relaxed);
+                    if !is_transient(response.status()) || !backoff.wait(retry_after(&response)).await {
+                        return Ok(response);
+                    }
+                }
+                Err(error) => {
+                    if !self.has_answered.load(Ordering::Relaxed) || !backoff.wait(None).await {
+                        return Err(RequestError::transport(&error, &url));
+                    }
+                }
+            }
+        }
+    }
+}

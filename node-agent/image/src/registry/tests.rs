@@ -1,0 +1,472 @@
+use std::{fs, sync::Arc};
+
+use serde_json::{Value, json};
+
+use super::mock::{Request, Response, Server, serve};
+use crate::{
+    Config, Credentials, Error, Image, Keyring, Progress, UserFiles,
+    testing::{self, Blobs, entry, layer},
+};
+
+/// `user:right`.
+const LOGIN: &str = "Basic dXNlcjpyaWdodA==";
+
+fn content() -> Vec<u8> {
+    (0..50_000_u32).flat_map(u32::to_le_bytes).collect()
+}
+
+/// A well-behaved registry with an index of one image.
+fn registry() -> impl Fn(&Request) -> Response + Clone + Send + 'static {
+    let mut blobs = Blobs::default();
+    let image = blobs.image("run", &[layer(&[entry("file", content())])]);
+    let top = blobs.index(&[image]);
+    move |request| serve(&blobs, &top, request)
+}
+
+fn keyring(host: &str, passwords: &[&str]) -> Keyring {
+    let mut keyring = Keyring::default();
+    for password in passwords {
+        keyring.add(host, Credentials::Basic("user".into(), (*password).into()));
+    }
+    keyring
+}
+
+fn message(error: Error) -> String {
+    format!("{:#}", anyhow::Error::new(error))
+}
+
+/// Pulls into a new store, and checks the layer and the progress.
+async fn pull_with(config: Config, image: &str, keyring: &Keyring) -> Result<(), String> {
+    let ((_dir, store), progress) = (testing::store(config), Progress::default());
+    let image = store
+        .pull_with(image, keyring, &progress)
+        .await
+        .map_err(message)?;
+    assert!(fs::read(image.layers[0].join("file")).unwrap() == content());
+    let (done, total) = progress.bytes();
+    assert!(done == total && total > 200_000, "{done} of {total}");
+    Ok(())
+}
+
+async fn pull(server: &Server) -> Result<(), String> {
+    pull_with(Config::default(), &server.image(), &Keyring::default()).await
+}
+
+#[track_caller]
+fn assert_fails_with(result: Result<(), String>, parts: &[&str]) {
+    let message = result.unwrap_err();
+    assert!(parts.iter().all(|part| message.contains(part)), "{message}");
+}
+
+fn refusal(status: u16, message: &str) -> Response {
+    Response::new(
+        status,
+        json!({"errors": [{"code": "X", "message": message}]}).to_string(),
+    )
+}
+
+fn challenge(request: &Request) -> Response {
+    let realm = format!("http://{}/token", request.header("host"));
+    refusal(401, "log in").header(
+        "WWW-Authenticate",
+        format!(r#"Bearer realm="{realm}",service="s""#),
+    )
+}
+
+/// A registry that takes the token `good`, and whose token service is `tokens`.
+fn with_tokens(mut tokens: impl FnMut(&Request) -> Response + Send + 'static) -> Server {
+    let registry = registry();
+    Server::start(move |request| match request.header("authorization") {
+        _ if request.path.starts_with("/token") => tokens(request),
+        "Bearer good" => registry(request),
+        _ => challenge(request),
+    })
+}
+
+fn token(value: &str) -> Response {
+    Response::new(200, json!({"token": value}).to_string())
+}
+
+fn with_password() -> Server {
+    let registry = registry();
+    Server::start(move |request| match request.header("authorization") {
+        LOGIN => registry(request),
+        _ => refusal(401, "log in").header("WWW-Authenticate", r#"Basic realm="r""#),
+    })
+}
+
+#[tokio::test]
+async fn ten_pulls_of_a_tag_get_its_manifests_once_and_a_moved_tag_is_noticed() {
+    let mut blobs = Blobs::default();
+    let tops = ["old", "new"].map(|command| blobs.image(command, &[layer(&[])]));
+    let mut heads = 0;
+    let server = Server::start(move |request| {
+        heads += usize::from(request.method == "HEAD");
+        serve(&blobs, &tops[usize::from(heads > 10)], request)
+    });
+    let ((_dir, store), name) = (testing::store(Config::default()), server.image());
+    let pulls = (0..10).map(|_| store.pull(&name, &Credentials::Anonymous));
+    let images = futures::future::try_join_all(pulls).await.unwrap();
+    assert!(images.iter().all(|image| image.process.cmd == ["old"]));
+    let gets = server
+        .take_requests()
+        .into_iter()
+        .filter(|request| request.method == "GET");
+    assert_eq!(gets.count(), 3, "manifest, config and layer");
+    let image = store.pull(&name, &Credentials::Anonymous).await.unwrap();
+    assert_eq!(image.process.cmd, ["new"]);
+}
+
+#[tokio::test]
+async fn an_image_in_the_store_is_still_denied_without_credentials() {
+    let (server, (_dir, store)) = (with_password(), testing::store(Config::default()));
+    let login = Credentials::Basic("user".into(), "right".into());
+    let image = store.pull(&server.image(), &login).await.unwrap();
+    for name in [&server.image(), &image.digests[0]] {
+        let denied = store.pull(name, &Credentials::Anonymous).await;
+        assert!(matches!(denied, Err(Error::Denied { .. })), "{denied:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_registry_without_head_works() {
+    let registry = registry();
+    let server = Server::start(move |request| match request.method.as_str() {
+        "HEAD" => Response::new(405, ""),
+        _ => registry(request),
+    });
+    pull(&server).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_broken_download_resumes_whether_or_not_the_server_knows_ranges() {
+    for knows_ranges in [true, false] {
+        let (registry, mut tries) = (registry(), 0);
+        let server = Server::start(move |request| {
+            let mut response = registry(request);
+            if !request.header("range").is_empty() {
+                tries += 1;
+                if !knows_ranges {
+                    response = Response::new(200, layer(&[entry("file", content())]));
+                }
+            }
+            // More breaks than there are retries.
+            response.cut = 35_000 * if knows_ranges { 1 } else { 1 + tries };
+            response
+        });
+        pull(&server).await.unwrap();
+        assert_eq!(
+            server.take_requests().pop().unwrap().header("range"),
+            "bytes=175000-"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_download_that_never_gets_further_blames_the_connection() {
+    let registry = registry();
+    let server = Server::start(move |request| {
+        let mut response = registry(request);
+        response.cut = if response.body.len() > 10_000 {
+            0
+        } else {
+            usize::MAX
+        };
+        response
+    });
+    assert_fails_with(pull(&server).await, &["fetch a layer: read from 127.0.0.1"]);
+}
+
+#[tokio::test]
+async fn retry_after_is_obeyed_and_a_long_one_is_reported() {
+    let (registry, mut answers) = (registry(), vec!["Thu, 01 Jan 2015 00:00:00 GMT", "1"]);
+    let server = Server::start(move |request| match answers.pop() {
+        Some(wait) => refusal(429, "slow down").header("Retry-After", wait),
+        None => registry(request),
+    });
+    let begin = std::time::Instant::now();
+    pull(&server).await.unwrap();
+    assert!(begin.elapsed().as_secs() >= 1);
+
+    let server = Server::start(|_| refusal(429, "quota").header("Retry-After", 3600));
+    assert_fails_with(
+        pull(&server).await,
+        &["429 Too Many Requests", "retry after 3600 s"],
+    );
+    assert_eq!(server.take_requests().len(), 1);
+}
+
+#[tokio::test]
+async fn a_token_is_replaced_whenever_it_is_refused() {
+    let (registry, mut issued, mut valid) = (registry(), 0, String::new());
+    // Each token works once, and the first not at all.
+    let server = Server::start(move |request| {
+        if request.path == "/token?service=s&scope=repository%3Ateam%2Fapp%3Apull" {
+            issued += 1;
+            valid = format!("Bearer {}", issued.max(2));
+            token(&issued.to_string())
+        } else if !valid.is_empty() && request.header("authorization") == std::mem::take(&mut valid) {
+            registry(request)
+        } else {
+            challenge(request)
+        }
+    });
+    pull(&server).await.unwrap();
+}
+
+#[tokio::test]
+async fn errors_name_the_token_service_and_the_first_credentials() {
+    let down = with_tokens(|_| refusal(503, "maintenance").header("Retry-After", 0));
+    assert_fails_with(
+        pull(&down).await,
+        &["the token service at", "503 Service Unavailable: maintenance"],
+    );
+
+    let server = with_tokens(|request| match request.header("authorization") {
+        "" => token("anonymous"),
+        LOGIN => token("good"),
+        _ => refusal(401, "your password has expired"),
+    });
+    let pull = async |passwords| {
+        pull_with(
+            Config::default(),
+            &server.image(),
+            &keyring(&server.host, passwords),
+        )
+        .await
+    };
+    assert_fails_with(
+        pull(&["stale"]).await,
+        &["user \"user\"", "your password has expired"],
+    );
+    assert_fails_with(pull(&[]).await, &["access denied with no credentials", "log in"]);
+    pull(&["stale", "right"]).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_identity_token_is_exchanged() {
+    let server = with_tokens(|request| {
+        let is_right = request
+            .body
+            .starts_with("grant_type=refresh_token&refresh_token=a%2Bb&service=s");
+        Response::new(if is_right { 200 } else { 401 }, r#"{"access_token": "good"}"#)
+    });
+    let config = json!({"auths": {&server.host: {"auth": "MDAwOg==", "identitytoken": "a+b"}}});
+    let mut keyring = Keyring::default();
+    keyring.add_docker_config(config.to_string().as_bytes()).unwrap();
+    pull_with(Config::default(), &server.image(), &keyring)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn a_redirect_target_and_a_mirror_never_get_the_registrys_credentials() {
+    let (cdn, mirror) = (with_tokens(|_| token("good")), with_password());
+    let target = cdn.host.clone();
+    let server = Server::start(move |request| match request.header("authorization") {
+        LOGIN => Response::new(307, "").header("Location", format!("http://{target}{}", request.path)),
+        _ => refusal(401, "log in").header("WWW-Authenticate", r#"Basic realm="r""#),
+    });
+    let config = Config {
+        mirrors: vec![(server.host.clone(), mirror.host.clone())],
+        ..Config::default()
+    };
+    pull_with(config, &server.image(), &keyring(&server.host, &["right"]))
+        .await
+        .unwrap();
+    for requests in [cdn.take_requests(), mirror.take_requests()] {
+        assert!(
+            !requests.is_empty()
+                && requests
+                    .iter()
+                    .all(|request| request.header("authorization") != LOGIN)
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_mirror_may_be_a_url_with_a_path_and_its_failure_is_reported() {
+    let origin = Server::start(|_| refusal(403, "blocked"));
+    for (path, root) in [
+        ("", "/v2"),
+        ("/v2/hub", "/v2/hub"),
+        ("/cache/", "/cache/v2"),
+        ("/hub", "/v2/hub"),
+        ("/x", "/y"),
+    ] {
+        let registry = registry();
+        let mirror = Server::start(move |request| match request.path.strip_prefix(root) {
+            Some(rest) if rest.starts_with("/team/app/") && rest.contains("?ns=127.0.0.1") => {
+                registry(request)
+            }
+            _ => Response::new(404, ""),
+        });
+        let config = Config {
+            mirrors: vec![(origin.host.clone(), format!("http://{}{path}", mirror.host))],
+            ..Config::default()
+        };
+        match pull_with(config, &origin.image(), &Keyring::default()).await {
+            result if path == "/x" => {
+                assert_fails_with(result, &[&mirror.host, "not found", "403 Forbidden: blocked"])
+            }
+            result => assert_eq!((result, origin.take_requests().len()), (Ok(()), 0), "{path}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_nodes_login_files_are_used_and_a_broken_one_is_named() {
+    let (server, dir) = (with_password(), tempfile::tempdir().unwrap());
+    let logins = ["missing", "broken", "good"].map(|name| dir.path().join(name));
+    let config = Config {
+        user_files: UserFiles {
+            logins: logins.to_vec(),
+            ..UserFiles::default()
+        },
+        ..Config::default()
+    };
+    let pull = async || pull_with(config.clone(), &server.image(), &Keyring::default()).await;
+    fs::write(&logins[1], r#"{"credsStore": "skiff-test-absent"}"#).unwrap();
+    assert_fails_with(
+        pull().await,
+        &["access denied", "broken: docker-credential-skiff-test-absent"],
+    );
+    let login = json!({"auths": {&server.host: {"auth": LOGIN.replace("Basic ", "")}}});
+    fs::write(&logins[2], login.to_string()).unwrap();
+    pull().await.unwrap();
+}
+
+#[tokio::test]
+async fn an_insecure_registry_may_use_tls_and_gets_the_client_certificate() {
+    let [own, client] =
+        ["other.test", "client"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(client.cert.der().clone()).unwrap();
+    let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+    let tls = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_client_cert_verifier(clients.build().unwrap())
+        .with_single_cert(
+            vec![own.cert.der().clone()],
+            own.signing_key.serialize_der().try_into().unwrap(),
+        );
+    let server = Server::start_with(Some(tls.unwrap().into()), registry());
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config {
+        user_files: UserFiles {
+            certificate_dirs: vec![dir.path().into()],
+            ..UserFiles::default()
+        },
+        ..Config::default()
+    };
+    let pull = async || pull_with(config.clone(), &server.image(), &Keyring::default()).await;
+    assert!(pull().await.is_err());
+    let certificates = dir.path().join(&server.host);
+    fs::create_dir(&certificates).unwrap();
+    fs::write(certificates.join("client.cert"), client.cert.pem()).unwrap();
+    assert_fails_with(pull().await, &["client.key"]);
+    fs::write(
+        certificates.join("client.key"),
+        client.signing_key.serialize_pem(),
+    )
+    .unwrap();
+    pull().await.unwrap();
+}
+
+/// Pulls and imports `top` into a store each, and returns what `check` gets from each.
+async fn pull_and_import<T>(
+    blobs: &Blobs,
+    top: &Value,
+    check: impl Fn(&crate::ImageStore, Result<Image, Error>) -> T,
+) -> [T; 2] {
+    let served = (blobs.clone(), top.clone());
+    let server = Server::start(move |request| serve(&served.0, &served.1, request));
+    let [(_dir, pulling), (dir, importing)] = [(); 2].map(|()| testing::store(Config::default()));
+    blobs.write_layout(dir.path(), top);
+    let pulled = pulling.pull(&server.image(), &Credentials::Anonymous).await;
+    let imported = importing.import(dir.path(), Some(&server.image())).await;
+    [
+        check(&pulling, pulled),
+        check(&importing, imported.map(|mut images| images.remove(0))),
+    ]
+}
+
+#[tokio::test]
+async fn pull_and_import_choose_the_same_platform() {
+    let mut blobs = Blobs::default();
+    let [plain, mut variant, mut foreign, mut unmarked] =
+        ["plain", "variant", "foreign", "unmarked"].map(|command| blobs.image(command, &[]));
+    variant["platform"]["variant"] = json!("v2");
+    foreign["platform"]["architecture"] = json!("s390x");
+    unmarked["platform"] = Value::Null;
+    let (only_foreign, only_plain) = (
+        blobs.index(std::slice::from_ref(&foreign)),
+        blobs.index(std::slice::from_ref(&plain)),
+    );
+    for (entries, expected) in [
+        (vec![unmarked.clone(), variant, plain], "plain"),
+        (vec![foreign.clone(), unmarked], "unmarked"),
+        (vec![only_foreign, only_plain], "plain"),
+        (vec![foreign], "available platforms: linux/s390x"),
+    ] {
+        let top = blobs.index(&entries);
+        let results = pull_and_import(&blobs, &top, |_, image| {
+            image.map_or_else(message, |image| image.process.cmd.concat())
+        });
+        for result in results.await {
+            assert!(result.ends_with(expected), "{result}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn pull_and_import_give_the_same_names() {
+    let mut blobs = Blobs::default();
+    let manifest = blobs.image("run", &[]);
+    let top = blobs.index(std::slice::from_ref(&manifest));
+    let [outer, inner] = [&top, &manifest].map(|descriptor| descriptor["digest"].as_str().unwrap());
+    let check = |store: &crate::ImageStore, image: Result<Image, Error>| {
+        let image = image.unwrap();
+        let repository = image.tags[0].strip_suffix(":v1").unwrap();
+        assert_eq!(image.digests, [format!("{repository}@{outer}")]);
+        let names = [
+            ":v1".to_owned(),
+            format!("@{outer}"),
+            format!(":any@{outer}"),
+            format!("@{inner}"),
+        ];
+        let ids = [&image.id[..], &image.id[7..], &image.id[7..19]].map(str::to_owned);
+        for name in names
+            .map(|suffix| format!("{repository}{suffix}"))
+            .iter()
+            .chain(&ids)
+        {
+            assert_eq!(store.find(name).unwrap().as_ref(), Some(&image), "{name}");
+        }
+    };
+    pull_and_import(&blobs, &top, check).await;
+
+    // `--name` with a digest; and the archive of a recent Docker, which has both formats.
+    let (dir, store) = testing::store(Config::default());
+    blobs.write_layout(dir.path(), &top);
+    let image = store
+        .import(dir.path(), Some(&format!("r.test/a:v1@{outer}")))
+        .await
+        .unwrap()
+        .remove(0);
+    let config = format!("blobs/{}", image.id.replace(':', "/"));
+    let docker = json!([{"Config": config, "RepoTags": ["r.test/b:v1", "r.test/c:v1"], "Layers": null}]);
+    fs::write(dir.path().join("manifest.json"), docker.to_string()).unwrap();
+    store.import(dir.path(), None).await.unwrap();
+    for repository in ["a", "b", "c"] {
+        assert!(
+            store
+                .find(&format!("r.test/{repository}@{outer}"))
+                .unwrap()
+                .is_some(),
+            "{repository}"
+        );
+    }
+}
