@@ -1,5 +1,6 @@
 //! Makes and starts a container: image, environment, volumes → OCI configuration → supervisor.
 
+pub(crate) mod declared_volumes;
 mod devices;
 pub(crate) mod image;
 pub(crate) mod spec;
@@ -336,6 +337,8 @@ fn build(
         recursive: false,
         propagation: None,
     });
+
+    declared_volumes::add(&plan.source, &instance, &mut binds).map_err(broken)?;
 
     let log = places.log(&container.name, plan.attempt);
     if let Some(dir) = log.parent() {

@@ -366,7 +366,7 @@ pub(crate) fn remove(handle: Option<Arc<Handle>>, places: &Places, name: &str, a
         {
             debug!(%error, "remove a container that has ended");
         }
-        for part in ["upper", "work"] {
+        for part in ["upper", "work", crate::container::declared_volumes::DIR] {
             let path = dir.join(part);
             let _ = tokio::task::spawn_blocking(move || discard(&path)).await;
         }
