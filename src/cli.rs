@@ -379,11 +379,11 @@ pub struct NodeArgs {
     /// How long a pressure condition stays after its cause has gone [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub eviction_pressure_transition_period: Option<std::time::Duration>,
-    /// Registry (host or host:port) that is spoken to without TLS
-    #[arg(long, value_name = "HOST")]
+    /// Registry (host or host:port) that may use plain HTTP or an unverified certificate
+    #[arg(long, value_name = "HOST", value_parser = registry)]
     pub insecure_registry: Vec<String>,
-    /// Mirror of a registry, tried before it
-    #[arg(long, value_name = "REGISTRY=MIRROR", value_parser = key_value)]
+    /// Mirror of a registry (* for all), tried before it: a host, host:port or a URL, with or without a path
+    #[arg(long, value_name = "REGISTRY=MIRROR", value_parser = mirror)]
     pub registry_mirror: Vec<(String, String)>,
 }
 
@@ -421,9 +421,12 @@ pub struct KubeconfigArgs {
 pub struct ImageArgs {
     #[command(subcommand)]
     pub command: ImageCommand,
-    /// Registry (host or host:port) that is spoken to without TLS
-    #[arg(long, global = true, value_name = "HOST")]
+    /// Registry (host or host:port) that may use plain HTTP or an unverified certificate
+    #[arg(long, global = true, value_name = "HOST", value_parser = registry)]
     pub insecure_registry: Vec<String>,
+    /// Mirror of a registry (* for all), tried before it: a host, host:port or a URL, with or without a path
+    #[arg(long, global = true, value_name = "REGISTRY=MIRROR", value_parser = mirror)]
+    pub registry_mirror: Vec<(String, String)>,
 }
 
 #[derive(Subcommand, Clone)]
@@ -511,6 +514,16 @@ fn sysctls(pattern: &str) -> Result<String, String> {
 /// Resolves a relative path now: background processes run in another working directory.
 fn absolute(path: &str) -> std::io::Result<PathBuf> {
     std::path::absolute(path)
+}
+
+fn registry(text: &str) -> anyhow::Result<String> {
+    skiff_image::check_registry(text).map(|()| text.to_owned())
+}
+
+fn mirror(text: &str) -> Result<(String, String), String> {
+    let (registry, mirror) = text.split_once('=').ok_or("expected REGISTRY=MIRROR")?;
+    skiff_image::check_mirror(registry, mirror).map_err(|error| format!("{error:#}"))?;
+    Ok((registry.to_owned(), mirror.to_owned()))
 }
 
 fn key_value(text: &str) -> Result<(String, String), String> {

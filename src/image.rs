@@ -1,13 +1,13 @@
 //! `skiff image`: the images of this node.
 
 use anyhow::Result;
-use skiff_image::{Credentials, Image};
+use skiff_image::{Image, Keyring, Progress};
 
 use crate::{
     cli::{ImageArgs, ImageCommand},
     cluster::{self, Fixed},
     paths::Paths,
-    server,
+    progress, server,
 };
 
 /// Works on the same store as the agent, running or not. As an ordinary user in the agent's user namespace, where the
@@ -16,6 +16,7 @@ pub fn run(paths: &Paths, args: &ImageArgs) -> Result<()> {
     paths.create()?;
     let node = crate::cli::NodeArgs {
         insecure_registry: args.insecure_registry.clone(),
+        registry_mirror: args.registry_mirror.clone(),
         ..Default::default()
     };
     // The image store does not depend on the cluster's address ranges.
@@ -30,15 +31,20 @@ pub fn run(paths: &Paths, args: &ImageArgs) -> Result<()> {
     };
     let store = skiff_node_agent::open_images(&config)?;
     let runtime = server::runtime()?;
+    let progress = Progress::default();
     match command {
         ImageCommand::Import { source, name } => {
-            for image in runtime.block_on(store.import(&source, name.as_deref()))? {
-                let shown = name.as_ref().or(image.tags.first()).unwrap_or(&image.id);
+            let import = store.import_with(&source, name.as_deref(), &progress);
+            for image in runtime.block_on(progress::show("importing", &progress, import))? {
+                let known = image.tags.iter().chain(&image.digests).next();
+                let shown = name.as_ref().or(known).unwrap_or(&image.id);
                 crate::output::say!("imported {shown}");
             }
         }
         ImageCommand::Pull { reference } => {
-            let image = runtime.block_on(store.pull(&reference, &Credentials::Anonymous))?;
+            let no_secrets = Keyring::default();
+            let pull = store.pull_with(&reference, &no_secrets, &progress);
+            let image = runtime.block_on(progress::show("pulling", &progress, pull))?;
             crate::output::say!("pulled {} ({})", reference, image.id);
         }
         ImageCommand::List => print_table(&store.list()?),

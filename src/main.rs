@@ -14,6 +14,7 @@ mod notify;
 mod output;
 mod paths;
 mod process;
+mod progress;
 mod ranges;
 mod recover;
 mod scope;
