@@ -1,9 +1,11 @@
 //! Images: where they come from and what is said when they don't.
 
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
-use skiff_tests::{Cluster, Registry, container_status, eventually, shell_pod};
+use skiff_tests::{Cluster, Registry, User, container_status, eventually, need, run, shell_pod};
 
 use crate::{has, same};
 
@@ -12,7 +14,9 @@ skiff_tests::cases! {
         an_image_that_does_not_exist_is_tried_again_and_said_so,
         the_policy_never_uses_what_is_there,
         an_image_is_known_by_its_digest,
-        a_private_registry_wants_the_pull_secrets_of_pod_or_account;
+        a_private_registry_wants_the_pull_secrets_of_pod_or_account,
+        the_nodes_login_serves_pods_and_the_command,
+        an_image_with_odd_layers_and_volumes_runs;
 }
 
 fn waits_for(reason: &'static str) -> impl Fn(&Pod) -> bool {
@@ -155,4 +159,89 @@ fn a_private_registry_wants_the_pull_secrets_of_pod_or_account(cluster: &Cluster
         .kubectl("get pod by-account -o jsonpath={.spec.imagePullSecrets[*].name}")
         .ok()?;
     same(found.as_str(), "good")
+}
+
+fn the_nodes_login_serves_pods_and_the_command(cluster: &Cluster) -> Result<()> {
+    let (registry, ns) = (Registry::private()?, cluster.namespace()?);
+    let (host, image) = (registry.address(), registry.reference("v1"));
+    let dir = tempfile::tempdir_in(cluster.home())?;
+    cluster.user().own(dir.path())?;
+    let helper = dir.path().join("docker-credential-test");
+    let answer = r#"{"Username": "someone", "Secret": "secret"}"#;
+    // Written by another process: a file that one of our forks still has open for writing cannot be executed.
+    let script = format!("#!/bin/sh\n[ \"$1 $(cat)\" = 'get {host}' ] && echo '{answer}'\n");
+    skiff_tests::run_with_input(Command::new("tee").arg(&helper), script.as_bytes())?.ok()?;
+    fs::set_permissions(&helper, fs::Permissions::from_mode(0o755))?;
+    fs::write(
+        dir.path().join("config.json"),
+        json!({"credHelpers": {&host: "test"}}).to_string(),
+    )?;
+    let mut pull = cluster.skiff_command(["image", "pull", &image])?;
+    has(&run(&mut pull)?.fails(1)?, &["access denied with no credentials"])?;
+    let path = format!("{}:{}", dir.path().display(), std::env::var("PATH")?);
+    has(
+        &run(pull.env("DOCKER_CONFIG", dir.path()).env("PATH", path))?.ok()?,
+        &["pulled "],
+    )?;
+
+    // A login after the agent's start.
+    let docker = cluster.home().join(".docker");
+    fs::create_dir(&docker)?;
+    let login = json!({"auths": {&host: {"username": "someone", "password": "secret"}}});
+    fs::write(docker.join("config.json"), login.to_string())?;
+    let mut pod = shell_pod("p", &image, "echo let in");
+    pod["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+    ns.apply(&[pod])?;
+    let output = ns.wait_succeeded("p");
+    fs::remove_file(docker.join("config.json"))?;
+    same(output?.as_str(), "let in\n")
+}
+
+/// Adds to the test image: a layer with directories, an empty layer twice, and a layer with files but no directories.
+const ODD_IMAGE: &str = r#"
+    bash "$0" . -
+    mkdir -p files/home/web files/data
+    echo seed | tee files/home/web/seed files/data/seed >files/large
+    chmod -R a+rX files
+    add() {
+        tar -C files --no-recursion --numeric-owner -cf layer.tar "$@"
+        umoci raw add-layer --image layout:v1 layer.tar
+    }
+    add --owner 1000 --group 1000 --mode 750 home/web data
+    add --files-from /dev/null
+    add --owner 400123 --group 0 --mode 4644 large home/web/seed data/seed
+    add --files-from /dev/null
+    umoci config --image layout:v1 --config.user web --config.volume /data --config.volume /new --config.volume /mounted/db
+    chmod -R a+rX .
+"#;
+
+fn an_image_with_odd_layers_and_volumes_runs(cluster: &Cluster) -> Result<()> {
+    need("umoci")?;
+    let (ns, dir) = (cluster.namespace()?, tempfile::tempdir_in(cluster.home())?);
+    let base = concat!(env!("CARGO_MANIFEST_DIR"), "/lib/hello-image.sh");
+    run(Command::new("bash")
+        .args(["-ec", ODD_IMAGE, base])
+        .current_dir(&dir))?
+    .ok()?;
+    let image = "localhost/odd:v1";
+    cluster
+        .skiff(format!(
+            "image import --name {image} {}/layout",
+            dir.path().display()
+        ))
+        .ok()?;
+    let script = "stat -c '%n %u %a' /home/web /data /new /large; touch /data/file; cat /data/seed /large; ls /mounted";
+    let mut pod = shell_pod("p", image, &format!("set -e; {script}"));
+    pod["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
+    let container = &mut pod["spec"]["containers"][0];
+    container["securityContext"] = json!({"readOnlyRootFilesystem": true});
+    container["volumeMounts"] = json!([{"name": "v", "mountPath": "/mounted"}]);
+    ns.apply(&[pod])?;
+    let large = if cluster.user() == User::Root {
+        "400123 4644"
+    } else {
+        "65534 644"
+    };
+    let expected = format!("/home/web 1000 750\n/data 1000 750\n/new 0 755\n/large {large}\nseed\nseed\n");
+    same(ns.wait_succeeded("p")?, expected)
 }
