@@ -37,7 +37,6 @@ use crate::{
     relay::Ways,
     servers::{Renewing, Servers, listen},
     services, stream,
-    tls::ServersBy,
     volume::{etc, local},
 };
 
@@ -456,12 +455,12 @@ fn source_address(to: SocketAddr) -> io::Result<IpAddr> {
 }
 
 /// Probes take any certificate, as the kubelet's do: they ask whether something answers, not who.
-fn trusting_tls() -> anyhow::Result<rustls::ClientConfig> {
+pub(crate) fn trusting_tls() -> anyhow::Result<rustls::ClientConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     Ok(rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .context("TLS versions")?
         .dangerous()
-        .with_custom_certificate_verifier(ServersBy::new(provider, |_| Ok(())))
+        .with_custom_certificate_verifier(crate::tls::any_server(provider))
         .with_no_client_auth())
 }

@@ -75,7 +75,9 @@ fn names(pod: &Pod) -> Vec<String> {
         ];
         lists.into_iter().flatten().flatten()
     });
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     named
+        .chain(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()))
         .chain(started.map(|container| container.image_id.clone()))
         .collect()
 }

@@ -28,12 +28,31 @@ pub struct Shown<'a> {
 pub struct ServersBy<F> {
     rule: F,
     provider: Arc<CryptoProvider>,
+    /// Whether the server must prove that it holds the key.
+    verify_signature: bool,
+}
+
+/// Returns a verifier that checks nothing, for probes. To check the handshake's signature would need the certificate parsed, which
+/// rustls refuses for X.509 v1, and proves nothing about a certificate that anybody may have made.
+pub(crate) fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
+    fn any(_: Shown<'_>) -> Result<(), Error> {
+        Ok(())
+    }
+    Arc::new(ServersBy {
+        rule: any,
+        provider,
+        verify_signature: false,
+    })
 }
 
 impl<F: Fn(Shown<'_>) -> Result<(), Error> + Send + Sync> ServersBy<F> {
     /// A verifier for `dangerous().with_custom_certificate_verifier`.
     pub fn new(provider: Arc<CryptoProvider>, rule: F) -> Arc<Self> {
-        Arc::new(Self { rule, provider })
+        Arc::new(Self {
+            rule,
+            provider,
+            verify_signature: true,
+        })
     }
 }
 
@@ -68,6 +87,9 @@ impl<F: Fn(Shown<'_>) -> Result<(), Error> + Send + Sync> ServerCertVerifier for
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if !self.verify_signature {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         let algorithms = &self.provider.signature_verification_algorithms;
         verify_tls12_signature(message, certificate, signature, algorithms)
     }
@@ -78,6 +100,9 @@ impl<F: Fn(Shown<'_>) -> Result<(), Error> + Send + Sync> ServerCertVerifier for
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if !self.verify_signature {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         let algorithms = &self.provider.signature_verification_algorithms;
         verify_tls13_signature(message, certificate, signature, algorithms)
     }

@@ -18,8 +18,8 @@ pub(crate) struct Support {
     pub any: bool,
     /// `cpu`, `memory`, `pids`: those of them that are enforced.
     pub controllers: Vec<String>,
-    /// Swap has a limit of its own (cgroup v2).
-    pub swap: bool,
+    /// The host has cgroup v2.
+    pub v2: bool,
     /// Why something is missing.
     pub reason: Option<String>,
 }
@@ -31,7 +31,7 @@ impl Support {
         Self {
             any: available.version != skiff_runtime::Version::None,
             controllers: available.controllers,
-            swap: available.version == skiff_runtime::Version::V2,
+            v2: available.version == skiff_runtime::Version::V2,
             reason: available.reason,
         }
     }
@@ -128,6 +128,21 @@ pub(crate) fn container_resources(support: &Support, container: &Container) -> V
     )
 }
 
+/// Returns [`container_resources`] with the settings that never change. On cgroup v2 an OOM kill ends all processes of the
+/// container, as with the kubelet's default `singleProcessOOMKill: false`.
+pub(crate) fn initial_resources(support: &Support, container: &Container) -> Value {
+    let mut resources = container_resources(support, container);
+    if support.v2 && !support.missing().contains(&"memory") {
+        resources["unified"] = json!({"memory.oom.group": "1"});
+    }
+    resources
+}
+
+/// Returns the memory limit of the pod as a whole in bytes, if it has one.
+pub(crate) fn memory_limit(pod: &Pod) -> Option<i64> {
+    sum(pod, true, "memory")
+}
+
 /// OCI `linux.resources` of the pod's cgroup: what it has as a whole, or the sum over its containers; then a limit only when all
 /// have one.
 pub(crate) fn pod_resources(support: &Support, pod: &Pod) -> Value {
@@ -208,7 +223,7 @@ fn resources(
     }
     if let Some(bytes) = memory_limit {
         value["memory"] = json!({ "limit": bytes });
-        if support.swap {
+        if support.v2 {
             value["memory"]["swap"] = json!(bytes);
         }
     }
@@ -312,7 +327,7 @@ mod tests {
             json!({"cpu": {"shares": 256, "period": 100_000, "quota": 50_000}, "memory": {"limit": 67_108_864}})
         );
         let support = Support {
-            swap: true,
+            v2: true,
             ..Support::default()
         };
         assert_eq!(
@@ -350,5 +365,20 @@ mod tests {
             ..Support::default()
         };
         assert!(unenforced(&pod, &memory).is_empty());
+    }
+
+    #[test]
+    fn an_oom_kill_ends_the_whole_container_where_the_kernel_can() {
+        let group = |v2, controller: &str| {
+            let controllers = vec![controller.to_owned()];
+            let support = Support {
+                v2,
+                controllers,
+                ..Support::default()
+            };
+            initial_resources(&support, &Container::default())["unified"].clone()
+        };
+        assert_eq!(group(true, "memory"), json!({"memory.oom.group": "1"}));
+        assert!(group(true, "pids").is_null() && group(false, "memory").is_null());
     }
 }

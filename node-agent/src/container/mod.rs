@@ -2,7 +2,9 @@
 
 pub(crate) mod declared_volumes;
 mod devices;
+pub(crate) mod ids;
 pub(crate) mod image;
+pub(crate) mod path;
 pub(crate) mod spec;
 pub(crate) mod user;
 
@@ -162,6 +164,7 @@ pub(crate) async fn start(agent: &Agent, plan: Plan) -> Result<ContainerState, F
         config_maps: &config_maps,
         secrets: &secrets,
         facts: &facts,
+        volumes: &plan.mounted,
     })
     .map_err(config)?;
     let pid_of = target(&plan).await.map_err(config)?;
@@ -285,6 +288,7 @@ fn build(
         // No group but our own exists here, and the kernel refuses setgroups.
         user.groups.clear();
     }
+    ids::IdRanges::of(agent, pod).check(&user).map_err(config)?;
     let mut environment = env::merged(&process.env, given);
     let set = |environment: &[String], name: &str| {
         environment
@@ -305,7 +309,7 @@ fn build(
     fs::create_dir_all(&instance).map_err(|error| broken(format!("create {instance:?}: {error}")))?;
     let rootfs = rootfs(agent, &plan.source, &instance).map_err(broken)?;
     let mut binds = volume::binds(&plan.mounted, container, given).map_err(config)?;
-    binds.extend(files(&places, pod, container));
+    binds.extend(files(&places, container));
     let host_ipc = pod.spec.as_ref().is_some_and(|spec| spec.host_ipc == Some(true));
     let shm = if host_ipc {
         // Message queues are seen through a mount of their namespace: here the host's own.
@@ -323,10 +327,8 @@ fn build(
     } else {
         places.shm()
     };
-    let target = container
-        .termination_message_path
-        .clone()
-        .unwrap_or_else(|| "/dev/termination-log".into());
+    let target = container.termination_message_path.as_deref();
+    let target = path::absolute(target.unwrap_or("/dev/termination-log"));
     let source = places.termination(&container.name, plan.attempt);
     fs::write(&source, "").map_err(|error| broken(format!("create {source:?}: {error}")))?;
     let _ = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666));
@@ -344,21 +346,13 @@ fn build(
     if let Some(dir) = log.parent() {
         fs::create_dir_all(dir).map_err(|error| broken(format!("create {dir:?}: {error}")))?;
     }
-    let cwd = container
-        .working_dir
-        .clone()
-        .filter(|dir| !dir.is_empty())
-        .unwrap_or_else(|| {
-            if process.working_dir.is_empty() {
-                "/".into()
-            } else {
-                process.working_dir.clone()
-            }
-        });
+    let cwd = container.working_dir.as_deref().filter(|dir| !dir.is_empty());
+    let cwd = path::absolute(cwd.unwrap_or(&process.working_dir));
     let root = match &rootfs {
         RootFs::Dir(dir) => dir.clone(),
         RootFs::Overlay { upper, .. } => upper.clone(),
     };
+    volume::make_mount_points(&places, &binds).map_err(broken)?;
     let filter = filter(agent, &pod_security, &security).map_err(broken)?;
     let value = spec::spec(&spec::Input {
         pod,
@@ -369,7 +363,7 @@ fn build(
         user,
         binds,
         shm: &shm,
-        resources: cgroup::container_resources(&agent.cgroups, container),
+        resources: cgroup::initial_resources(&agent.cgroups, container),
         // In a user namespace they would have to be bound one by one, and its users may open few of them.
         devices: if security.privileged == Some(true) && !agent.entered.rootless && !model::own_users(pod) {
             devices::of_host()
@@ -381,6 +375,7 @@ fn build(
         single_id: agent.entered.single_id,
         pid_of,
         oom_score_adj: cgroup::oom_score_adj(pod, container, facts_memory(agent)),
+        open_files: crate::descriptors::for_containers(),
         filter: &filter,
         root: &root,
     });
@@ -501,15 +496,16 @@ fn rootfs(agent: &Agent, source: &Source, instance: &Path) -> Result<RootFs, Str
 }
 
 /// `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, unless the container mounts its own.
-fn files(places: &Places, pod: &Pod, container: &Container) -> Vec<Bind> {
+fn files(places: &Places, container: &Container) -> Vec<Bind> {
     let own = |path: &str| {
         container
             .volume_mounts
             .iter()
             .flatten()
-            .any(|mount| mount.mount_path == path)
+            .any(|mount| path::absolute(&mount.mount_path) == path)
     };
-    let _ = pod;
+    let security = container.security_context.as_ref();
+    let read_only = security.is_some_and(|security| security.read_only_root_filesystem == Some(true));
     [
         ("etc-hosts", "/etc/hosts"),
         ("etc-hostname", "/etc/hostname"),
@@ -520,7 +516,12 @@ fn files(places: &Places, pod: &Pod, container: &Container) -> Vec<Bind> {
     .map(|(file, target)| Bind {
         source: places.data.join(file),
         target: target.into(),
-        access: Access::Write,
+        // The kubelet mounts `/etc/hosts` itself, and always writable.
+        access: if read_only && target != "/etc/hosts" {
+            Access::Read
+        } else {
+            Access::Write
+        },
         recursive: false,
         propagation: None,
     })

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext, VolumeMount};
 use serde_json::{Value, json};
 
-use super::user::User;
+use super::{path, user::User};
 use crate::pod::model;
 
 /// Capabilities of a container that asks for nothing. Source: the default set of container engines, as Kubernetes
@@ -180,6 +180,8 @@ pub(crate) struct Input<'a> {
     pub pid_of: Option<u32>,
     /// See [`crate::cgroup::oom_score_adj`].
     pub oom_score_adj: i64,
+    /// Soft and hard limit of open files.
+    pub open_files: u64,
     /// System calls that are let through.
     pub filter: &'a Filter,
     /// Root file system directory (ignored by the runtime in favour of the layers).
@@ -259,9 +261,8 @@ fn unmasked(security: &SecurityContext) -> bool {
 
 fn process(input: &Input<'_>, security: &SecurityContext, privileged: bool) -> Value {
     let capabilities = capabilities(security, privileged);
-    // A process that is not root only keeps what its file gives it, as the kubelet's runtimes do.
-    let root = input.user.uid == 0;
-    let effective = if root { json!(capabilities) } else { json!([]) };
+    // Users other than root lose these sets at exec, except for the program's file capabilities. With no_new_privs
+    // those apply only if they were permitted before.
     json!({
         "terminal": input.container.tty.unwrap_or(false),
         "user": {
@@ -274,9 +275,10 @@ fn process(input: &Input<'_>, security: &SecurityContext, privileged: bool) -> V
         "cwd": input.cwd,
         "capabilities": {
             "bounding": capabilities,
-            "permitted": effective,
-            "effective": effective,
+            "permitted": capabilities,
+            "effective": capabilities,
         },
+        "rlimits": [{"type": "RLIMIT_NOFILE", "soft": input.open_files, "hard": input.open_files}],
         "noNewPrivileges": !security.allow_privilege_escalation.unwrap_or(true),
         "oomScoreAdj": input.oom_score_adj,
     })
@@ -307,12 +309,12 @@ fn capabilities(security: &SecurityContext, privileged: bool) -> Vec<String> {
     if drop.iter().any(|name| name == "ALL") {
         set.clear();
     }
-    set.retain(|name| !drop.contains(name));
     for name in add {
         if name != "ALL" && ALL.contains(&name.as_str()) && !set.contains(&name) {
             set.push(name);
         }
     }
+    set.retain(|name| !drop.contains(name));
     set
 }
 
@@ -404,22 +406,28 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
             Some("Bidirectional") => "rshared",
             _ => "rprivate",
         };
-        list.push(json!({
-            "destination": bind.target,
-            "type": "bind",
-            "source": bind.source,
-            "options": [
-                if bind.recursive { "rbind" } else { "bind" },
-                propagation,
-                match bind.access {
-                    Access::Write => "rw",
-                    Access::Read => "ro",
-                    Access::ReadAll => "rro",
-                },
-            ],
-        }));
+        let access = match bind.access {
+            Access::Write => "rw",
+            Access::Read => "ro",
+            Access::ReadAll => "rro",
+        };
+        let mut options = vec![if bind.recursive { "rbind" } else { "bind" }, propagation, access];
+        options.extend(bind_options(input.container, &bind.target));
+        list.push(
+            json!({"destination": bind.target, "type": "bind", "source": bind.source, "options": options}),
+        );
     }
     Value::Array(list)
+}
+
+/// Returns the `bindMountOptions` of the volume mount at `target`. Only those that restrict a mount are passed on.
+fn bind_options<'a>(container: &'a Container, target: &'a str) -> impl Iterator<Item = &'a str> {
+    let mounts = container.volume_mounts.iter().flatten();
+    mounts
+        .filter(move |mount| path::absolute(&mount.mount_path) == target)
+        .flat_map(|mount| mount.bind_mount_options.iter().flatten())
+        .map(String::as_str)
+        .filter(|option| matches!(*option, "noexec" | "nodev" | "nosuid"))
 }
 
 #[cfg(test)]
@@ -460,6 +468,7 @@ mod tests {
             single_id: false,
             pid_of: None,
             oom_score_adj: 0,
+            open_files: 1024,
             filter: &Filter::Default,
             root: Path::new("/root"),
         }))
@@ -500,9 +509,9 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_are_dropped_then_added() {
+    fn added_capabilities_outlast_dropping_all_but_not_dropping_by_name() {
         let wanted = json!({"name": "c", "securityContext": {
-            "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE", "CAP_SYS_TIME"]}}});
+            "capabilities": {"drop": ["ALL", "KILL"], "add": ["NET_BIND_SERVICE", "CAP_SYS_TIME", "KILL"]}}});
         with(wanted, |spec| {
             let bounding = &spec["process"]["capabilities"]["bounding"];
             assert_eq!(*bounding, json!(["CAP_NET_BIND_SERVICE", "CAP_SYS_TIME"]));

@@ -80,7 +80,7 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     lines.join("\n")
 }
 
-/// The value of a `resourceFieldRef` in its divisor's unit, rounded up; a limit that is not set is what the node has.
+/// The value of a `resourceFieldRef` in its divisor's unit, rounded up; a limit that is not set is the pod's, or what the node has.
 pub(crate) fn resource(
     pod: &Pod,
     own: &Container,
@@ -111,7 +111,7 @@ pub(crate) fn resource(
     let resources = container.resources.as_ref();
     let limit = resources.and_then(|resources| resources.limits.as_ref()?.get(name));
     let set = match kind {
-        "limits" => limit,
+        "limits" => limit.or_else(|| pod.spec.as_ref()?.resources.as_ref()?.limits.as_ref()?.get(name)),
         "requests" => resources
             .and_then(|resources| resources.requests.as_ref()?.get(name))
             .or(limit),

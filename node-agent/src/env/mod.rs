@@ -2,11 +2,14 @@
 //! `envFrom`, `env`; `$(NAME)` is expanded in values, command and arguments.
 
 pub(crate) mod field;
+mod file;
 pub(crate) mod links;
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVar, Pod, Secret};
+
+use crate::volume::Mounted;
 
 /// What the environment depends on.
 #[derive(Debug)]
@@ -23,6 +26,8 @@ pub(crate) struct Input<'a> {
     pub secrets: &'a BTreeMap<String, Secret>,
     /// Facts of the node for fields.
     pub facts: &'a field::Facts,
+    /// Volumes, for variables from files.
+    pub volumes: &'a Mounted,
 }
 
 /// Names of the config maps and secrets an environment refers to.
@@ -165,6 +170,9 @@ fn value_of(
     if let Some(reference) = &source.resource_field_ref {
         return field::resource(input.pod, input.container, reference, input.facts).map(Some);
     }
+    if let Some(reference) = &source.file_key_ref {
+        return file::value(input.volumes.path(&reference.volume_name)?, reference);
+    }
     if let Some(reference) = &source.config_map_key_ref {
         let optional = reference.optional == Some(true);
         let value = input.config_maps.get(&reference.name).map(|map| {
@@ -295,6 +303,7 @@ mod tests {
             config_maps: &[("m".to_owned(), map)].into(),
             secrets: &BTreeMap::new(),
             facts: &facts(),
+            volumes: &Mounted::default(),
         })
     }
 

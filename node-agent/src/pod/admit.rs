@@ -193,7 +193,14 @@ fn wants_apparmor_profile(pod: &Pod, spec: &PodSpec) -> bool {
     model::containers(pod).iter().any(|(_, container)| {
         let own = container.security_context.as_ref();
         let own = own.and_then(|context: &SecurityContext| context.app_armor_profile.as_ref());
-        own.or(of_pod).is_some_and(|profile| profile.type_ == "Localhost")
+        let annotation = format!(
+            "container.apparmor.security.beta.kubernetes.io/{}",
+            container.name
+        );
+        match (own, pod.annotations().get(&annotation)) {
+            (None, Some(profile)) => profile.starts_with("localhost/"),
+            _ => own.or(of_pod).is_some_and(|profile| profile.type_ == "Localhost"),
+        }
     })
 }
 
@@ -253,5 +260,18 @@ mod tests {
         );
         let default = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
         assert_eq!(reason(json!({"securityContext": default})), None);
+    }
+
+    #[test]
+    fn an_apparmor_profile_by_annotation_is_refused_too() {
+        let reason = |profile: &str| {
+            let pod = json!({"metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/a": profile}},
+                "spec": {"containers": [{"name": "a"}]}});
+            refusal(&serde_json::from_value(pod).unwrap(), &[]).map(|(reason, _)| reason)
+        };
+        assert_eq!(
+            ["localhost/x", "runtime/default", "unconfined"].map(reason),
+            [Some(APPARMOR), None, None]
+        );
     }
 }

@@ -86,6 +86,17 @@ impl View {
         found
     }
 
+    /// Marks all containers that have ended, except ephemeral ones, to run again, beginning with the init containers.
+    pub fn restart_all(&mut self, pod: &Pod) {
+        self.initialized = false;
+        for (kind, container) in containers(pod) {
+            if let Some(State::Exited(ended)) = self.containers.get_mut(&container.name).map(|i| &mut i.state)
+            {
+                ended.again = kind != Kind::Ephemeral;
+            }
+        }
+    }
+
     /// The sandbox is gone, or was never there: in the next one init containers run before the others once more.
     pub fn start_over(&mut self, pod: &Pod) {
         self.initialized = false;

@@ -12,6 +12,9 @@ use super::{
 /// Reason of a pod that took more of its node than it may.
 pub(crate) const EVICTED: &str = "Evicted";
 
+/// The action of a restart rule that restarts the whole pod in place.
+pub(crate) const RESTART_ALL: &str = "RestartAllContainers";
+
 /// Something to do. Each ends in a change of the view.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
@@ -29,13 +32,15 @@ pub(crate) enum Action {
         name: String,
         /// Why, for the event.
         why: String,
-        /// Seconds until SIGKILL.
+        /// Seconds until SIGKILL; with 0 there is neither a hook nor another signal.
         grace_s: i64,
         /// Another instance follows, whatever the exit code.
         again: bool,
     },
     /// Give a running container what it asks for now.
     Resize(String),
+    /// Run the init containers and all others again in the same sandbox. None is running.
+    StartOver,
     /// Take down sandbox and volumes; keep logs.
     Teardown,
     /// Remove the pod object, which others may hold back.
@@ -87,6 +92,10 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
         Step::Failed(hold) => plan.wake_at(hold.until),
         _ => {}
     }
+    if is_restarting_all(view, &containers) {
+        restart_all(view, &containers, &mut plan);
+        return plan;
+    }
     for container in turn(pod, view, &containers) {
         advance(pod, view, container, now, &mut plan);
     }
@@ -123,6 +132,41 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
         }
     }
     plan
+}
+
+/// Returns whether the exit of a container has matched a `RestartAllContainers` rule, and the pod has yet to start over.
+pub(crate) fn is_restarting_all(view: &View, containers: &[(Kind, Container)]) -> bool {
+    containers.iter().any(|(_, container)| {
+        let ended = view.containers.get(&container.name).and_then(|i| i.state.ended());
+        ended.is_some_and(|ended| !ended.again && rule_action(container, ended) == Some(RESTART_ALL))
+    })
+}
+
+/// Kills all containers at once, then starts over. Source: Kubernetes, "Pod Lifecycle", restart all containers.
+fn restart_all(view: &View, containers: &[(Kind, Container)], plan: &mut Plan) {
+    for (kind, container) in containers {
+        let state = view.containers.get(&container.name).map(|i| &i.state);
+        if let Some(State::Running { .. } | State::Stopping { grace_s: 1.., .. }) = state {
+            plan.actions.push(Action::Stop {
+                name: container.name.clone(),
+                why: format!("Stopping container {} to restart all containers", container.name),
+                grace_s: 0,
+                again: *kind != Kind::Ephemeral,
+            });
+        }
+    }
+    if !view.containers.values().any(|instance| instance.state.is_alive()) {
+        plan.actions.push(Action::StartOver);
+    }
+}
+
+/// Returns the action of the first of a container's `restartPolicyRules` that matches an exit.
+fn rule_action<'a>(container: &'a Container, ended: &Ended) -> Option<&'a str> {
+    container.restart_policy_rules.iter().flatten().find_map(|rule| {
+        let codes = rule.exit_codes.as_ref()?;
+        let listed = codes.values.iter().flatten().any(|code| *code == ended.code);
+        ((codes.operator == "In") == listed).then_some(rule.action.as_str())
+    })
 }
 
 /// Brings a running container to what it asks for now, once the node has granted that.
@@ -291,16 +335,8 @@ fn restart_policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
 /// Whether an instance that ended so is followed by another.
 pub(crate) fn restarts(pod: &Pod, container: &Container, ended: &Ended) -> bool {
     let Some(spec) = &pod.spec else { return false };
-    if ended.again {
+    if ended.again || rule_action(container, ended).is_some() {
         return true;
-    }
-    for rule in container.restart_policy_rules.iter().flatten() {
-        if let Some(codes) = &rule.exit_codes {
-            let listed = codes.values.iter().flatten().any(|code| *code == ended.code);
-            if (codes.operator == "In") == listed {
-                return rule.action == "Restart";
-            }
-        }
     }
     let init = spec
         .init_containers

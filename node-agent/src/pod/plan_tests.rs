@@ -456,3 +456,45 @@ fn an_ephemeral_container_starts_whatever_the_others_wait_for() {
     let stuck = view(&[("i", running()), ("a", State::Waiting), ("debug", State::Waiting)]);
     assert_eq!(plan(&pod, &stuck, at(5)).actions, [start("debug")]);
 }
+
+#[test]
+fn a_containers_own_policy_and_rules_go_before_the_pods() {
+    let rule = json!({"action": "Restart", "exitCodes": {"operator": "NotIn", "values": [0, 1]}});
+    let pod = pod(json!({"restartPolicy": "Always", "containers": [
+        {"name": "a", "image": "i", "restartPolicy": "Never", "restartPolicyRules": [rule]}]}));
+    let after = |code| plan(&pod, &view(&[("a", exited(code, 5))]), at(5)).actions;
+    assert_eq!(after(42), [start("a")]);
+    assert_eq!(after(1), [Action::Teardown]);
+}
+
+#[test]
+fn a_rule_kills_all_containers_and_starts_over_with_the_first_init_container() {
+    let mut spec = with_init();
+    spec["restartPolicy"] = json!("Never");
+    spec["containers"][0]["restartPolicy"] = json!("Never");
+    spec["containers"][0]["restartPolicyRules"] =
+        json!([{"action": RESTART_ALL, "exitCodes": {"operator": "In", "values": [42]}}]);
+    let pod = pod(spec);
+    let with_sidecar = |state| {
+        let mut view = view(&[
+            ("i1", exited(0, 1)),
+            ("s", state),
+            ("i2", exited(0, 2)),
+            ("a", exited(42, 5)),
+        ]);
+        view.initialized = true;
+        view
+    };
+    let actions = |view: &View| plan(&pod, view, at(5)).actions;
+    let killed = actions(&with_sidecar(running()));
+    assert!(matches!(&killed[..], [Action::Stop { name, grace_s: 0, again: true, .. }] if name == "s"));
+    let stopping = State::Stopping {
+        started_at: at(0),
+        grace_s: 0,
+    };
+    assert_eq!(actions(&with_sidecar(stopping)), []);
+    let mut view = with_sidecar(exited(137, 5));
+    assert_eq!(actions(&view), [Action::StartOver]);
+    view.restart_all(&pod);
+    assert_eq!(actions(&view), [start("i1")]);
+}

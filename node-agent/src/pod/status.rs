@@ -23,6 +23,9 @@ use crate::{container::spec::Access, eviction};
 /// Reason of an end before the start: what was to be run can't be.
 pub(crate) const START_ERROR: &str = "StartError";
 
+/// The reason of a container that waits for its sandbox or volumes.
+pub(crate) const CREATING: &str = "ContainerCreating";
+
 /// Conditions that are there only while what they say is so.
 pub(crate) const RESIZE_PENDING: &str = "PodResizePending";
 pub(crate) const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
@@ -113,13 +116,12 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
     };
     let hold = match &instance.image {
         Image::Failed { hold, .. } | Image::Pulling { hold: Some(hold), .. } => Some(hold),
-        _ => instance.hold.as_ref(),
+        _ => match &view.volumes {
+            Step::Failed(hold) if hold.reason != CREATING => Some(hold),
+            _ => instance.hold.as_ref(),
+        },
     };
-    let begin = if has_init {
-        "PodInitializing"
-    } else {
-        "ContainerCreating"
-    };
+    let begin = if has_init { "PodInitializing" } else { CREATING };
     let crash_loop = |seconds: u32| {
         waiting(
             "CrashLoopBackOff",
@@ -442,14 +444,26 @@ fn conditions(
         containers_ready.clone()
     };
 
+    let mut rules = containers
+        .iter()
+        .flat_map(|(_, c)| c.restart_policy_rules.iter().flatten());
+    let restarting = rules.any(|rule| rule.action == plan::RESTART_ALL).then(|| {
+        let is = !terminal && plan::is_restarting_all(view, containers);
+        (
+            "AllContainersRestarting",
+            (is, is.then_some("RestartAllContainersStarted"), None),
+        )
+    });
+
     let mut conditions: Vec<PodCondition> = Vec::new();
-    for (kind, (is, reason, message)) in [
+    let always = [
         ("PodReadyToStartContainers", (ready_to_start, None, None)),
         ("Initialized", initialized),
         ("Ready", ready),
         ("ContainersReady", containers_ready),
         ("PodScheduled", (true, None, None)),
-    ] {
+    ];
+    for (kind, (is, reason, message)) in always.into_iter().chain(restarting) {
         let status = if is { "True" } else { "False" };
         let previous = old.get(kind).filter(|previous| previous.status == status);
         conditions.push(PodCondition {

@@ -414,6 +414,9 @@ pub(crate) struct Stop {
 
 /// preStop hook, signal, and SIGKILL at the end of the grace period.
 pub(crate) async fn stop(agent: Arc<Agent>, pod: Arc<Pod>, handle: Arc<Handle>, stop: Stop) {
+    if stop.grace_s == 0 {
+        return kill(&handle, stop.id).await;
+    }
     let grace = Duration::from_secs(u64::try_from(stop.grace_s).unwrap_or(1));
     let deadline = tokio::time::Instant::now() + grace;
     let lifecycle = stop.container.lifecycle.clone().unwrap_or_default();
@@ -460,7 +463,10 @@ pub(crate) async fn stop(agent: Arc<Agent>, pod: Arc<Pod>, handle: Arc<Handle>, 
         () = stop.exited.cancelled() => return,
         () = tokio::time::sleep_until(last) => {}
     }
-    let id = stop.id;
+    kill(&handle, stop.id).await;
+}
+
+async fn kill(handle: &Arc<Handle>, id: String) {
     if let Err(error) = handle
         .call(move |supervisor| supervisor.kill(&id, nix::libc::SIGKILL, true))
         .await
@@ -527,8 +533,9 @@ pub(crate) async fn hook(
     if let Some(http) = &hook.http_get {
         // Any answer will do: of a hook the kubelet does not look at the status either.
         let caller = probe::Caller::Lifecycle;
-        let address = probe::address(container, http.host.as_deref(), &http.port, ip)?;
-        return probe::get(agent, pod, address, http, caller, Duration::from_secs(3600))
+        let endpoint = probe::Endpoint::of(container, http.host.as_deref(), &http.port, ip)?;
+        let client = probe::Client::of(agent, pod);
+        return probe::get(&client, &endpoint, http, caller, Duration::from_secs(3600))
             .await
             .map(drop);
     }

@@ -64,6 +64,8 @@ pub(crate) enum Msg {
     Probed(String, u32, probe::Verdict),
     /// The pod exceeds a limit of ephemeral storage, or its node is under pressure: the status message.
     Evicted(String),
+    /// The worker has changed the view itself.
+    Replan,
     /// Sandbox and volumes are taken down.
     TornDown,
 }
@@ -118,6 +120,7 @@ pub(crate) fn start(
         view,
         handle: None,
         mounted: None,
+        volume_pull_backoff_s: 0,
         sources: HashMap::new(),
         tasks: HashMap::new(),
         exits: HashMap::new(),
@@ -165,6 +168,8 @@ struct Worker {
     view: View,
     handle: Option<Arc<Handle>>,
     mounted: Option<Arc<Mounted>>,
+    /// The last wait after an image volume could not be pulled.
+    volume_pull_backoff_s: i64,
     /// Images by container.
     sources: HashMap<String, Source>,
     /// Probes and hooks by container; ended with the instance.
@@ -265,8 +270,9 @@ impl Worker {
             Action::Volumes => {
                 self.view.volumes = Step::Doing;
                 let (agent, pod, sender) = (self.agent.clone(), self.pod.clone(), self.sender.clone());
+                let leaving = self.leaving.clone();
                 tokio::spawn(async move {
-                    let result = volume::setup(&agent, &pod).await.map(Arc::new);
+                    let result = volume::setup(&agent, &pod, &leaving).await.map(Arc::new);
                     let _ = sender.send(Msg::Volumes(result));
                 });
             }
@@ -279,6 +285,11 @@ impl Worker {
                 grace_s,
                 again,
             } => self.stop(name, why, grace_s, again, now),
+            Action::StartOver => {
+                self.view.restart_all(&self.pod);
+                // Nothing else would lead to the next plan.
+                let _ = self.sender.send(Msg::Replan);
+            }
             Action::Teardown => {
                 self.view.sandbox = Sandbox::Removing;
                 let tasks = [self.refresh.take(), self.usage.take(), self.host_ports.take()];
@@ -348,8 +359,16 @@ impl Worker {
                 self.usage = volume::usage::watch(&self.agent, &self.pod, &self.sender);
             }
             Msg::Volumes(Err(failed)) => {
-                self.event(None, true, "FailedMount", failed.message.clone());
-                self.view.volumes = Step::Failed(hold("ContainerCreating", failed.message, 2));
+                if !self.leaving.is_cancelled() {
+                    self.event(None, true, "FailedMount", failed.message.clone());
+                }
+                self.view.volumes = Step::Failed(match failed.image_reason {
+                    None => hold(status::CREATING, failed.message, 2),
+                    Some(reason) => {
+                        self.volume_pull_backoff_s = (self.volume_pull_backoff_s * 2).clamp(10, 300);
+                        hold(reason, failed.message, self.volume_pull_backoff_s)
+                    }
+                });
             }
             Msg::Image(name, image, result) => self.image(name, image, result),
             Msg::Started(name, attempt, result) => self.started(&name, attempt, result),
@@ -367,6 +386,7 @@ impl Worker {
                     self.view.failure = Some((plan::EVICTED.into(), message));
                 }
             }
+            Msg::Replan => {}
             Msg::TornDown => self.view.sandbox = Sandbox::Removed,
         }
     }

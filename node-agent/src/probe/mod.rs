@@ -1,31 +1,25 @@
 //! Probes of a running container: startup first, then liveness and readiness, each a task that tells the worker what it
 //! makes of the results. Source: Kubernetes, "Configure Liveness, Readiness and Startup Probes".
 
+mod connect;
+mod http;
 mod judge;
 
-use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{Container, HTTPGetAction, Pod, Probe},
+    api::core::v1::{Container, GRPCAction, Pod, Probe},
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    sync::mpsc,
-    task::AbortHandle,
-};
+use tokio::{sync::mpsc, task::AbortHandle};
 use tracing::Instrument as _;
 
 use self::judge::{Judge, Verdict as Judged};
+pub(crate) use self::{
+    connect::{Client, Endpoint, refused},
+    http::{Caller, get},
+};
 use crate::{
     agent::Agent,
     causes::chain,
@@ -233,49 +227,43 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Un
             Ok(Ok((_, output))) => Err(Unfit::Failed(String::from_utf8_lossy(&output).into_owned())),
         };
     }
+    let client = Client::of(&target.agent, &target.pod);
+    let endpoint = |host: &Option<String>, port: &IntOrString| {
+        Endpoint::of(&target.container, host.as_deref(), port, target.ip).map_err(Unfit::Errored)
+    };
     if let Some(action) = &probe.http_get {
-        let address = address(&target.container, action.host.as_deref(), &action.port, target.ip)
-            .map_err(Unfit::Errored)?;
-        let status = get(
-            &target.agent,
-            &target.pod,
-            address,
-            action,
-            Caller::Probe,
-            timeout,
-        )
-        .await
-        .map_err(Unfit::Failed)?;
-        return if (200..400).contains(&status) {
-            Ok(())
-        } else {
-            Err(Unfit::Failed(format!(
+        let endpoint = endpoint(&action.host, &action.port)?;
+        let answer = get(&client, &endpoint, action, Caller::Probe, timeout).await;
+        return match answer.map_err(Unfit::Failed)? {
+            200..300 => Ok(()),
+            status @ 300..400 => {
+                let text =
+                    format!("Probe terminated redirects with status code {status}, and counts as a success");
+                let field = Some(crate::container::image::field(&target.container, &target.pod));
+                target
+                    .agent
+                    .events
+                    .pod(&target.pod, field, true, "ProbeWarning", text);
+                Ok(())
+            }
+            status => Err(Unfit::Failed(format!(
                 "HTTP probe failed with statuscode: {status}"
-            )))
+            ))),
         };
     }
     if let Some(action) = &probe.tcp_socket {
-        let address = address(&target.container, action.host.as_deref(), &action.port, target.ip)
-            .map_err(Unfit::Errored)?;
-        return match tokio::time::timeout(timeout, connect(&target.agent, &target.pod, address)).await {
-            Err(_) => Err(Unfit::Failed(format!("dial tcp {address}: i/o timeout"))),
-            Ok(Err(error)) => Err(Unfit::Failed(refused(address, &error))),
-            Ok(Ok(_)) => Ok(()),
+        let endpoint = endpoint(&action.host, &action.port)?;
+        return match tokio::time::timeout(timeout, client.connect(&endpoint)).await {
+            Err(_) => Err(Unfit::Failed(format!("dial tcp {endpoint}: i/o timeout"))),
+            Ok(result) => result.map(drop).map_err(Unfit::Failed),
         };
     }
     if let Some(action) = &probe.grpc {
-        let port = u16::try_from(action.port)
-            .map_err(|_| Unfit::Errored(format!("{} is not a port", action.port)))?;
-        let address = SocketAddr::new(target.ip, port);
-        let check = grpc(
-            &target.agent,
-            &target.pod,
-            address,
-            action.service.clone().unwrap_or_default(),
-        );
-        return match tokio::time::timeout(timeout, check).await {
+        let port = IntOrString::Int(action.port);
+        let endpoint = endpoint(&None, &port)?;
+        return match tokio::time::timeout(timeout, grpc(&client, &endpoint, action)).await {
             Err(_) => Err(Unfit::Failed(format!(
-                "timeout: failed to connect service \"{address}\" within {}s",
+                "timeout: failed to connect service \"{endpoint}\" within {}s",
                 timeout.as_secs()
             ))),
             Ok(result) => result.map_err(Unfit::Failed),
@@ -284,189 +272,28 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Un
     Ok(())
 }
 
-/// Where a probe or a hook connects to: the pod's `ip`, unless it names another host.
-pub(crate) fn address(
-    container: &Container,
-    host: Option<&str>,
-    port: &IntOrString,
-    ip: IpAddr,
-) -> Result<SocketAddr, String> {
-    let host = match host.filter(|host| !host.is_empty()) {
-        None => ip,
-        Some("localhost") => Ipv4Addr::LOCALHOST.into(),
-        Some(host) => host.parse().map_err(|_| format!("{host:?} is not an address"))?,
-    };
-    Ok(SocketAddr::new(host, self::port(container, port)?))
-}
-
-/// A connection that could not be made, in the words of the kubelet: people search for them.
-pub(crate) fn refused(address: SocketAddr, error: &std::io::Error) -> String {
-    let text = match error.raw_os_error() {
-        Some(code) => nix::errno::Errno::from_raw(code).desc().to_lowercase(),
-        None => error.to_string(),
-    };
-    format!("dial tcp {address}: connect: {text}")
-}
-
-/// Connects to the pod: from the node namespace, or for `hostNetwork` from the host's.
-async fn connect(agent: &Agent, pod: &Pod, address: SocketAddr) -> std::io::Result<TcpStream> {
-    match agent.network_now().filter(|_| !model::host_network(pod)) {
-        Some(network) => network.connect(address).await,
-        None => TcpStream::connect(address).await,
-    }
-}
-
-fn port(container: &Container, port: &IntOrString) -> Result<u16, String> {
-    let number = match port {
-        IntOrString::Int(number) => Some(*number),
-        IntOrString::String(name) => name.parse().ok().or_else(|| {
-            let named = container
-                .ports
-                .iter()
-                .flatten()
-                .find(|port| port.name.as_deref() == Some(name))?;
-            Some(named.container_port)
-        }),
-    };
-    number
-        .and_then(|number| u16::try_from(number).ok())
-        .ok_or_else(|| match port {
-            IntOrString::Int(number) => format!("{number} is not a port"),
-            IntOrString::String(name) => format!("the container has no port named {name:?}"),
-        })
-}
-
-/// What a request says it is for, in its `User-Agent`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Caller {
-    /// A probe.
-    Probe,
-    /// A lifecycle hook.
-    Lifecycle,
-}
-
-/// An HTTP GET; returns the status of the answer.
-pub(crate) async fn get(
-    agent: &Agent,
-    pod: &Pod,
-    address: SocketAddr,
-    action: &HTTPGetAction,
-    caller: Caller,
-    timeout: Duration,
-) -> Result<u16, String> {
-    let secure = action
-        .scheme
-        .as_deref()
-        .is_some_and(|scheme| scheme.eq_ignore_ascii_case("HTTPS"));
-    let path = action
-        .path
-        .as_deref()
-        .filter(|path| !path.is_empty())
-        .unwrap_or("/");
-    let path = if path.starts_with('/') {
-        path.to_owned()
-    } else {
-        format!("/{path}")
-    };
-    let url = format!("{}://{address}{path}", if secure { "https" } else { "http" });
-    let exchanged = async {
-        let stream = connect(agent, pod, address)
-            .await
-            .map_err(|error| format!("Get {url:?}: {}", refused(address, &error)))?;
-        let mut request = http::Request::get(&path);
-        for header in action.http_headers.iter().flatten() {
-            request = request.header(&header.name, &header.value);
-        }
-        let own = |name: &http::HeaderName| {
-            let mut headers = action.http_headers.iter().flatten();
-            headers.any(|header| header.name.eq_ignore_ascii_case(name.as_str()))
-        };
-        let agent_name = match caller {
-            Caller::Probe => "kube-probe/1.37",
-            Caller::Lifecycle => "kube-lifecycle/1.37",
-        };
-        for (name, value) in [
-            (http::header::HOST, address.to_string()),
-            (http::header::USER_AGENT, agent_name.to_owned()),
-            (http::header::ACCEPT, "*/*".to_owned()),
-        ] {
-            if !own(&name) {
-                request = request.header(name, value);
-            }
-        }
-        let request = request
-            .body(Empty::<Bytes>::new())
-            .map_err(|error| error.to_string())?;
-        if secure {
-            let connector = tokio_rustls::TlsConnector::from(Arc::clone(&agent.probe_tls));
-            let name = rustls::pki_types::ServerName::from(address.ip());
-            let stream = connector
-                .connect(name, stream)
-                .await
-                .map_err(|error| format!("Get {url:?}: {error}"))?;
-            exchange(stream, request).await
-        } else {
-            exchange(stream, request).await
-        }
-        .map_err(|error| format!("Get {url:?}: {error}"))
-    };
-    tokio::time::timeout(timeout, exchanged)
-        .await
-        .unwrap_or_else(|_| {
-            Err(format!(
-                "Get {url:?}: context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
-            ))
-        })
-}
-
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: http::Request<Empty<Bytes>>,
-) -> Result<u16, String> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| chain(&error))?;
-    let driver = tokio::spawn(connection);
-    let result = async {
-        let answer = sender
-            .send_request(request)
-            .await
-            .map_err(|error| chain(&error))?;
-        let status = answer.status().as_u16();
-        // Read the answer to its end so that the server does not log a broken connection.
-        let _ = Limited::new(answer.into_body(), OUTPUT).collect().await;
-        Ok(status)
-    }
-    .await;
-    driver.abort();
-    result
-}
-
-async fn grpc(
-    agent: &Arc<Agent>,
-    pod: &Arc<Pod>,
-    address: SocketAddr,
-    service: String,
-) -> Result<(), String> {
+async fn grpc(client: &Client, endpoint: &Endpoint, action: &GRPCAction) -> Result<(), String> {
     use tonic_health::pb::{
         HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
     };
 
-    let (agent, pod) = (Arc::clone(agent), Arc::clone(pod));
-    let connector = tower::service_fn(move |_: http::Uri| {
-        let (agent, pod) = (Arc::clone(&agent), Arc::clone(&pod));
-        async move { connect(&agent, &pod, address).await.map(TokioIo::new) }
+    let secure = action.mode.as_deref() == Some("TLS");
+    let (client, server) = (client.clone(), endpoint.clone());
+    let connector = tower::service_fn(move |_: ::http::Uri| {
+        let (client, server) = (client.clone(), server.clone());
+        async move { client.open(&server, secure, true).await }
     });
-    let channel = tonic::transport::Endpoint::from_shared(format!("http://{address}"))
+    let channel = tonic::transport::Endpoint::from_shared(format!("http://{endpoint}"))
         .map_err(|error| chain(&error))?
         .connect_with_connector(connector)
         .await
         .map_err(|error| {
             format!(
-                "timeout: failed to connect service \"{address}\": {}",
+                "timeout: failed to connect service \"{endpoint}\": {}",
                 chain(&error)
             )
         })?;
+    let service = action.service.clone().unwrap_or_default();
     let answer = HealthClient::new(channel)
         .check(HealthCheckRequest { service })
         .await
@@ -557,15 +384,14 @@ mod tests {
             serde_json::from_value(json!({"name": "a", "ports": [{"name": "web", "containerPort": 80}]}))
                 .expect("container");
         let pod = IpAddr::from([10, 1, 0, 5]);
-        let to = |host| address(&container, host, &IntOrString::String("web".into()), pod);
+        let to = |host| Endpoint::of(&container, host, &IntOrString::String("web".into()), pod);
         for (host, ip) in [
             (None, "10.1.0.5"),
-            (Some("localhost"), "127.0.0.1"),
+            (Some("web.example"), "web.example"),
             (Some("::1"), "[::1]"),
         ] {
             assert_eq!(to(host).map(|to| to.to_string()), Ok(format!("{ip}:80")));
         }
-        assert!(to(Some("web.example")).is_err());
     }
 
     #[tokio::test(start_paused = true)]

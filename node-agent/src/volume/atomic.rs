@@ -9,8 +9,30 @@ use std::{
     path::{Component, Path},
 };
 
-/// Content and mode by path below the volume.
-pub(super) type Files = BTreeMap<String, (Vec<u8>, u32)>;
+use super::nested::is_placeholder;
+
+/// A file of a volume.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct File {
+    pub content: Vec<u8>,
+    pub mode: u32,
+    /// `None` means root.
+    pub owner: Option<u32>,
+}
+
+#[cfg(test)]
+impl File {
+    pub fn new(content: Vec<u8>, mode: u32) -> Self {
+        Self {
+            content,
+            mode,
+            owner: None,
+        }
+    }
+}
+
+/// Files by their clean path below the volume.
+pub(super) type Files = BTreeMap<String, File>;
 
 /// Writes `files` to the volume at `dir`; does nothing when they are there already.
 pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
@@ -34,17 +56,20 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
     let fresh = dir.join(&name);
     fs::create_dir(&fresh)?;
     fs::set_permissions(&fresh, fs::Permissions::from_mode(0o755))?;
-    for (path, (content, mode)) in files {
+    for (path, file) in files {
         let path = fresh.join(path);
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
-        fs::write(&path, content)?;
-        let mut mode = *mode;
+        fs::write(&path, &file.content)?;
+        if file.owner.is_some() {
+            chown(&path, file.owner, None)?;
+        }
+        let mut mode = file.mode;
         if let Some(group) = group
             && chown(&path, None, Some(group)).is_ok()
         {
-            mode |= 0o040;
+            mode |= 0o440;
         }
         fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
     }
@@ -65,7 +90,8 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
     for entry in fs::read_dir(dir)?.flatten() {
         let entry_name = entry.file_name();
         let Some(text) = entry_name.to_str() else { continue };
-        if !text.starts_with("..") && !tops.contains(text) {
+        // What is no symlink is the mount point of a nested volume.
+        if !text.starts_with("..") && !tops.contains(text) && entry.file_type()?.is_symlink() {
             fs::remove_file(entry.path())?;
         }
         if text.starts_with("..") && text != "..data" && text != name {
@@ -85,15 +111,19 @@ fn same(data: &Path, files: &Files) -> bool {
         for entry in entries.flatten() {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 stack.push(entry.path());
-            } else {
+            } else if !entry.metadata().is_ok_and(|file| is_placeholder(&file)) {
                 found += 1;
             }
         }
     }
-    found == files.len()
+    found
+        == files
+            .values()
+            .filter(|file| !file.content.is_empty() || file.mode != 0)
+            .count()
         && files
             .iter()
-            .all(|(path, (content, _))| fs::read(data.join(path)).is_ok_and(|existing| existing == *content))
+            .all(|(path, file)| fs::read(data.join(path)).is_ok_and(|existing| existing == file.content))
 }
 
 #[cfg(test)]
@@ -105,7 +135,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let files = |list: &[(&str, &str)]| -> Files {
             list.iter()
-                .map(|(path, text)| ((*path).to_owned(), (text.as_bytes().to_vec(), 0o644)))
+                .map(|(path, text)| ((*path).to_owned(), File::new(text.as_bytes().to_vec(), 0o644)))
                 .collect()
         };
         write(dir.path(), &files(&[("a", "1"), ("d/b", "2")]), None).expect("write");
@@ -123,7 +153,7 @@ mod tests {
     fn a_file_name_can_not_leave_the_volume() {
         let dir = tempfile::tempdir().expect("temporary directory");
         for bad in ["../x", "/etc/x", "a/../../x", "..data"] {
-            let files = [(bad.to_owned(), (vec![], 0o644))].into();
+            let files = [(bad.to_owned(), File::new(vec![], 0o644))].into();
             assert!(write(dir.path(), &files, None).is_err(), "{bad}");
         }
     }

@@ -17,7 +17,7 @@ use super::{
     remove::unmount_entries,
     tmpfs,
 };
-use crate::quantity;
+use crate::{cgroup, quantity};
 
 pub(super) struct EmptyDir;
 
@@ -28,7 +28,14 @@ impl Plugin for EmptyDir {
             return Ok(None);
         };
         let path = request.scratch_dir();
-        empty_dir(&path, source, FsGroup::of(request.pod).map(|group| group.gid))?;
+        let memory = cgroup::memory_limit(request.pod).unwrap_or(i64::MAX);
+        let memory = memory.min(request.agent.capacity.memory);
+        empty_dir(
+            &path,
+            source,
+            FsGroup::of(request.pod).map(|group| group.gid),
+            memory,
+        )?;
         let read_only = false;
         Ok(Some(Ready { path, read_only }))
     }
@@ -39,25 +46,39 @@ impl Plugin for EmptyDir {
 }
 
 /// Makes an emptyDir, for all users and the pod's group. A group that is not mapped here is left out: the files stay root's.
+/// One in memory holds at most `memory` bytes.
 ///
 /// It has no mode until all else is done: so one that is only half made is known, and that of another is the pod's own to change.
-fn empty_dir(path: &Path, wanted: &EmptyDirVolumeSource, group: Option<u32>) -> Result<(), Error> {
+fn empty_dir(
+    path: &Path,
+    wanted: &EmptyDirVolumeSource,
+    group: Option<u32>,
+    memory: i64,
+) -> Result<(), Error> {
     let failed = |error| Error::io("create", path)(error);
     fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
     match fs::DirBuilder::new().mode(0o0).create(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(error)),
         _ => {}
     }
-    if wanted.medium.as_deref() == Some("Memory") {
-        tmpfs(path, wanted.size_limit.as_ref().and_then(quantity::value), 0)?;
+    match wanted.medium.as_deref().unwrap_or_default() {
+        "" => {}
+        "Memory" => {
+            let limit = wanted.size_limit.as_ref().and_then(quantity::value);
+            let size = limit
+                .filter(|bytes| (1..memory).contains(bytes))
+                .unwrap_or(memory);
+            tmpfs(path, Some(size), 0)?;
+        }
+        other => return Err(Error::UnsupportedMedium(other.into())),
     }
     if fs::metadata(path).map_err(failed)?.mode() & 0o777 != 0 {
         return Ok(());
     }
-    let mut mode = 0o777;
+    let mut mode = wanted.mode.map_or(0o777, |mode| mode.cast_unsigned() & 0o1777);
     if let Some(group) = group {
         match std::os::unix::fs::chown(path, None, Some(group)) {
-            Ok(()) => mode |= 0o2000,
+            Ok(()) => mode |= 0o2770,
             Err(error) => warn!(?path, group, %error, "give a volume to fsGroup"),
         }
     }
@@ -72,7 +93,7 @@ mod tests {
     fn an_empty_dir_is_open_at_first_and_then_as_its_pod_leaves_it() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("volumes/v");
-        let make = || empty_dir(&path, &EmptyDirVolumeSource::default(), None).expect("made");
+        let make = || empty_dir(&path, &EmptyDirVolumeSource::default(), None, 0).expect("made");
         let mode = || fs::metadata(&path).expect("there").mode() & 0o7777;
         let set = |mode| fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("its mode");
         make();

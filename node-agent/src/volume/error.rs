@@ -13,6 +13,15 @@ pub(crate) enum Error {
     UnsupportedProjection,
     #[error("raw block volumes (volumeMode Block, volumeDevices) are not supported by skiff")]
     Block,
+    #[error("emptyDir volumes with the medium {0:?} are not supported by skiff")]
+    UnsupportedMedium(String),
+    #[error("{}", .0.message)]
+    Image(crate::container::image::Missing),
+    #[error("the pod ended before the image was pulled")]
+    PodEnded,
+    /// The owner of a file does not exist in the pod's user namespace.
+    #[error("{0}")]
+    Owner(String),
     #[error("{action} {path:?}")]
     Io {
         action: &'static str,

@@ -32,8 +32,9 @@ impl Plugin for HostPath {
 
 /// Returns the path of a pod's or a PersistentVolume's source, after checking its type.
 pub(super) fn prepare(source: &HostPathVolumeSource) -> Result<PathBuf, Error> {
-    host_path(&source.path, source.type_.as_deref().unwrap_or_default())?;
-    Ok(PathBuf::from(&source.path))
+    let path = crate::container::path::absolute(&source.path);
+    host_path(&path, source.type_.as_deref().unwrap_or_default())?;
+    Ok(path.into())
 }
 
 /// Checks or makes what a hostPath volume points to. Source: Kubernetes, "Volumes", hostPath types.

@@ -10,7 +10,9 @@ pub(crate) mod etc;
 mod fsgroup;
 mod holds;
 mod hostpath;
+mod image;
 pub(crate) mod local;
+mod nested;
 mod payload;
 mod plugin;
 mod projected;
@@ -30,12 +32,14 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use nix::mount::{MsFlags, mount};
+use tokio_util::sync::CancellationToken;
 
 use self::{
     error::Error,
     plugin::{Ready, Request},
 };
 pub(crate) use self::{
+    nested::make_mount_points,
     projected::refresh,
     remove::{remove, unmount, unmount_all},
 };
@@ -43,7 +47,7 @@ use crate::{
     agent::Agent,
     causes::chain,
     container::{
-        Places,
+        Places, path,
         spec::{Access, Bind},
     },
     env,
@@ -62,15 +66,34 @@ pub(crate) struct Mounted {
     subpaths: PathBuf,
 }
 
+impl Mounted {
+    fn volume(&self, name: &str) -> Result<&Ready, String> {
+        self.volumes
+            .get(name)
+            .ok_or_else(|| format!("volume {name:?} not found"))
+    }
+
+    /// Returns the directory of a volume on the node.
+    pub fn path(&self, name: &str) -> Result<&Path, String> {
+        Ok(&self.volume(name)?.path)
+    }
+}
+
 /// A volume that could not be set up.
 #[derive(Clone, Debug)]
 pub(crate) struct Failed {
     /// Event text: `MountVolume.SetUp failed for volume "x" : …`.
     pub message: String,
+    /// For an image volume without its image, the reason that containers wait with: `ErrImagePull`, …
+    pub image_reason: Option<&'static str>,
 }
 
 /// Sets up all volumes of a pod, in parallel. Running it again is harmless.
-pub(crate) async fn setup(agent: &Arc<Agent>, pod: &Arc<Pod>) -> Result<Mounted, Failed> {
+pub(crate) async fn setup(
+    agent: &Arc<Agent>,
+    pod: &Arc<Pod>,
+    leaving: &CancellationToken,
+) -> Result<Mounted, Failed> {
     let places = Places::of(&agent.config, pod);
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let requests = volumes.map(|volume| Request {
@@ -78,6 +101,7 @@ pub(crate) async fn setup(agent: &Arc<Agent>, pod: &Arc<Pod>) -> Result<Mounted,
         pod,
         places: &places,
         volume,
+        leaving,
     });
     let ready: Vec<_> = requests.map(set_up_one).collect();
     // All run to their end even if one fails: work on a blocking thread must not outlive this call and race with the teardown.
@@ -87,6 +111,7 @@ pub(crate) async fn setup(agent: &Arc<Agent>, pod: &Arc<Pod>) -> Result<Mounted,
         .collect::<Result<_, _>>()?;
     shared_memory(&places.shm()).map_err(|error| Failed {
         message: chain(&error),
+        image_reason: None,
     })?;
     Ok(Mounted {
         volumes,
@@ -101,6 +126,10 @@ async fn set_up_one(request: Request<'_>) -> Result<(String, Ready), Failed> {
             "MountVolume.SetUp failed for volume \"{name}\" : {}",
             chain(&error)
         ),
+        image_reason: match error {
+            Error::Image(missing) => Some(missing.reason),
+            _ => None,
+        },
     })?;
     Ok((name, ready))
 }
@@ -118,11 +147,15 @@ fn shared_memory(path: &Path) -> Result<(), Error> {
     tmpfs(path, Some(SHM_BYTES), 0o1777)
 }
 
+/// Returns whether another file system is mounted at the directory `path`.
+fn is_mount_point(path: &Path) -> io::Result<bool> {
+    Ok(fs::metadata(path)?.dev() != fs::metadata(path.parent().unwrap_or(path))?.dev())
+}
+
 /// Mounts a tmpfs unless there is one already.
 fn tmpfs(path: &Path, size: Option<i64>, mode: u32) -> Result<(), Error> {
     let failed = |error: io::Error| Error::io("mount tmpfs at", path)(error);
-    let parent = path.parent().unwrap_or(path);
-    if fs::metadata(path).map_err(failed)?.dev() != fs::metadata(parent).map_err(failed)?.dev() {
+    if is_mount_point(path).map_err(failed)? {
         return Ok(());
     }
     let mut options = format!("mode={mode:o}");
@@ -147,23 +180,9 @@ pub(crate) fn binds(
 ) -> Result<Vec<Bind>, String> {
     let mut binds = Vec::new();
     for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
-        let volume = mounted
-            .volumes
-            .get(&wanted.name)
-            .ok_or_else(|| format!("volume {:?} not found", wanted.name))?;
-        let sub = match &wanted.sub_path_expr {
-            Some(text) => {
-                let see = |name: &str| {
-                    env.iter()
-                        .find(|(n, _)| n == name)
-                        .map(|(_, value)| value.clone())
-                };
-                let text = env::expand(text, see);
-                if text.contains("$(") {
-                    return Err(format!("missing value for {text:?}"));
-                }
-                Some(text)
-            }
+        let volume = mounted.volume(&wanted.name)?;
+        let sub = match wanted.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
+            Some(text) => Some(expand_sub_path(text, env)?),
             None => wanted.sub_path.clone(),
         };
         let source = match sub.filter(|sub| !sub.is_empty()) {
@@ -182,7 +201,7 @@ pub(crate) fn binds(
         };
         binds.push(Bind {
             source,
-            target: absolute(&wanted.mount_path),
+            target: path::absolute(&wanted.mount_path),
             access: match Access::of(wanted) {
                 Access::Write if volume.read_only => Access::Read,
                 asked => asked,
@@ -194,12 +213,21 @@ pub(crate) fn binds(
     Ok(binds)
 }
 
-fn absolute(path: &str) -> String {
-    let path = path.trim_end_matches('/');
-    if path.starts_with('/') {
-        path.to_owned()
-    } else {
-        format!("/{path}")
+/// Expands a `subPathExpr`. An empty variable is an error, because it would mount more of the volume than was meant.
+fn expand_sub_path(text: &str, env: &[(String, String)]) -> Result<String, String> {
+    let missing = std::cell::RefCell::new(Vec::new());
+    let expanded = env::expand(text, |name| {
+        let found = env
+            .iter()
+            .find(|(known, value)| known == name && !value.is_empty());
+        if found.is_none() {
+            missing.borrow_mut().push(name.to_owned());
+        }
+        found.map(|(_, value)| value.clone())
+    });
+    match missing.into_inner().join(", ") {
+        names if names.is_empty() => Ok(expanded),
+        names => Err(format!("missing value for {names}")),
     }
 }
 
@@ -223,5 +251,15 @@ mod tests {
         unmount_all(&run).expect("unmounted");
         assert_ne!(size(), Ok(64 << 20));
         fs::remove_dir(&shm).expect("nothing is mounted there");
+    }
+
+    #[test]
+    fn a_sub_path_needs_a_value_for_each_variable() {
+        let env = [("A".into(), "a".into()), ("EMPTY".into(), String::new())];
+        assert_eq!(expand_sub_path("$(A)/$$(B)", &env).unwrap(), "a/$(B)");
+        assert_eq!(
+            expand_sub_path("$(EMPTY)/$(B)", &env).unwrap_err(),
+            "missing value for EMPTY, B"
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! The files of volumes that are made from API objects: configMap, secret, downwardAPI, projected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::{
     authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec},
@@ -11,9 +11,14 @@ use k8s_openapi::api::{
 };
 use kube::{Api, api::PostParams};
 
-use super::{Error, atomic::Files};
+use super::{
+    Error,
+    atomic::{File, Files},
+    fsgroup::FsGroup,
+};
 use crate::{
     agent::Agent,
+    container::{ids::IdRanges, path},
     env::field,
     pod::model::{name, namespace, uid},
 };
@@ -33,53 +38,91 @@ pub(super) fn is_secret(volume: &Volume) -> bool {
 
 /// The files of a volume as its objects are now.
 pub(super) async fn collect(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<Files, Error> {
+    let files = files(agent, pod, volume).await?;
+    for owner in files
+        .values()
+        .filter_map(|file| file.owner)
+        .collect::<BTreeSet<_>>()
+    {
+        IdRanges::of(agent, pod).check_user(owner).map_err(Error::Owner)?;
+    }
+    Ok(files
+        .into_iter()
+        .map(|(name, file)| (path::relative(&name), file))
+        .collect())
+}
+
+async fn files(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<Files, Error> {
     if let Some(source) = &volume.config_map {
-        let mode = mode(source.default_mode);
+        let defaults = DEFAULTS.with(source.default_mode, source.default_user);
         return config_map(
             agent,
             pod,
             &source.name,
             source.items.as_deref(),
             source.optional,
-            mode,
+            defaults,
         )
         .await;
     }
     if let Some(source) = &volume.secret {
         let name = source.secret_name.as_deref().unwrap_or_default();
+        let defaults = DEFAULTS.with(source.default_mode, source.default_user);
         return secret(
             agent,
             pod,
             name,
             source.items.as_deref(),
             source.optional,
-            mode(source.default_mode),
+            defaults,
         )
         .await;
     }
     if let Some(source) = &volume.downward_api {
-        return downward(agent, pod, source.items.as_deref(), mode(source.default_mode));
+        let defaults = DEFAULTS.with(source.default_mode, source.default_user);
+        return downward(agent, pod, source.items.as_deref(), defaults);
     }
     let Some(projected) = &volume.projected else {
         return Ok(Files::new());
     };
-    let mode = mode(projected.default_mode);
+    let defaults = DEFAULTS.with(projected.default_mode, projected.default_user);
     let parts = projected.sources.iter().flatten().map(|source| async move {
         if let Some(part) = &source.config_map {
-            return config_map(agent, pod, &part.name, part.items.as_deref(), part.optional, mode).await;
+            return config_map(
+                agent,
+                pod,
+                &part.name,
+                part.items.as_deref(),
+                part.optional,
+                defaults,
+            )
+            .await;
         }
         if let Some(part) = &source.secret {
-            return secret(agent, pod, &part.name, part.items.as_deref(), part.optional, mode).await;
+            return secret(
+                agent,
+                pod,
+                &part.name,
+                part.items.as_deref(),
+                part.optional,
+                defaults,
+            )
+            .await;
         }
         if let Some(part) = &source.downward_api {
-            return downward(agent, pod, part.items.as_deref(), mode);
+            return downward(agent, pod, part.items.as_deref(), defaults);
         }
         if let Some(part) = &source.service_account_token {
-            return Ok([(
-                part.path.clone(),
-                (token(agent, pod, part).await?.into_bytes(), token_mode(pod, mode)),
-            )]
-            .into());
+            // A user that is out of range is reported when its container is created.
+            let user = sole_user(pod).filter(|uid| IdRanges::of(agent, pod).check_user(*uid).is_ok());
+            let mut ownership = defaults.with(None, part.user);
+            ownership.owner = ownership.owner.or(user);
+            // Source: Kubernetes, "Projected Volumes", SecurityContext interactions.
+            if user.is_some() || FsGroup::of(pod).is_some() {
+                ownership.mode = 0o600;
+            }
+            let file = ownership.file(token(agent, pod, part).await?.into_bytes());
+            return Ok([(part.path.clone(), file)].into());
         }
         if let Some(part) = &source.cluster_trust_bundle {
             let content = super::trust_bundle::content(agent, part).await?;
@@ -91,18 +134,52 @@ pub(super) async fn collect(agent: &Agent, pod: &Pod, volume: &Volume) -> Result
     Ok(parts.into_iter().flatten().collect())
 }
 
-fn mode(wanted: Option<i32>) -> u32 {
-    u32::try_from(wanted.unwrap_or(0o644)).unwrap_or(0o644) & 0o777
+/// The mode and owner of files.
+#[derive(Clone, Copy, Debug)]
+struct Ownership {
+    mode: u32,
+    owner: Option<u32>,
 }
 
-/// A token is for the pod's user only, when there is a single one. Source: Kubernetes, "Projected Volumes".
-fn token_mode(pod: &Pod, mode: u32) -> u32 {
-    let grouped = pod
-        .spec
+const DEFAULTS: Ownership = Ownership {
+    mode: 0o644,
+    owner: None,
+};
+
+impl Ownership {
+    /// Overrides the settings that are given.
+    fn with(self, mode: Option<i32>, user: Option<i64>) -> Self {
+        Self {
+            mode: mode.map_or(self.mode, |mode| mode.cast_unsigned() & 0o777),
+            owner: user.and_then(|uid| uid.try_into().ok()).or(self.owner),
+        }
+    }
+
+    fn file(self, content: Vec<u8>) -> File {
+        let Self { mode, owner } = self;
+        File { content, mode, owner }
+    }
+}
+
+/// Returns the `runAsUser` that all containers of a pod have, if they have the same.
+fn sole_user(pod: &Pod) -> Option<u32> {
+    let spec = pod.spec.as_ref()?;
+    let of_pod = spec
+        .security_context
         .as_ref()
-        .and_then(|spec| spec.security_context.as_ref())
-        .is_some_and(|security| security.fs_group.is_some());
-    if grouped { 0o640 } else { mode }
+        .and_then(|context| context.run_as_user);
+    let containers = spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten());
+    let mut users = containers.map(|container| {
+        let context = container.security_context.as_ref();
+        context.and_then(|context| context.run_as_user).or(of_pod)
+    });
+    let first = users.next()??;
+    users
+        .all(|user| user == Some(first))
+        .then(|| first.try_into().ok())?
 }
 
 async fn config_map(
@@ -111,7 +188,7 @@ async fn config_map(
     name: &str,
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
-    mode: u32,
+    defaults: Ownership,
 ) -> Result<Files, Error> {
     let optional = optional == Some(true);
     let api: Api<ConfigMap> = Api::namespaced(agent.client.clone(), namespace(pod));
@@ -128,7 +205,7 @@ async fn config_map(
                 .flatten()
                 .map(|(key, value)| (key, value.0));
             let what = format!("configmap {}/{name}", namespace(pod));
-            select(text.chain(binary).collect(), items, optional, mode, &what)
+            select(text.chain(binary).collect(), items, optional, defaults, &what)
         }
         None if optional => Ok(Files::new()),
         None => Err(Error::NotFound {
@@ -144,7 +221,7 @@ async fn secret(
     name: &str,
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
-    mode: u32,
+    defaults: Ownership,
 ) -> Result<Files, Error> {
     let optional = optional == Some(true);
     let api: Api<Secret> = Api::namespaced(agent.client.clone(), namespace(pod));
@@ -160,7 +237,7 @@ async fn secret(
                 data,
                 items,
                 optional,
-                mode,
+                defaults,
                 &format!("secret {}/{name}", namespace(pod)),
             )
         }
@@ -177,21 +254,21 @@ fn select(
     data: BTreeMap<String, Vec<u8>>,
     items: Option<&[KeyToPath]>,
     optional: bool,
-    mode: u32,
+    defaults: Ownership,
     what: &str,
 ) -> Result<Files, Error> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         return Ok(data
             .into_iter()
-            .map(|(key, value)| (key, (value, mode)))
+            .map(|(key, value)| (key, defaults.file(value)))
             .collect());
     };
     let mut files = Files::new();
     for item in items {
         match data.get(&item.key) {
             Some(value) => {
-                let mode = item.mode.map_or(mode, |own| self::mode(Some(own)));
-                files.insert(item.path.clone(), (value.clone(), mode));
+                let ownership = defaults.with(item.mode, item.user);
+                files.insert(item.path.clone(), ownership.file(value.clone()));
             }
             None if optional => {}
             None => {
@@ -209,7 +286,7 @@ fn downward(
     agent: &Agent,
     pod: &Pod,
     items: Option<&[DownwardAPIVolumeFile]>,
-    mode: u32,
+    defaults: Ownership,
 ) -> Result<Files, Error> {
     let facts = agent.facts(Vec::new());
     let mut files = Files::new();
@@ -221,8 +298,8 @@ fn downward(
         } else {
             String::new()
         };
-        let mode = item.mode.map_or(mode, |own| self::mode(Some(own)));
-        files.insert(item.path.clone(), (text.into_bytes(), mode));
+        let ownership = defaults.with(item.mode, item.user);
+        files.insert(item.path.clone(), ownership.file(text.into_bytes()));
     }
     Ok(files)
 }
@@ -295,16 +372,38 @@ mod tests {
     #[test]
     fn items_choose_keys_paths_and_modes() {
         let data = || [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
-        let all = select(data(), None, false, 0o644, "x").expect("all");
+        let all = select(data(), None, false, DEFAULTS, "x").expect("all");
         assert_eq!(all.len(), 2);
-        let one = select(data(), Some(&[item("a", "d/f", Some(0o400))]), false, 0o644, "x").expect("one");
-        assert_eq!(one["d/f"], (b"1".to_vec(), 0o400));
+        let one = select(
+            data(),
+            Some(&[item("a", "d/f", Some(0o400))]),
+            false,
+            DEFAULTS,
+            "x",
+        )
+        .expect("one");
+        assert_eq!(one["d/f"], File::new(b"1".to_vec(), 0o400));
         let missing = [item("z", "z", None)];
-        assert!(select(data(), Some(&missing), false, 0o644, "configmap n/m").is_err());
+        assert!(select(data(), Some(&missing), false, DEFAULTS, "configmap n/m").is_err());
         assert!(
-            select(data(), Some(&missing), true, 0o644, "x")
+            select(data(), Some(&missing), true, DEFAULTS, "x")
                 .expect("optional")
                 .is_empty()
+        );
+    }
+
+    #[test]
+    fn a_token_has_an_owner_only_if_all_containers_share_one() {
+        let user = |of_pod: Option<i64>, of_init: Option<i64>| {
+            let init = serde_json::json!({"name": "i", "securityContext": {"runAsUser": of_init}});
+            let spec = serde_json::json!({"securityContext": {"runAsUser": of_pod}, "initContainers": [init],
+                "containers": [{"name": "c"}]});
+            sole_user(&serde_json::from_value(serde_json::json!({"spec": spec})).unwrap())
+        };
+        assert_eq!([user(Some(7), None), user(Some(7), Some(7))], [Some(7); 2]);
+        assert_eq!(
+            [user(Some(7), Some(0)), user(None, Some(7)), user(None, None)],
+            [None; 3]
         );
     }
 }

@@ -8,12 +8,15 @@ use std::{
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
+use tokio_util::sync::CancellationToken;
 
-use super::{Error, claim::Claim, emptydir::EmptyDir, hostpath::HostPath, projected::Projected};
+use super::{
+    Error, claim::Claim, emptydir::EmptyDir, hostpath::HostPath, image::ImageVolume, projected::Projected,
+};
 use crate::{agent::Agent, container::Places};
 
 /// All kinds of volume that pods can use.
-pub(super) const PLUGINS: [&dyn Plugin; 4] = [&EmptyDir, &Projected, &HostPath, &Claim];
+pub(super) const PLUGINS: [&dyn Plugin; 5] = [&EmptyDir, &Projected, &HostPath, &Claim, &ImageVolume];
 
 /// One volume of one pod.
 pub(super) struct Request<'a> {
@@ -21,6 +24,8 @@ pub(super) struct Request<'a> {
     pub pod: &'a Pod,
     pub places: &'a Places,
     pub volume: &'a Volume,
+    /// Cancelled when the pod has ended.
+    pub leaving: &'a CancellationToken,
 }
 
 impl Request<'_> {

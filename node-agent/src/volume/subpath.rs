@@ -10,6 +10,8 @@ use std::{
 use nix::mount::{MsFlags, mount};
 use rustix::fs::{Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, open, openat2};
 
+use crate::container::path;
+
 /// Binds `sub` of the volume at `volume` to `at` and returns `at`. A sub-path that is missing is made, a directory.
 ///
 /// # Errors
@@ -29,7 +31,18 @@ pub(super) fn bind(volume: &Path, sub: &str, at: &Path) -> io::Result<PathBuf> {
         OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
         Mode::empty(),
     )?;
-    let found = resolve(&root, sub)?;
+    let sub = path::relative(sub);
+    let found = match resolve(&root, &format!("./{sub}")) {
+        // An absolute symlink may still end inside a hostPath volume. The kernel checks the result again.
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let target = volume.join(&sub).canonicalize().ok();
+            let inside = target
+                .as_deref()
+                .and_then(|target| target.strip_prefix(volume.canonicalize().ok()?).ok());
+            resolve(&root, &format!("./{}", inside.ok_or(error)?.display()))?
+        }
+        found => found?,
+    };
     let source = format!("/proc/self/fd/{}", found.as_raw_fd());
     // The bind of an earlier instance.
     super::unmount(at)?;
@@ -113,5 +126,27 @@ mod tests {
         resolve(&root, "new/deep").expect("made");
         let made = fs::metadata(volume.join("new/deep")).expect("made");
         assert!(made.is_dir() && made.mode() & 0o7777 == 0o2777);
+    }
+
+    #[test]
+    fn every_spelling_of_a_sub_path_inside_the_volume_is_bound() {
+        if !enter_mount_namespace() {
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let (volume, at) = (dir.path().join("volume"), dir.path().join("at"));
+        fs::create_dir_all(volume.join("a")).unwrap();
+        fs::write(volume.join("a/file"), "data").unwrap();
+        std::os::unix::fs::symlink(volume.join("a"), volume.join("absolute")).unwrap();
+        std::os::unix::fs::symlink(dir.path(), volume.join("out")).unwrap();
+        for sub in ["a/file", "./a//file/", "a/./file/.", "absolute/file"] {
+            bind(&volume, sub, &at).unwrap();
+            assert_eq!(fs::read_to_string(&at).unwrap(), "data", "{sub}");
+        }
+        assert!(bind(&volume, "out", &at).is_err());
+        bind(&volume, "./new/", &at).unwrap();
+        bind(&volume, ".", &at).unwrap();
+        assert!(at.join("new").is_dir());
+        crate::volume::unmount(&at).unwrap();
     }
 }

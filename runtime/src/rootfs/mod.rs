@@ -358,7 +358,17 @@ fn is_directory(file: impl AsFd) -> io::Result<bool> {
     Ok(FileType::from_raw_mode(rustix::fs::fstat(file)?.st_mode).is_dir())
 }
 
-fn mount_overlay(at: &Path, lower: &[PathBuf], upper: &Path, work: &Path, userxattr: bool) -> io::Result<()> {
+/// Mounts an overlay of the `lower` directories, lowest first, at `at`. `userxattr` is for a user namespace.
+///
+/// # Errors
+/// Those of mount(2).
+pub fn mount_overlay(
+    at: &Path,
+    lower: &[PathBuf],
+    upper: &Path,
+    work: &Path,
+    userxattr: bool,
+) -> io::Result<()> {
     let by_path = overlay_options(
         lower.iter().map(|p| escape(p)),
         &escape(upper),

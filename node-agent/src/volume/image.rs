@@ -1,0 +1,90 @@
+//! Image volumes: the files of an OCI image, read-only. Source: Kubernetes, "Volumes", image.
+
+use std::{fs, io, path::Path};
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::Container;
+use rustix::mount::{MountFlags, mount_remount};
+
+use super::{
+    Error, is_mount_point,
+    plugin::{Plugin, Ready, Request, SCRATCH},
+    remove::unmount_entries,
+};
+use crate::{
+    container::image::{self, Missing, Source},
+    pod::model,
+};
+
+pub(super) struct ImageVolume;
+
+#[async_trait]
+impl Plugin for ImageVolume {
+    async fn set_up(&self, request: &Request<'_>) -> Result<Option<Ready>, Error> {
+        if request.volume.image.is_none() {
+            return Ok(None);
+        }
+        let path = request.scratch_dir();
+        fs::create_dir_all(&path).map_err(Error::io("create", &path))?;
+        // A pod keeps the image that it started with.
+        if !is_mount_point(&path).map_err(Error::io("look at", &path))? {
+            let image = pull(request).await?;
+            // overlayfs needs two directories, and an image may have one layer. The upper one stays empty.
+            let dir = request
+                .places
+                .data
+                .join("image-volumes")
+                .join(&request.volume.name);
+            let (upper, work) = (dir.join("upper"), dir.join("work"));
+            let userxattr = request.agent.entered.rootless;
+            fs::create_dir_all(&upper)
+                .and_then(|()| fs::create_dir_all(&work))
+                .and_then(|()| skiff_runtime::mount_overlay(&path, &image.layers, &upper, &work, userxattr))
+                .map_err(Error::io("mount an image at", &path))?;
+        }
+        let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+        mount_remount(&path, flags, "").map_err(|errno| Error::io("remount", &path)(errno.into()))?;
+        let read_only = true;
+        Ok(Some(Ready { path, read_only }))
+    }
+
+    fn tear_down(&self, pod_dir: &Path) -> io::Result<()> {
+        unmount_entries(&pod_dir.join(SCRATCH))
+    }
+}
+
+/// Finds or pulls the image like that of a container. Events name the first container that mounts the volume.
+async fn pull(request: &Request<'_>) -> Result<Box<skiff_image::Image>, Error> {
+    let source = request.volume.image.clone().unwrap_or_default();
+    let invalid = || {
+        Error::Image(Missing {
+            reason: "InvalidImageName",
+            message: "an image volume cannot be a bundle".into(),
+        })
+    };
+    // Pod Security allows image volumes, so they must not lead to paths of the node.
+    if source
+        .reference
+        .as_ref()
+        .is_some_and(|name| name.starts_with("bundle:/"))
+    {
+        return Err(invalid());
+    }
+    let user = model::containers(request.pod).into_iter().find(|(_, container)| {
+        let mut mounts = container.volume_mounts.iter().flatten();
+        mounts.any(|mount| mount.name == request.volume.name)
+    });
+    let container = Container {
+        name: user.map(|(_, container)| container.name).unwrap_or_default(),
+        image: source.reference,
+        image_pull_policy: source.pull_policy,
+        ..Container::default()
+    };
+    let pulled = image::ensure(request.agent, request.pod, &container);
+    match request.leaving.run_until_cancelled(pulled).await {
+        Some(Ok(Source::Image(image))) => Ok(image),
+        Some(Ok(Source::Bundle { .. })) => Err(invalid()),
+        Some(Err(missing)) => Err(Error::Image(missing)),
+        None => Err(Error::PodEnded),
+    }
+}
