@@ -3,6 +3,7 @@
 mod columns;
 mod declared;
 mod defaults;
+mod fields;
 mod rows;
 mod updates;
 mod validation;

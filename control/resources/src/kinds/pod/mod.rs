@@ -4,6 +4,7 @@ mod columns;
 pub(crate) mod defaults;
 mod qos;
 pub mod resources;
+mod unsupported;
 pub(crate) mod validate;
 pub(crate) mod warnings;
 

@@ -42,6 +42,7 @@ pub(crate) fn spec_at(object: &Value, path: &'static str) -> Vec<String> {
 }
 
 fn spec(found: &mut Vec<String>, path: &Path<'_>, spec: &Value) {
+    super::unsupported::warn(found, path, spec);
     let selector = path.field("nodeSelector");
     for (key, _) in entries(spec, "nodeSelector") {
         if let Some((since, instead)) = outdated_label(key) {

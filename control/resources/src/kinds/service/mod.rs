@@ -1,6 +1,7 @@
 //! Service.
 
 mod validate;
+mod warnings;
 
 use std::collections::{HashMap, HashSet};
 
@@ -54,12 +55,7 @@ impl Strategy for Service {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let ports = list(object, "spec.ports").iter().enumerate();
-        let sctp = ports.filter(|(_, port)| text(port, "protocol") == "SCTP");
-        sctp.map(|(i, _)| {
-            format!("spec.ports[{i}].protocol: SCTP is not served: the proxy carries TCP and UDP")
-        })
-        .collect()
+        warnings::service(object)
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {

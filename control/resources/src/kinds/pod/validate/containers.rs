@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{env, probes, spec, volumes::Volumes};
+use super::{env, probes, restart, spec, volumes::Volumes};
 use crate::{
-    validate::{Errors, Path, names, no_backsteps, port, quantity, volume_path},
+    validate::{Errors, Path, local_path, names, no_backsteps, port, quantity},
     value::{entries, flag, get, has, int, list, text},
 };
 
@@ -84,14 +84,16 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
         &["Always", "IfNotPresent", "Never"],
         true,
     );
-    env::env(errors, path, container);
+    env::env(errors, path, container, volumes);
     mounts(errors, path, container, volumes);
     if let Some(resources) = get(container, "resources") {
         quantity::requirements(errors, &path.field("resources"), resources);
     }
     security(errors, &path.field("securityContext"), container);
     let sidecar = role == Role::Init && text(container, "restartPolicy") == "Always";
-    restart_policy(errors, path, container, role);
+    if role != Role::Ephemeral {
+        restart::policy(errors, path, container);
+    }
     match role {
         Role::Ephemeral => {
             for field in [
@@ -100,14 +102,18 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
                 "readinessProbe",
                 "startupProbe",
                 "lifecycle",
+                "resizePolicy",
+                "restartPolicy",
+                "restartPolicyRules",
             ] {
                 if has(container, field) {
                     errors.forbidden(&path.field(field), "cannot be set for an Ephemeral Container");
                 }
             }
-            if ["limits", "requests"]
-                .iter()
-                .any(|f| entries(container, &format!("resources.{f}")).next().is_some())
+            if has(container, "resources.claims")
+                || ["limits", "requests"]
+                    .iter()
+                    .any(|f| entries(container, &format!("resources.{f}")).next().is_some())
             {
                 errors.forbidden(
                     &path.field("resources"),
@@ -126,24 +132,6 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
             }
         }
         Role::Main | Role::Init => probes::all(errors, path, container),
-    }
-}
-
-/// Only sidecars have a restart policy of their own: the node agent knows no other.
-fn restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role) {
-    let policy = text(container, "restartPolicy");
-    let at = path.field("restartPolicy");
-    match role {
-        _ if policy.is_empty() => {}
-        Role::Init if policy != "Always" => errors.not_supported(&at, policy, &["Always"]),
-        Role::Init => {}
-        _ => errors.forbidden(&at, "may not be set for non-init containers"),
-    }
-    if !list(container, "restartPolicyRules").is_empty() {
-        errors.forbidden(
-            &path.field("restartPolicyRules"),
-            "restart rules are not supported",
-        );
     }
 }
 
@@ -209,7 +197,7 @@ fn mounts(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Vol
         for field in ["subPath", "subPathExpr"] {
             let inside = text(mount, field);
             if !inside.is_empty() {
-                volume_path(errors, &at.field(field), inside);
+                local_path(errors, &at.field(field), inside);
             }
         }
         if !text(mount, "subPath").is_empty() && !text(mount, "subPathExpr").is_empty() {
@@ -217,6 +205,15 @@ fn mounts(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Vol
                 &at.field("subPathExpr"),
                 text(mount, "subPathExpr"),
                 "subPathExpr and subPath are mutually exclusive",
+            );
+        }
+        let options = at.field("bindMountOptions");
+        for (i, option) in list(mount, "bindMountOptions").iter().enumerate() {
+            errors.one_of(
+                &options.index(i),
+                text(option, ""),
+                &["nodev", "noexec", "nosuid"],
+                true,
             );
         }
         let propagation = text(mount, "mountPropagation");

@@ -2,15 +2,16 @@
 
 use serde_json::Value;
 
+use super::volumes::Volumes;
 use crate::{
-    validate::{Errors, Path, names, required_text},
+    validate::{Errors, Path, names, no_backsteps, required_text},
     value::{get, has, list, text},
 };
 
 const MANY: &str = "may not have more than one field specified at a time";
 
 /// `env` and `envFrom` of a container.
-pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value) {
+pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
     let at = path.field("env");
     for (i, variable) in list(container, "env").iter().enumerate() {
         let at = at.index(i);
@@ -19,7 +20,13 @@ pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value) {
             name => errors.invalid_each(&at.field("name"), name, names::env_var(name)),
         }
         if let Some(source) = get(variable, "valueFrom") {
-            value_from(errors, &at.field("valueFrom"), source, text(variable, "value"));
+            value_from(
+                errors,
+                &at.field("valueFrom"),
+                source,
+                text(variable, "value"),
+                volumes,
+            );
         }
     }
     let at = path.field("envFrom");
@@ -46,7 +53,7 @@ pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value) {
     }
 }
 
-fn value_from(errors: &mut Errors, path: &Path<'_>, source: &Value, value: &str) {
+fn value_from(errors: &mut Errors, path: &Path<'_>, source: &Value, value: &str, volumes: &Volumes<'_>) {
     let mut found = 0;
     if let Some(field) = get(source, "fieldRef") {
         found += 1;
@@ -67,20 +74,39 @@ fn value_from(errors: &mut Errors, path: &Path<'_>, source: &Value, value: &str)
             }
         }
     }
-    if has(source, "fileKeyRef") {
+    if let Some(reference) = get(source, "fileKeyRef") {
         found += 1;
-        errors.forbidden(&path.field("fileKeyRef"), "environment files are not supported");
+        file_key_ref(errors, &path.field("fileKeyRef"), reference, volumes);
     }
     if found == 0 {
         errors.invalid(
             path,
             "",
-            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`",
+            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`",
         );
     } else if !value.is_empty() {
         errors.invalid(path, "", "may not be specified when `value` is not empty");
     } else if found > 1 {
         errors.invalid(path, "", MANY);
+    }
+}
+
+fn file_key_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, volumes: &Volumes<'_>) {
+    if required_text(errors, path, reference, "key") {
+        let key = text(reference, "key");
+        errors.invalid_each(&path.field("key"), key, names::env_var(key));
+    }
+    if required_text(errors, path, reference, "path") {
+        no_backsteps(errors, &path.field("path"), text(reference, "path"));
+    }
+    let at = path.field("volumeName");
+    match text(reference, "volumeName") {
+        "" => errors.required(&at, ""),
+        name if !volumes.contains(name) => errors.not_found(&at, name),
+        name if !volumes.is_empty_dir(name) => {
+            errors.invalid(&at, name, "referenced volume must be of type emptyDir")
+        }
+        _ => {}
     }
 }
 
@@ -115,6 +141,12 @@ pub(super) fn field_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value,
     let at = path.field("fieldPath");
     if field.is_empty() {
         errors.required(&at, "");
+        return;
+    }
+    let version = text(reference, "apiVersion");
+    if version != "v1" {
+        let detail = format!("error converting fieldPath: unsupported pod version: {version}");
+        errors.invalid(&at, field, &detail);
         return;
     }
     if let Some((map, key)) = field

@@ -3,6 +3,7 @@
 mod containers;
 mod env;
 mod probes;
+mod restart;
 mod scheduling;
 mod spec;
 pub(super) mod update;

@@ -82,6 +82,12 @@ fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]
             &["HTTP", "HTTPS"],
             true,
         );
+        errors.one_of(
+            &at.field("protocol"),
+            text(http, "protocol"),
+            &["HTTP1", "HTTP2"],
+            false,
+        );
         for header in list(http, "httpHeaders") {
             let name = text(header, "name");
             let fits = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
@@ -98,6 +104,12 @@ fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]
         port_or_name(errors, &path.field("tcpSocket").field("port"), get(tcp, "port"));
     }
     if let Some(grpc) = get(handler, "grpc") {
+        errors.one_of(
+            &path.field("grpc").field("mode"),
+            text(grpc, "mode"),
+            &["Plaintext", "TLS"],
+            false,
+        );
         port(
             errors,
             &path.field("grpc").field("port"),

@@ -55,8 +55,10 @@ fn status(errors: &mut Errors, new: &Value, old: &Value) {
     if text(old, "spec.restartPolicy") == "Never" {
         let path = Path::root("status.containerStatuses");
         let statuses = by_name(list(new, "status.containerStatuses"));
+        let restartable: HashSet<&str> = super::restart::restartable(old).into_iter().collect();
         for (i, before) in list(old, "status.containerStatuses").iter().enumerate() {
-            let after = statuses.get(text(before, "name"));
+            let name = text(before, "name");
+            let after = statuses.get(name).filter(|_| !restartable.contains(name));
             if has(before, "state.terminated") && after.is_some_and(|s| !has(s, "state.terminated")) {
                 errors.forbidden(
                     &path.index(i).field("state"),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{super::defaults::source_names, env};
+use super::{super::defaults::source_names, env, spec::ids};
 use crate::{
     kinds::{cluster_trust_bundle, persistent_volume_claim::validate as claim, pod_certificate_request},
     validate::{Errors, Path, file_mode, names, no_backsteps, quantity, required_text, volume_path},
@@ -18,6 +18,10 @@ impl Volumes<'_> {
     /// Whether there is one of this name.
     pub(super) fn contains(&self, name: &str) -> bool {
         self.0.contains_key(name)
+    }
+
+    pub(super) fn is_empty_dir(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|volume| has(volume, "emptyDir"))
     }
 
     /// Whether it can be a block device.
@@ -60,8 +64,10 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
     let Some(source) = get(volume, first) else {
         return;
     };
+    ids(errors, &at, source, &["defaultUser"]);
     match first {
         "emptyDir" => {
+            errors.within(&at.field("mode"), int(source, "mode"), 0, 0o1777);
             if let Some(limit) = get(source, "sizeLimit") {
                 quantity::amount(errors, &at.field("sizeLimit"), limit);
             }
@@ -170,6 +176,7 @@ fn files(errors: &mut Errors, path: &Path<'_>, source: &Value) {
             volume_path(errors, &at.field("path"), text(item, "path"));
         }
         file_mode(errors, &at.field("mode"), int(item, "mode"));
+        ids(errors, &at, item, &["user"]);
     }
 }
 
@@ -199,6 +206,7 @@ fn downward(errors: &mut Errors, path: &Path<'_>, source: &Value) {
             ),
         }
         file_mode(errors, &path.field("mode"), int(file, "mode"));
+        ids(errors, path, file, &["user"]);
     }
 }
 
@@ -239,6 +247,7 @@ fn projected(errors: &mut Errors, path: &Path<'_>, source: &Value) {
 }
 
 fn token(errors: &mut Errors, path: &Path<'_>, source: &Value) {
+    ids(errors, path, source, &["user"]);
     let seconds = int(source, "expirationSeconds").unwrap_or_default();
     if seconds < 600 {
         errors.invalid(

@@ -1,0 +1,149 @@
+//! Warnings about fields of a pod that are valid in Kubernetes, but that skiff does not carry out.
+
+use serde_json::Value;
+
+use super::defaults::source_names;
+use crate::{
+    validate::Path,
+    value::{entries, get, int, list, text},
+};
+
+/// The kinds of volume that nodes can mount.
+const VOLUMES: [&str; 9] = [
+    "configMap",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "hostPath",
+    "image",
+    "persistentVolumeClaim",
+    "projected",
+    "secret",
+];
+
+const NO_START: &str = "not supported by skiff; the pod will not start";
+const IGNORED: &str = "not supported by skiff; it has no effect";
+
+/// Adds the warnings for a pod spec.
+pub(super) fn warn(found: &mut Vec<String>, path: &Path<'_>, spec: &Value) {
+    if_set(
+        found,
+        path,
+        spec,
+        &["evictionResponders", "schedulingGroup"],
+        IGNORED,
+    );
+    if_set(found, path, spec, &["resourceClaims"], NO_START);
+    security(found, path, spec);
+    resources(found, path, spec);
+    each(path, spec, "volumes", |at, volume| {
+        self::volume(found, at, volume)
+    });
+    for field in ["initContainers", "containers", "ephemeralContainers"] {
+        each(path, spec, field, |at, container| {
+            self::container(found, at, container)
+        });
+    }
+}
+
+fn volume(found: &mut Vec<String>, path: &Path<'_>, volume: &Value) {
+    for kind in source_names(volume).filter(|kind| !VOLUMES.contains(kind)) {
+        found.push(format!("{}: {NO_START}", path.field(kind)));
+    }
+    if !matches!(text(volume, "emptyDir.medium"), "" | "Memory") {
+        if_set(found, path, volume, &["emptyDir.medium"], NO_START);
+    }
+    each(path, volume, "projected.sources", |at, source| {
+        if_set(
+            found,
+            at,
+            source,
+            &["clusterTrustBundle", "podCertificate"],
+            NO_START,
+        );
+    });
+}
+
+fn container(found: &mut Vec<String>, path: &Path<'_>, container: &Value) {
+    security(found, path, container);
+    resources(found, path, container);
+    if_set(found, path, container, &["volumeDevices"], NO_START);
+    let hooks = ["lifecycle.postStart.tcpSocket", "lifecycle.preStop.tcpSocket"];
+    if_set(
+        found,
+        path,
+        container,
+        &hooks,
+        "not supported in hooks; the hook will fail",
+    );
+    each(path, container, "volumeMounts", |at, mount| {
+        if text(mount, "mountPropagation") == "Bidirectional" {
+            let effect = "Bidirectional acts as HostToContainer in skiff; the container's mounts do not reach the host";
+            if_set(found, at, mount, &["mountPropagation"], effect);
+        }
+    });
+    each(path, container, "ports", |at, port| {
+        if text(port, "protocol") == "SCTP" && int(port, "hostPort").is_some_and(|port| port != 0) {
+            if_set(
+                found,
+                at,
+                port,
+                &["hostPort"],
+                "SCTP is not served: the proxy carries TCP and UDP",
+            );
+        }
+    });
+}
+
+/// Checks the `securityContext` of a pod or a container.
+fn security(found: &mut Vec<String>, path: &Path<'_>, owner: &Value) {
+    let Some(context) = get(owner, "securityContext") else {
+        return;
+    };
+    let at = path.field("securityContext");
+    if_set(
+        found,
+        &at,
+        context,
+        &["seLinuxChangePolicy", "seLinuxOptions", "windowsOptions"],
+        IGNORED,
+    );
+    match text(context, "appArmorProfile.type") {
+        "Unconfined" => {}
+        "Localhost" => if_set(found, &at, context, &["appArmorProfile"], NO_START),
+        _ => if_set(found, &at, context, &["appArmorProfile"], IGNORED),
+    }
+}
+
+/// Checks the `resources` of a pod or a container.
+fn resources(found: &mut Vec<String>, path: &Path<'_>, owner: &Value) {
+    if_set(found, path, owner, &["resources.claims"], IGNORED);
+    for (name, _) in entries(owner, "resources.limits").filter(|(name, _)| name.starts_with("hugepages-")) {
+        let at = path.field("resources.limits");
+        found.push(format!(
+            "{}: skiff's nodes neither offer nor limit huge pages",
+            at.key(name)
+        ));
+    }
+}
+
+/// Warns about those of `fields` that are set. Charts often set a field to `{}`, which asks for nothing.
+fn if_set(found: &mut Vec<String>, path: &Path<'_>, object: &Value, fields: &[&str], effect: &str) {
+    for field in fields {
+        let is_set = get(object, field).is_some_and(|value| match value {
+            Value::Object(members) => !members.is_empty(),
+            Value::Array(items) => !items.is_empty(),
+            _ => true,
+        });
+        if is_set {
+            found.push(format!("{}: {effect}", path.field(field)));
+        }
+    }
+}
+
+fn each(path: &Path<'_>, object: &Value, field: &str, mut visit: impl FnMut(&Path<'_>, &Value)) {
+    let at = path.field(field);
+    for (i, item) in list(object, field).iter().enumerate() {
+        visit(&at.index(i), item);
+    }
+}
