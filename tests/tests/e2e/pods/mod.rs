@@ -18,6 +18,7 @@ mod resize;
 mod saved;
 mod security;
 mod sidecars;
+mod spec;
 mod storage;
 mod trust_bundles;
 mod users;
