@@ -126,7 +126,7 @@ async fn files(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<Files, Error
         }
         if let Some(part) = &source.cluster_trust_bundle {
             let content = super::trust_bundle::content(agent, part).await?;
-            return Ok([(part.path.clone(), (content, mode))].into());
+            return Ok([(part.path.clone(), defaults.with(None, part.user).file(content))].into());
         }
         Err(Error::UnsupportedProjection)
     });

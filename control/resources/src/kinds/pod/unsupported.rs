@@ -54,13 +54,7 @@ fn volume(found: &mut Vec<String>, path: &Path<'_>, volume: &Value) {
         if_set(found, path, volume, &["emptyDir.medium"], NO_START);
     }
     each(path, volume, "projected.sources", |at, source| {
-        if_set(
-            found,
-            at,
-            source,
-            &["clusterTrustBundle", "podCertificate"],
-            NO_START,
-        );
+        if_set(found, at, source, &["podCertificate"], NO_START);
     });
 }
 
