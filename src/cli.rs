@@ -5,7 +5,7 @@ mod oidc;
 use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
 use clap::{Args, FromArgMatches as _, Parser, Subcommand};
-use skiff_control::{DualRange, Pool};
+use skiff_control::{Component, DualRange, Pool};
 use skiff_node_agent::EgressWay;
 
 use crate::token::JoinTokenArgs;
@@ -304,6 +304,9 @@ pub struct ServerArgs {
     /// [default: services have the addresses of the nodes]
     #[arg(long, value_name = "ADDRESSES")]
     pub load_balancer_pool: Option<Pool>,
+    /// Built-in components to switch off, separated by commas: hpa, ingress, metrics; the same on every server
+    #[arg(long, value_name = "COMPONENTS", value_delimiter = ',', value_parser = component)]
+    pub disable: Vec<Component>,
     /// Oldest TLS that clients may speak
     #[arg(long, value_name = "VERSION", default_value = "1.3")]
     pub tls_min_version: TlsVersion,
@@ -485,6 +488,16 @@ pub enum VolumeCommand {
         #[arg(long)]
         replace: bool,
     },
+}
+
+fn component(name: &str) -> Result<Component, String> {
+    let found = Component::ALL.into_iter().find(|known| known.name() == name);
+    found.ok_or_else(|| {
+        format!(
+            "expected one of {}",
+            Component::ALL.map(Component::name).join(", ")
+        )
+    })
 }
 
 fn seconds(text: &str) -> Result<f64, String> {

@@ -402,6 +402,7 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
             .iter()
             .map(|pool| format!("--load-balancer-pool={pool}")),
     );
+    out.extend(args.disable.iter().map(|off| format!("--disable={}", off.name())));
     out.extend(args.oidc.arguments());
     out.extend(args.advertise.map(|a| format!("--advertise={a}")));
     out.extend(args.tls_san.iter().map(|n| format!("--tls-san={n}")));

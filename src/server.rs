@@ -83,6 +83,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         load_balancer_pool: args.load_balancer_pool.clone(),
         audit: args.audit(),
         oidc: args.oidc.config(),
+        disabled: args.disable.clone(),
         identity,
         host: cluster::host_name()?,
         pki,

@@ -12,6 +12,6 @@ pub mod pki;
 mod snapshots;
 pub mod versioned;
 
-pub use skiff_api::{DualRange, audit, oidc, set_commit};
+pub use skiff_api::{Component, DualRange, audit, oidc, set_commit};
 pub use skiff_controllers::Pool;
 pub use skiff_store::{OpenError, snapshot};

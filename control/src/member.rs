@@ -49,6 +49,8 @@ pub struct Config {
     pub audit: Option<skiff_api::audit::Config>,
     /// The OpenID Connect issuer of users.
     pub oidc: Option<skiff_api::oidc::Config>,
+    /// The built-in components that are switched off.
+    pub disabled: Vec<skiff_api::Component>,
     /// Which member it is.
     pub identity: Identity,
     /// Its host's name.
@@ -84,6 +86,7 @@ pub async fn start(config: Config) -> Result<Member> {
         load_balancer_pool,
         audit,
         oidc,
+        disabled,
         mut identity,
         host,
         pki,
@@ -166,6 +169,7 @@ pub async fn start(config: Config) -> Result<Member> {
         members: Some(membership.clone()),
         audit,
         oidc,
+        disabled: disabled.clone(),
         timeouts: skiff_api::Timeouts::default(),
     });
     let server = tokio::select! {
@@ -336,6 +340,7 @@ mod tests {
             load_balancer_pool: None,
             audit: None,
             oidc: None,
+            disabled: Vec::new(),
             identity: Identity::load(data)?.unwrap_or_else(Identity::first),
             host: "here".into(),
             pki: Arc::new(Pki::open(&data.join("pki"))?),

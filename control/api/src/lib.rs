@@ -15,6 +15,7 @@ mod admission;
 mod aggregation;
 mod app;
 pub mod audit;
+mod component;
 mod conversion;
 mod dialer;
 mod discovery;
@@ -47,6 +48,7 @@ use async_trait::async_trait;
 use skiff_store::Store;
 
 pub use aggregation::{ExtensionResource, Extensions};
+pub use component::Component;
 pub use discovery::set_commit;
 pub use members::Members;
 pub use range::{DualRange, ParseRangeError};
@@ -84,6 +86,8 @@ pub struct Config {
     pub audit: Option<audit::Config>,
     /// The OpenID Connect issuer whose tokens are accepted; `None`: none.
     pub oidc: Option<oidc::Config>,
+    /// The built-in components that are switched off.
+    pub disabled: Vec<Component>,
     /// Timeouts of client connections.
     pub timeouts: Timeouts,
 }

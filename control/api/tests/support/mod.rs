@@ -154,6 +154,7 @@ impl Cluster {
             members: None,
             audit: None,
             oidc: None,
+            disabled: Vec::new(),
             timeouts: Timeouts::default(),
         };
         configure(&mut config);

@@ -1,0 +1,26 @@
+//! The optional components of a cluster.
+
+/// A built-in component that `--disable` switches off, usually for a third-party replacement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Component {
+    /// The HorizontalPodAutoscaler controller.
+    Hpa,
+    /// The default IngressClass, and with it the Ingress controller of every node.
+    Ingress,
+    /// `metrics.k8s.io` and `custom.metrics.k8s.io`.
+    Metrics,
+}
+
+impl Component {
+    /// Every component.
+    pub const ALL: [Self; 3] = [Self::Hpa, Self::Ingress, Self::Metrics];
+
+    /// Returns the name that `--disable` takes.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Hpa => "hpa",
+            Self::Ingress => "ingress",
+            Self::Metrics => "metrics",
+        }
+    }
+}
