@@ -1,5 +1,6 @@
 //! The commands and their options.
 
+mod join_token;
 mod oidc;
 
 use std::{ffi::OsString, net::IpAddr, path::PathBuf};
@@ -8,7 +9,7 @@ use clap::{Args, FromArgMatches as _, Parser, Subcommand};
 use skiff_control::{Component, DualRange, Pool};
 use skiff_node_agent::EgressWay;
 
-use crate::token::JoinTokenArgs;
+pub use self::join_token::JoinTokenArgs;
 
 /// Port that API servers listen on unless told otherwise.
 pub const API_PORT: u16 = 6443;

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use skiff_control::pki::{self, Pki, Place};
 use skiff_node_agent::tls::{ServersBy, Shown};
 
-use crate::{cli::API_PORT, cluster::Fixed, paths::Paths, server};
+use crate::{cli::API_PORT, cluster::Fixed, commands::server, paths::Paths};
 
 /// How long a server may take to answer: one that hangs is as good as none.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -24,7 +24,7 @@ use skiff_control::{
 };
 use tokio::sync::watch;
 
-use crate::{cli::KubeconfigArgs, cluster, join, paths::Paths, server};
+use crate::{cli::KubeconfigArgs, cluster, commands::server, join, paths::Paths};
 
 const USER: &str = "kubernetes-admin";
 /// Age at which the administrator's certificate, good for 90 days, is made anew.

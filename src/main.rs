@@ -1,36 +1,23 @@
-//! The `skiff` command line: parse, wire, serve, drain. One file per command; [`main`] is the table of contents.
+//! The `skiff` command line: parse, wire, serve, drain. `commands` has one module per command; [`main`] is the table of contents.
 
-mod agent;
-mod check;
 mod cli;
 mod cluster;
-mod down;
-mod image;
+mod commands;
 mod join;
 mod kubeconfig;
-mod members;
 mod monitor;
-mod notify;
 mod output;
 mod paths;
-mod process;
 mod progress;
 mod ranges;
-mod recover;
-mod scope;
-mod server;
-mod services;
-mod snapshot;
-mod status;
-mod token;
-mod up;
-mod volume;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 
 use cli::{Cli, Command, ServerAction};
+use commands::{agent, check, down, image, members, server, services, snapshot, status, up, volume};
+use monitor::process;
 
 fn main() -> ExitCode {
     // The monitor blocks the signals it reads, and a blocked signal stays blocked in who it starts.

@@ -19,12 +19,11 @@ use serde_json::{Value, json};
 
 use crate::{
     cli::FormatArgs,
+    commands::{members, server},
     kubeconfig::client,
-    members,
+    monitor::process::{self, ROLES},
     output::say,
     paths::Paths,
-    process::{self, ROLES},
-    server,
 };
 
 /// What runs on this machine.

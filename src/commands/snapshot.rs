@@ -19,10 +19,10 @@ use skiff_control::{
 use crate::{
     cli::{SnapshotArgs, SnapshotCommand},
     cluster::Fixed,
+    commands::server,
     kubeconfig,
     output::say,
     paths::Paths,
-    server,
 };
 
 pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
@@ -133,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    const SNAPSHOT: &[u8] = include_bytes!("../control/store/tests/data/snapshot-format-1");
+    const SNAPSHOT: &[u8] = include_bytes!("../../control/store/tests/data/snapshot-format-1");
 
     #[test]
     fn a_snapshot_follows_links_and_touches_nothing_beside_it() {

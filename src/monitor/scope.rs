@@ -13,8 +13,8 @@ use std::{
 use nix::unistd::getuid;
 
 use crate::{
+    monitor::process::{self, Process},
     paths,
-    process::{self, Process},
 };
 
 /// What every scope is made with.

@@ -6,8 +6,9 @@ use skiff_image::{Image, Keyring, Progress};
 use crate::{
     cli::{ImageArgs, ImageCommand},
     cluster::{self, Fixed},
+    commands::server,
     paths::Paths,
-    progress, server,
+    progress,
 };
 
 /// Works on the same store as the agent, running or not. As an ordinary user in the agent's user namespace, where the

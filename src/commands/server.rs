@@ -18,9 +18,10 @@ use skiff_control::{
 use crate::{
     cli::{ServerArgs, ServerCommand, TlsVersion},
     cluster::{self, Fixed},
-    kubeconfig, members, notify,
+    commands::members,
+    kubeconfig,
+    monitor::{notify, process},
     paths::Paths,
-    process,
 };
 
 /// Serves until SIGTERM or SIGINT. Joins first, if told to and not done yet.
@@ -61,7 +62,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     if command.recover {
         identity.recovered = true;
         identity.save(&paths.data)?;
-        crate::recover::run(paths, identity.id, command.yes)?;
+        crate::commands::recover::run(paths, identity.id, command.yes)?;
         identity = identity.alone();
         identity.save(&paths.data)?;
     }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 use skiff_control::snapshot::Offline;
 
-use crate::{output::say, paths::Paths, snapshot};
+use crate::{commands::snapshot, output::say, paths::Paths};
 
 /// Shows what this member has and what is dropped, asks, and makes it a group of one.
 pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {

@@ -10,12 +10,14 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::{
-    check,
     cli::UpArgs,
-    cluster, monitor,
+    cluster,
+    commands::{check, server, status},
+    monitor::{
+        self,
+        process::{self, Process},
+    },
     paths::Paths,
-    process::{self, Process},
-    server, status,
 };
 
 /// Starts what does not run yet, waits until the node is ready, and says how to go on.
@@ -68,7 +70,7 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     }
     if let Some(dir) = args.node.volume_dir.as_ref().filter(|_| known.is_none()) {
         // The agent does this too, but its failure would only show in its log.
-        crate::volume::store(paths).use_dir(dir)?;
+        crate::commands::volume::store(paths).use_dir(dir)?;
     }
     let options = known.unwrap_or_else(|| monitor::arguments(args));
     match monitor {

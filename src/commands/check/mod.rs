@@ -9,8 +9,8 @@ use skiff_node_agent::OverlayError;
 use crate::{
     cli::{CheckArgs, UpArgs},
     cluster::Fixed,
+    monitor::scope,
     paths::Paths,
-    scope,
 };
 
 /// How a finding matters.

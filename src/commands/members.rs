@@ -14,10 +14,10 @@ use skiff_control::{
 use crate::{
     cli::{Format, FormatArgs, ServerArgs},
     cluster::{self, Fixed},
+    commands::server,
     join::{authority, pin, post},
     kubeconfig,
     paths::Paths,
-    server,
 };
 
 const PATH: &str = "/skiff/v1/members";

@@ -11,10 +11,10 @@ use serde::Deserialize;
 
 use crate::{
     cli::ServicesArgs,
+    commands::{server, status},
     kubeconfig,
     output::{aligned, amount, say},
     paths::Paths,
-    server, status,
 };
 
 /// What a node says of itself.

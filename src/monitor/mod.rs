@@ -6,6 +6,10 @@
 //!
 //! Sockets that the agent listens on it keeps for the next agent, as systemd does (`FileDescriptorStoreMax`).
 
+pub mod notify;
+pub mod process;
+pub mod scope;
+
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -31,11 +35,10 @@ use skiff_control::pki;
 use crate::{
     cli::{NodeArgs, ServerArgs, UpArgs},
     join::NODE,
-    kubeconfig, notify,
+    kubeconfig,
     paths::Paths,
-    process::{self, Process},
-    scope,
 };
+use process::Process;
 
 /// How long a child may take to end before it is killed.
 const PATIENCE: Duration = Duration::from_secs(15);

@@ -12,9 +12,9 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::{
     cli::DownArgs,
     cluster::{self, Fixed},
-    monitor,
+    commands::volume,
+    monitor::{self, process},
     paths::{IN_DATA, IN_RUN, MARKS, Paths},
-    process, volume,
 };
 
 /// Ends the processes, then what they left: pods, mounts, namespaces, cgroups, files.

@@ -6,9 +6,9 @@ use skiff_node_agent::{Handover, Stage};
 use crate::{
     cli::AgentArgs,
     cluster::{self, Fixed},
-    join, notify,
+    join,
+    monitor::{notify, process},
     paths::Paths,
-    process,
 };
 
 /// Joins if it has not yet, then runs the agent; the exit code is the agent's.
@@ -43,7 +43,7 @@ pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
     let mut config = cluster::agent_config(paths, &args.node, &fixed);
     config.key = joined.key;
     config.node_name = name;
-    crate::server::start_logging();
+    crate::commands::server::start_logging();
     Ok(skiff_node_agent::main(config, handover, &|stage| match stage {
         Stage::Alone => process::register(&paths.run, "agent"),
         Stage::Working => {

@@ -1,0 +1,14 @@
+//! One module per command of `skiff`.
+
+pub mod agent;
+pub mod check;
+pub mod down;
+pub mod image;
+pub mod members;
+pub mod recover;
+pub mod server;
+pub mod services;
+pub mod snapshot;
+pub mod status;
+pub mod up;
+pub mod volume;
