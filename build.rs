@@ -11,8 +11,8 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rustc-env=SKIFF_COMMIT={}", commit().unwrap_or_default());
     let is = |name: &str, what: &str| std::env::var(name).is_ok_and(|value| value.contains(what));
-    // Folding identical functions saves a fortieth of the binary. The default linker of other architectures cannot do it.
-    if is("PROFILE", "release") && is("CARGO_CFG_TARGET_ARCH", "x86_64") {
+    // Folding identical functions saves a fortieth of the binary. Only lld and its like can do it.
+    if is("PROFILE", "release") && linker_accepts("-Wl,--icf=all") {
         println!("cargo:rustc-link-arg-bins=-Wl,--icf=all");
     }
     if is("CARGO_CFG_TARGET_FEATURE", "crt-static") {
@@ -48,6 +48,22 @@ fn commit() -> Option<String> {
         println!("cargo:rerun-if-changed={reflog}");
     }
     rev_parse(&["HEAD"])
+}
+
+/// Links an empty program as cargo will link ours, with one more argument.
+fn linker_accepts(argument: &str) -> bool {
+    let variable = |name: &str| std::env::var(name).unwrap_or_default();
+    let source = Path::new(&variable("OUT_DIR")).join("probe.rs");
+    let (flags, linker) = (variable("CARGO_ENCODED_RUSTFLAGS"), variable("RUSTC_LINKER"));
+    std::fs::write(&source, "fn main() {}").is_ok()
+        && Command::new(variable("RUSTC"))
+            .args(flags.split('\x1f').filter(|flag| !flag.is_empty()))
+            .args((!linker.is_empty()).then(|| format!("-Clinker={linker}")))
+            .args(["--target", &variable("TARGET"), "--out-dir", &variable("OUT_DIR")])
+            .arg(format!("-Clink-arg={argument}"))
+            .arg(&source)
+            .output()
+            .is_ok_and(|linked| linked.status.success())
 }
 
 /// Where the C compiler finds an archive.

@@ -5,18 +5,26 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skiff_api::{ClusterFacts, Join, JoinError};
 
-use crate::pki::{self, Pki, PkiError};
+use crate::{
+    members::Membership,
+    pki::{self, Pki, PkiError, join_token::Role},
+};
 
 /// Signs with the cluster's CA.
 pub struct Signer {
     pki: Arc<Pki>,
+    membership: Arc<Membership>,
     facts: ClusterFacts,
 }
 
 impl Signer {
     /// Over the keys of this member.
-    pub fn new(pki: Arc<Pki>, facts: ClusterFacts) -> Self {
-        Self { pki, facts }
+    pub fn new(pki: Arc<Pki>, membership: Arc<Membership>, facts: ClusterFacts) -> Self {
+        Self {
+            pki,
+            membership,
+            facts,
+        }
     }
 
     fn sign(&self, node: &str, csr_pem: &str) -> Result<String, JoinError> {
@@ -33,7 +41,8 @@ impl Signer {
 #[async_trait]
 impl Join for Signer {
     async fn sign_node(&self, token: &str, node: &str, csr_pem: &str) -> Result<String, JoinError> {
-        if !self.pki.accepts(token) {
+        let is_admitted = self.membership.admits(token, Role::Agent).await;
+        if !is_admitted.map_err(|status| JoinError::Refused(format!("cannot check the token: {status}")))? {
             return Err(JoinError::Token);
         }
         self.sign(node, csr_pem)

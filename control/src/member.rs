@@ -55,6 +55,8 @@ pub struct Config {
     pub identity: Identity,
     /// Its host's name.
     pub host: String,
+    /// Finds the node on this machine, which gets the control-plane role.
+    pub local_node: crate::FindLocalNode,
     /// Keys.
     pub pki: Arc<Pki>,
 }
@@ -89,6 +91,7 @@ pub async fn start(config: Config) -> Result<Member> {
         disabled,
         mut identity,
         host,
+        local_node,
         pki,
     } = config;
     let now = SystemTime::now();
@@ -160,6 +163,7 @@ pub async fn start(config: Config) -> Result<Member> {
         secrets_key: pki.dir().join("secrets.key"),
         join: Some(Arc::new(Signer::new(
             pki.clone(),
+            membership.clone(),
             ClusterFacts {
                 cluster_cidr,
                 service_cidr,
@@ -178,6 +182,11 @@ pub async fn start(config: Config) -> Result<Member> {
     };
     membership.publish_through(server.registry());
     tasks.spawn(run(Box::pin(membership.clone().follow_keys())));
+    tasks.spawn(run(Box::pin(crate::role::keep(
+        store.clone(),
+        server.registry(),
+        local_node,
+    ))));
     tasks.spawn(renew(serving, tls_to_members, pki.clone(), stop.clone()));
     let controllers = skiff_controllers::Config {
         root_ca: pki.follow_ca(),
@@ -343,6 +352,7 @@ mod tests {
             disabled: Vec::new(),
             identity: Identity::load(data)?.unwrap_or_else(Identity::first),
             host: "here".into(),
+            local_node: Box::new(|| None),
             pki: Arc::new(Pki::open(&data.join("pki"))?),
         })
         .await

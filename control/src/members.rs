@@ -7,6 +7,7 @@ mod keys;
 pub mod plan;
 pub mod record;
 mod requests;
+mod tokens;
 pub mod version;
 
 pub use requests::{JoinAnswer, JoinRequest};

@@ -7,6 +7,7 @@
 
 mod files;
 mod held;
+pub mod join_token;
 mod keys;
 mod member;
 mod renewable;

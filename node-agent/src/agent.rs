@@ -36,7 +36,7 @@ use crate::{
     policy,
     relay::Ways,
     servers::{Renewing, Servers, listen},
-    services, stream,
+    services, shutdown, stream,
     volume::{etc, local},
 };
 
@@ -67,6 +67,8 @@ pub(crate) struct Agent {
     pub allocations: Allocations,
     /// The pressure conditions that are true.
     pub pressure: watch::Sender<BTreeSet<eviction::Condition>>,
+    /// Whether the host is shutting down.
+    pub is_shutting_down: watch::Sender<bool>,
     /// This node's Node object as last seen; `None` until the API has answered.
     pub node: watch::Sender<Option<Arc<Node>>>,
     /// What the machine has.
@@ -182,7 +184,7 @@ impl Agent {
     }
 }
 
-/// Runs the agent until SIGTERM or SIGINT. Pods keep running.
+/// Runs the agent until SIGTERM or SIGINT, which leave the pods running, or until SIGPWR, which terminates them.
 pub(crate) async fn run(
     config: Config,
     entered: Entered,
@@ -195,6 +197,7 @@ pub(crate) async fn run(
     crate::descriptors::raise();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut power_off = signal(SignalKind::from_raw(libc::SIGPWR))?;
     let stop = CancellationToken::new();
     let (identity, mut api) = Renewing::open(config.kubeconfig.clone(), config.node_name.clone()).await?;
     let server = api.cluster_url.clone();
@@ -234,6 +237,7 @@ pub(crate) async fn run(
         node: watch::Sender::new(None),
         allocations: Allocations::default(),
         pressure: watch::Sender::default(),
+        is_shutting_down: watch::Sender::new(false),
         services: services::Table::default(),
         policies,
         volume_stats: local::stats::Stats::default(),
@@ -275,13 +279,20 @@ pub(crate) async fn run(
     ));
     reached(Stage::Working)?;
 
+    let shut_down = async {
+        power_off.recv().await;
+        shutdown::run(&agent, &manager).await;
+    };
     let outcome = tokio::select! {
+        () = shut_down => Ok(()),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         // A spawner must start outside our user namespace: the next agent launches one and adopts the pods.
         _ = spawner_end.readable() => Err(anyhow::anyhow!("the spawner has ended")),
     };
-    info!("node agent ends; pods keep running");
+    if !*agent.is_shutting_down.borrow() {
+        info!("node agent ends; pods keep running");
+    }
     network.abort();
     stop.cancel();
     // Others answer for this node's addresses of load balancers at once if it says that it does not; else a little later.

@@ -35,6 +35,7 @@ mod relay;
 mod runtime_class;
 mod servers;
 mod services;
+mod shutdown;
 mod stream;
 pub mod tls;
 mod volume;
@@ -44,12 +45,18 @@ pub mod volumes {
     pub use crate::volume::local::{Info, Store, StoreError, Usage, Volume};
 }
 
-pub use enter::ids::{check_subordinate_ids, login};
+pub use enter::{
+    ids::{check_subordinate_ids, free_subordinate_range, login},
+    trial::{check_namespaces, check_nftables},
+};
 pub use eviction::{EvictionConfig, ThresholdError, Thresholds};
-pub use node::overlay::{OverlayError, check_overlay};
+pub use node::{
+    Taint,
+    overlay::{OverlayError, check_overlay},
+};
 pub use pod::admit::is_namespaced;
 pub use skiff_netns_proxy::{Handover, dns::name_servers};
-pub use skiff_pod_network::{DualRange, HostNetwork, HostRoutes};
+pub use skiff_pod_network::{DualRange, HostNetwork, HostRoutes, NftablesFeature};
 
 use std::path::PathBuf;
 
@@ -76,6 +83,8 @@ pub struct Config {
     pub node_ip: Option<std::net::IpAddr>,
     /// Labels to register with, beside the well-known ones.
     pub labels: Vec<(String, String)>,
+    /// Taints to register with. A Node that exists keeps its own.
+    pub taints: Vec<Taint>,
     /// Cluster domain.
     pub cluster_domain: String,
     /// Address of the cluster DNS service.
@@ -114,7 +123,7 @@ pub enum Stage {
 /// Runs the agent in the calling process until SIGTERM; returns the exit code. Must be called before any thread is
 /// started: it launches the spawner, as an ordinary user moves the process into a user and mount namespace (or into those of
 /// pods that are still running), and only then starts the async runtime. The program's `main` must begin with
-/// [`skiff_runtime::spawner::serve_if_launched`]. On SIGTERM pods keep running. `reached` hears of each stage; the agent ends
+/// [`skiff_runtime::spawner::serve_if_launched`]. On SIGTERM pods keep running; on SIGPWR they are terminated first. `reached` hears of each stage; the agent ends
 /// when it fails.
 pub fn main(config: Config, handover: Handover, reached: &dyn Fn(Stage) -> anyhow::Result<()>) -> i32 {
     match start(config, handover, reached) {

@@ -15,6 +15,7 @@ fn main() {
         node_name: "node".into(),
         node_ip: None,
         labels: Vec::new(),
+        taints: Vec::new(),
         cluster_domain: "cluster.local".into(),
         cluster_dns: [10, 96, 0, 10].into(),
         cluster_cidr: range("10.244.0.0/16"),

@@ -132,7 +132,7 @@ pub struct ClusterFacts {
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The token is unknown or has expired: 401.
-    #[error("the join token is not valid")]
+    #[error("the join token is not valid, has expired or was revoked")]
     Token,
     /// The request is not acceptable: 400.
     #[error("{0}")]

@@ -17,7 +17,10 @@ use super::{
     keep::POLL,
     record::{self, AddError},
 };
-use crate::{peers::DialError, pki::Keys};
+use crate::{
+    peers::DialError,
+    pki::{Keys, join_token::Role},
+};
 
 /// How long a request waits for the API server's start.
 const START: Duration = Duration::from_secs(10);
@@ -95,12 +98,12 @@ impl Membership {
         let request: JoinRequest = parse_json(body)
             .and_then(serde_json::from_value)
             .map_err(|error| Status::bad_request(format!("the request does not parse: {error}")))?;
-        if !self.pki.accepts_server(&request.token) {
+        if !self.admits(&request.token, Role::Server).await? {
             let mut status = Status::unauthorized();
-            status.message = if self.pki.accepts(&request.token) {
+            status.message = if self.admits(&request.token, Role::Agent).await? {
                 "this is the token of nodes; servers need the one that `skiff token --server` prints".into()
             } else {
-                "the token is not valid".into()
+                "the token is not valid, has expired or was revoked".into()
             };
             return Err(status);
         }

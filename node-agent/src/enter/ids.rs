@@ -12,6 +12,12 @@ use nix::unistd::{Gid, Uid, User, getegid, geteuid};
 const MAX_MAP_LINES: usize = 340;
 const MAX_MAP_BYTES: usize = 4096;
 
+const SUBUID: &str = "/etc/subuid";
+const SUBGID: &str = "/etc/subgid";
+/// The defaults of `SUB_UID_MIN` and `SUB_UID_COUNT`. Source: login.defs(5).
+const FIRST_SUBORDINATE_ID: u64 = 100_000;
+const RANGE_SIZE: u64 = 65_536;
+
 /// The login name of a user: from `/etc/passwd`, or from `id`, which asks the host's directory service too.
 #[must_use]
 pub fn login(uid: Uid) -> Option<String> {
@@ -40,8 +46,11 @@ pub fn check_subordinate_ids() -> Result<(), String> {
 pub(crate) fn maps(uid: Uid, gid: Gid) -> Result<[String; 2], String> {
     let name = login(uid).unwrap_or_else(|| uid.to_string());
     let map = |path: &str, own: u32| {
-        let bytes = fs::read(path)
-            .map_err(|error| format!("no range for {name}: cannot read {path}: {}", error.kind()))?;
+        let bytes = match from_directory_service(&name, path == SUBGID) {
+            Some(bytes) => bytes,
+            None => fs::read(path)
+                .map_err(|error| format!("no range for {name}: cannot read {path}: {}", error.kind()))?,
+        };
         let granted = granted(&String::from_utf8_lossy(&bytes), &[&name, &uid.to_string()])
             .map_err(|reason| format!("no range for {name} in {path}{reason}"))?;
         match disjoint(&granted, own) {
@@ -51,10 +60,56 @@ pub(crate) fn maps(uid: Uid, gid: Gid) -> Result<[String; 2], String> {
             ranges => Ok(arguments(own, &ranges)),
         }
     };
-    Ok([
-        map("/etc/subuid", uid.as_raw())?,
-        map("/etc/subgid", gid.as_raw())?,
-    ])
+    Ok([map(SUBUID, uid.as_raw())?, map(SUBGID, gid.as_raw())?])
+}
+
+/// Returns the user's ranges in the format of subuid(5), if `nsswitch.conf` takes them from a directory service such as SSSD.
+fn from_directory_service(name: &str, groups: bool) -> Option<Vec<u8>> {
+    let nsswitch = fs::read_to_string("/etc/nsswitch.conf").ok()?;
+    let sources = nsswitch.lines().find_map(|line| line.strip_prefix("subid:"))?;
+    sources
+        .split_whitespace()
+        .next()
+        .filter(|source| *source != "files")?;
+    let asked = Command::new("getsubids")
+        .args(groups.then_some("-g"))
+        .arg(name)
+        .stdin(Stdio::null())
+        .output()
+        .ok()?;
+    Some(from_getsubids(&String::from_utf8_lossy(&asked.stdout)).into_bytes())
+}
+
+/// Converts lines such as `0: alice 100000 65536`. Source: getsubids(1).
+fn from_getsubids(output: &str) -> String {
+    let convert = |line: &str| line.split_whitespace().skip(1).collect::<Vec<_>>().join(":") + "\n";
+    output.lines().map(convert).collect()
+}
+
+/// Returns 65536 IDs that `/etc/subuid` and `/etc/subgid` grant to nobody.
+#[must_use]
+pub fn free_subordinate_range() -> Range<u64> {
+    let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+    first_gap(&[read(SUBUID), read(SUBGID)].join("\n"))
+}
+
+/// Counts malformed lines too: somebody may repair them.
+fn first_gap(text: &str) -> Range<u64> {
+    let range = |line: &str| {
+        let mut numbers = line.split(':').skip(1).map(|field| parse_number(field.trim()));
+        let start = numbers.next()??;
+        Some(start..start.saturating_add(numbers.next()??))
+    };
+    let mut taken: Vec<_> = text.lines().filter_map(range).collect();
+    taken.sort_by_key(|range| range.start);
+    let start = taken.iter().fold(FIRST_SUBORDINATE_ID, |start, range| {
+        if range.start < start.saturating_add(RANGE_SIZE) {
+            start.max(range.end)
+        } else {
+            start
+        }
+    });
+    start..start.saturating_add(RANGE_SIZE)
 }
 
 /// The ranges of `owners` (a login and a uid) in a subuid(5) file.
@@ -147,6 +202,24 @@ pub(crate) fn mapped(map: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_proposed_range_overlaps_nobodys() {
+        assert_eq!(first_gap(""), 100_000..165_536);
+        assert_eq!(
+            first_gap("b:170000:65536\r\na:100000:65536\nc:900000:10").start,
+            235_536
+        );
+    }
+
+    #[test]
+    fn ranges_of_a_directory_service_count() {
+        let text = from_getsubids("0: alice 2147483648 65536\n");
+        assert_eq!(
+            granted(&text, &["alice"]).unwrap()[0],
+            2_147_483_648..2_147_549_184
+        );
+    }
 
     fn map(text: &str) -> Result<String, String> {
         granted(text, &["dev", "1000"]).map(|ranges| arguments(1000, &disjoint(&ranges, 1000)))

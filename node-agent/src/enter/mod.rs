@@ -8,6 +8,7 @@
 //! ```
 
 pub(crate) mod ids;
+pub(crate) mod trial;
 
 use std::{
     fs, io,
@@ -115,7 +116,7 @@ pub(crate) fn new_user_namespace() -> Result<(), Error> {
         warn!(
             %reason,
             "no range of user ids: only one user exists inside pods. Images with several users will not work; \
-             ask root for a range: `usermod --add-subuids 100000-165535 --add-subgids 100000-165535 <user>`"
+             `skiff check` prints the command that adds a range"
         );
         single_map(uid, gid)?;
     }

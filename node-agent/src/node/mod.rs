@@ -4,6 +4,7 @@ mod extended;
 mod network;
 pub(crate) mod overlay;
 mod status;
+mod taint;
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +19,7 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         coordination::v1::{Lease, LeaseSpec},
-        core::v1::Node,
+        core::v1::{Node, NodeSpec},
     },
     apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference},
 };
@@ -34,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 pub(crate) use self::status::{Capacity, State, proc_bytes};
+pub use self::taint::Taint;
 use crate::{Config, agent::Agent, enter::Entered};
 
 /// Pause between two renewals of the lease, and how long one holds. Source: Kubernetes, "Nodes", heartbeats.
@@ -107,6 +109,7 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
     let mut sent: Option<k8s_openapi::api::core::v1::NodeStatus> = None;
     let mut pause = Duration::from_millis(200);
     let mut pressure = agent.pressure.subscribe();
+    let mut shutting_down = agent.is_shutting_down.subscribe();
     let refusal = refusal.await.ok().flatten().map(|refusal| refusal.to_string());
     loop {
         let now_state = state.borrow_and_update().clone();
@@ -163,6 +166,7 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
                 tokio::time::sleep(MEASURE).await;
             },
             Ok(()) = pressure.changed() => {}
+            Ok(()) = shutting_down.changed() => {}
             () = tokio::time::sleep(wait) => {}
         }
     }
@@ -187,6 +191,12 @@ fn announce(
         (true, false) => is_now(agent, node, "NodeNotReady"),
         _ => {}
     }
+}
+
+/// Returns whether the node controller keeps new pods off this node because it is not ready.
+pub(crate) fn is_tainted_not_ready(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == "node.kubernetes.io/not-ready")
 }
 
 fn is_now(agent: &Agent, node: &Node, reason: &str) {
@@ -234,6 +244,10 @@ async fn register(agent: &Agent, api: &Api<Node>) -> anyhow::Result<Node> {
             annotations: Some(annotations),
             ..ObjectMeta::default()
         },
+        spec: Some(NodeSpec {
+            taints: Some(agent.config.taints.iter().map(Taint::to_api).collect()),
+            ..NodeSpec::default()
+        }),
         status: Some(status::status(
             agent,
             &State::default(),
@@ -241,7 +255,6 @@ async fn register(agent: &Agent, api: &Api<Node>) -> anyhow::Result<Node> {
             &status::Machine::default(),
             Timestamp::now(),
         )),
-        ..Node::default()
     };
     match api.create(&PostParams::default(), &node).await {
         Err(kube::Error::Api(answer)) if answer.code == 409 => api.get(name).await.context("get the Node"),

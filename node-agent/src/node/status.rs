@@ -183,6 +183,9 @@ pub(super) fn status(
         pressure(Condition::Pid),
         limits,
         match machine.storage.as_ref().or(state.network.as_ref().err()) {
+            _ if *agent.is_shutting_down.borrow() => {
+                Observed::new("Ready", false, "KubeletNotReady", "node is shutting down")
+            }
             None => Observed::new("Ready", true, "KubeletReady", "kubelet is posting ready status"),
             Some(message) => Observed::new("Ready", false, "KubeletNotReady", message),
         },

@@ -166,6 +166,9 @@ impl Manager {
         }
         unknown.sort_by_key(|(is_new, pod)| (*is_new, pod.metadata.creation_timestamp.clone()));
         for (is_new, pod) in unknown {
+            if is_new && *agent.is_shutting_down.borrow() {
+                continue;
+            }
             debug!(namespace = namespace(&pod), name = name(&pod), "new pod");
             let mut view = View::default();
             if is_new && let Err(refusal) = admit::admit(agent, &pod).await {

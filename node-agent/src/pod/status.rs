@@ -481,7 +481,7 @@ fn conditions(
     conditions.extend(resize_condition(pod, view, containers, &old, now));
     // A pod that exceeded a limit of its own is no disruption: a Job that ignores disruptions would retry it for ever.
     if let Some((_, message)) = &view.failure
-        && message.starts_with(eviction::NODE_WAS_LOW)
+        && (message.starts_with(eviction::NODE_WAS_LOW) || message == crate::shutdown::MESSAGE)
     {
         let previous = old.get("DisruptionTarget");
         conditions.push(PodCondition {

@@ -64,6 +64,8 @@ pub(crate) enum Msg {
     Probed(String, u32, probe::Verdict),
     /// The pod exceeds a limit of ephemeral storage, or its node is under pressure: the status message.
     Evicted(String),
+    /// The host is shutting down.
+    NodeShutdown,
     /// The worker has changed the view itself.
     Replan,
     /// Sandbox and volumes are taken down.
@@ -313,6 +315,7 @@ impl Worker {
                 let resized = self.note_resources(&pod);
                 self.pod = pod;
                 *self.shared.pod.write() = Arc::clone(&self.pod);
+                self.shared.changed.send_modify(|count| *count += 1);
                 if relabelled {
                     let _ = self.agent.policies.send(policy::News::Relabelled);
                 }
@@ -384,6 +387,12 @@ impl Worker {
                 if !self.view.is_evicted() && !self.leaving.is_cancelled() {
                     self.event(None, true, plan::EVICTED, message.clone());
                     self.view.failure = Some((plan::EVICTED.into(), message));
+                }
+            }
+            Msg::NodeShutdown => {
+                if self.view.failure.is_none() && !self.leaving.is_cancelled() {
+                    self.view.failure =
+                        Some((crate::shutdown::REASON.into(), crate::shutdown::MESSAGE.into()));
                 }
             }
             Msg::Replan => {}

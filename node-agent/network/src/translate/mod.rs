@@ -46,7 +46,8 @@ use crate::{
     netlink::Refused,
     policy::{self, Flow},
 };
-use table::{Counted, TCP_HEADERS, UDP_HEADERS, changes, group, number, set_up, without};
+pub(crate) use table::set_up;
+use table::{Counted, TCP_HEADERS, UDP_HEADERS, changes, group, number, without};
 
 /// Of a packet, what we look at: headers, also those that an ICMP error quotes.
 const HEADERS: u32 = 192;

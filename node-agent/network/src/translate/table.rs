@@ -117,7 +117,7 @@ fn count_chain(number: u32) -> String {
 }
 
 /// The table without any front, and what the kernel needs to be told besides.
-pub(super) fn set_up(pods: Ipv4Net) -> Result<(), Refused> {
+pub(crate) fn set_up(pods: Ipv4Net) -> Result<(), Refused> {
     let made = make_table(pods)
         .and_then(|()| try_out())
         // The settings are there when connection tracking is.

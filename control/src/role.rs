@@ -1,0 +1,81 @@
+//! Gives the node that shares this server's data directory its role. A node may not set that label itself.
+
+use std::time::Duration;
+
+use serde_json::json;
+use skiff_api::{
+    NODE_KEY, Registry, RequestContext, Status, Target,
+    registry::{Patch, PatchFormat},
+};
+use skiff_auth::User;
+use skiff_resources::Part;
+use skiff_store::{Store, key};
+
+const LABEL: &str = "node-role.kubernetes.io/control-plane";
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A node on the same machine as a server.
+pub struct LocalNode {
+    /// Its name.
+    pub name: String,
+    /// The hash of its key, which tells it from another machine that has taken the name.
+    pub key: String,
+}
+
+/// Looks up the [`LocalNode`], which may join at any time.
+pub type FindLocalNode = Box<dyn Fn() -> Option<LocalNode> + Send + Sync>;
+
+/// Keeps the label on the local node. Never returns.
+pub(crate) async fn keep(store: Store, registry: Registry, find: FindLocalNode) {
+    loop {
+        let revision = store.revision();
+        let node = find();
+        let prefix = key::object("", "nodes", "", node.as_ref().map_or("", |node| &node.name));
+        let labelled = match &node {
+            Some(node) => label(&registry, node).await,
+            None => Ok(()),
+        };
+        let has_changed = match (labelled, store.watch(&prefix, revision)) {
+            (Ok(()), Ok(mut watch)) => watch.next().await.is_ok(),
+            (Err(error), _) => {
+                tracing::debug!(%error, "labelling the local node failed");
+                false
+            }
+            (Ok(()), Err(_)) => false,
+        };
+        if !has_changed {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+async fn label(registry: &Registry, node: &LocalNode) -> Result<(), Status> {
+    let target = Target {
+        resource: registry
+            .resource("", "v1", "nodes")
+            .ok_or_else(Status::no_such_path)?,
+        namespace: "",
+        name: &node.name,
+    };
+    let live = match registry.get_value(&target).await {
+        Err(status) if status.code == 404 => return Ok(()),
+        found => found?,
+    };
+    let metadata = &live["metadata"];
+    if metadata["annotations"][NODE_KEY] != node.key || !metadata["labels"][LABEL].is_null() {
+        return Ok(());
+    }
+    let patch = Patch {
+        format: PatchFormat::Merge,
+        body: json!({"metadata": {"uid": metadata["uid"], "labels": {LABEL: ""}}})
+            .to_string()
+            .into(),
+        force: false,
+    };
+    let user = User::authenticated("system:apiserver", &["system:masters"]);
+    let context = RequestContext::internal(user, "kube-apiserver");
+    registry
+        .patch(&context, &target, Part::Main, &patch)
+        .await
+        .map(drop)
+}

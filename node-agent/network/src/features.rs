@@ -1,0 +1,38 @@
+//! The nftables features that the pod network uses, for `skiff check`.
+
+use std::{io, net::Ipv4Addr};
+
+use ipnet::Ipv4Net;
+
+use crate::{
+    nftables::{self, Chain, Family, Hook, Rule},
+    translate,
+};
+
+/// A group of nftables expressions that a kernel may lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NftablesFeature {
+    /// Filtering with connection tracking, for NetworkPolicies.
+    Filter,
+    /// TPROXY, for egress through the agent's sockets.
+    Tproxy,
+    /// NAT, `numgen`, `log` and `limit`, for Service traffic that bypasses the proxy.
+    Nat,
+}
+
+impl NftablesFeature {
+    /// Installs rules of this feature in the calling thread's network namespace, which must be a disposable one.
+    ///
+    /// # Errors
+    /// The request that the kernel refused.
+    pub fn try_out(self) -> io::Result<()> {
+        let chain = |hook, rule| nftables::try_out(&Chain::at(hook, "trial", vec![rule]), Family::V4);
+        let tcp = || Rule::new().protocol(libc::IPPROTO_TCP as u8);
+        let outcome = match self {
+            Self::Filter => chain(Hook::Forward, Rule::new().answers().accept()),
+            Self::Tproxy => chain(Hook::Prerouting, tcp().tproxy(Family::V4.loopback(), 1).accept()),
+            Self::Nat => translate::set_up(Ipv4Net::new_assert(Ipv4Addr::new(192, 0, 2, 0), 24)),
+        };
+        outcome.map_err(io::Error::other)
+    }
+}
