@@ -1,7 +1,10 @@
 //! The commands and their options.
 
+mod backup;
+mod install;
 mod join_token;
 mod oidc;
+mod token;
 
 use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
@@ -9,7 +12,12 @@ use clap::{Args, FromArgMatches as _, Parser, Subcommand};
 use skiff_control::{Component, DualRange, Pool};
 use skiff_node_agent::EgressWay;
 
-pub use self::join_token::JoinTokenArgs;
+pub use self::{
+    backup::{BackupArgs, RestoreArgs},
+    install::{InstallArgs, InstallCommand, UninstallArgs},
+    join_token::JoinTokenArgs,
+    token::{TokenAction, TokenArgs, TokenKind},
+};
 
 /// Port that API servers listen on unless told otherwise.
 pub const API_PORT: u16 = 6443;
@@ -30,6 +38,10 @@ pub struct Cli {
     /// Where sockets and what lives as long as the machine is up are kept [default: $XDG_RUNTIME_DIR/skiff, as root /run/skiff]
     #[arg(long, global = true, env = "SKIFF_RUN_DIR", value_name = "DIR")]
     pub run_dir: Option<PathBuf>,
+    /// YAML file whose keys are the flags of `server` and `agent`; flags and the environment win [default:
+    /// $XDG_CONFIG_HOME/skiff/config.yaml, as root /etc/skiff/config.yaml]
+    #[arg(long, global = true, env = crate::config::VARIABLE, value_name = "FILE")]
+    pub config: Option<PathBuf>,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -38,8 +50,20 @@ pub struct Cli {
 pub enum Command {
     /// Start a cluster on this machine in the background and wait until it is ready
     Up(UpArgs),
-    /// Stop the cluster of `skiff up`: pods, networks, mounts, processes
+    /// Stop skiff on this machine: services, pods, networks, mounts
     Down(DownArgs),
+    /// Install skiff as systemd services that start at boot: user units, or system units as root
+    #[command(subcommand)]
+    Install(InstallCommand),
+    /// Stop and remove the services of `skiff install`; the data stays unless --purge is given
+    Uninstall(UninstallArgs),
+    /// Run kubectl against this cluster, downloading it if none is installed
+    #[command(disable_help_flag = true, disable_version_flag = true)]
+    Kubectl {
+        /// The arguments of kubectl
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<OsString>,
+    },
     /// Show what runs and how it is; fails when nothing runs here, or a node is not ready
     Status(FormatArgs),
     /// Show what the proxies of the nodes do for each service
@@ -52,8 +76,12 @@ pub enum Command {
     Agent(AgentArgs),
     /// Print the administrator's kubeconfig
     Kubeconfig(KubeconfigArgs),
-    /// Print the token that lets an agent, or a server, join this cluster
+    /// Print the permanent join token, or manage tokens that expire
     Token(TokenArgs),
+    /// Save the control plane, with its keys and settings, to one file
+    Backup(BackupArgs),
+    /// Rebuild the control plane from a backup, in a data directory without a cluster
+    Restore(RestoreArgs),
     /// Snapshots of everything the cluster knows: save, inspect, restore
     Snapshot(SnapshotArgs),
     /// Images of this node: import, pull, list, remove
@@ -75,6 +103,15 @@ pub enum Command {
     /// Keeps server and agent of `skiff up` running
     #[command(hide = true)]
     Monitor(UpArgs),
+    /// Terminate this node's pods with their grace periods, as the host shuts down
+    #[command(hide = true)]
+    StopPods,
+    /// Write the man pages
+    #[command(hide = true)]
+    Manual {
+        /// Directory to write to
+        dir: PathBuf,
+    },
 }
 
 #[derive(Args, Clone)]
@@ -138,6 +175,9 @@ pub struct CheckArgs {
     /// Port the API server would listen on
     #[arg(long, default_value_t = API_PORT)]
     pub port: u16,
+    /// Only print the AppArmor profile that lets this binary create user namespaces on Ubuntu 24.04 and later
+    #[arg(long)]
+    pub apparmor_profile: bool,
 }
 
 #[derive(Args, Clone)]
@@ -214,13 +254,6 @@ pub enum ServerAction {
         /// Its name
         node: String,
     },
-}
-
-#[derive(Args, Clone)]
-pub struct TokenArgs {
-    /// For a further server (`skiff server --join`), which gets the keys of the cluster
-    #[arg(long)]
-    pub server: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -350,12 +383,15 @@ pub struct NodeArgs {
     /// Name of this node [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Address of this node [default: that of the route to the API server]
+    /// Address of this node [default: the one that the server on this machine advertises, or that of the route to the server]
     #[arg(long, value_name = "ADDRESS")]
     pub node_ip: Option<IpAddr>,
     /// Label of this node, key=value
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     pub node_label: Vec<(String, String)>,
+    /// Taint to register this node with, such as gpu=true:NoSchedule; use `kubectl taint` for a node that exists
+    #[arg(long, value_name = "KEY=VALUE:EFFECT")]
+    pub node_taint: Vec<skiff_node_agent::Taint>,
     /// Address of this machine that node ports listen on [default: all]
     #[arg(long, value_name = "ADDRESS")]
     pub node_port_address: Vec<IpAddr>,
@@ -398,6 +434,9 @@ pub struct AgentArgs {
     pub join: Option<String>,
     #[command(flatten)]
     pub token: JoinTokenArgs,
+    /// Join the server that runs with the same data directory, without a token; takes precedence over --join
+    #[arg(long)]
+    pub local_server: bool,
     #[command(flatten)]
     pub node: NodeArgs,
     /// Addresses of pods [default: what the server says; anything else is refused]
@@ -419,6 +458,12 @@ pub struct KubeconfigArgs {
     /// For this server, https://host:port [default: the forwarder of the agent on this machine, else a context per server]
     #[arg(long, value_name = "URL", conflicts_with = "path")]
     pub server: Option<String>,
+    /// Add this cluster to $KUBECONFIG or ~/.kube/config instead of printing it; repeat within 90 days to renew the certificate
+    #[arg(long, conflicts_with = "path")]
+    pub merge: bool,
+    /// With --merge: the name of the context
+    #[arg(long, value_name = "NAME", default_value = "skiff", requires = "merge", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub context: String,
 }
 
 #[derive(Args, Clone)]

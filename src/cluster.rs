@@ -264,6 +264,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &Fixed) -> skiff_node
         node_name: String::new(),
         node_ip: node.node_ip,
         labels: node.node_label.clone(),
+        taints: node.node_taint.clone(),
         cluster_domain: fixed.cluster_domain.clone(),
         cluster_dns: dns_address(fixed.service_cidr.v4),
         cluster_cidr: ranges(fixed.cluster_cidr),

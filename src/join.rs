@@ -32,22 +32,6 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Length of a SHA-256 hash in hexadecimal.
 const PIN_DIGITS: usize = 64;
 
-/// Prints the token for nodes, or that for servers.
-pub fn print_token(paths: &Paths, server: bool) -> Result<()> {
-    ensure!(
-        paths.ca_key().exists(),
-        "no server has been started here yet (`skiff up` or `skiff server`)"
-    );
-    let pki = Pki::open(&paths.pki())?;
-    let token = if server {
-        pki.server_token()
-    } else {
-        pki.join_token()
-    };
-    crate::output::say!("{token}");
-    Ok(())
-}
-
 /// The users that are nodes begin so.
 pub const NODE: &str = "system:node:";
 
@@ -58,6 +42,11 @@ pub struct Joined {
     pub key: String,
     /// Our name.
     pub node: String,
+    certificate_pem: String,
+    /// The CAs that the node trusts.
+    ca_pem: String,
+    /// The URL that it joined.
+    server: String,
 }
 
 impl Joined {
@@ -71,6 +60,13 @@ impl Joined {
         let user = kubeconfig.auth_infos.into_iter().next().context("the user")?;
         let node = user.name.strip_prefix(NODE).context("the user")?.to_owned();
         let keys = user.auth_info.context("the key")?;
+        let cluster = kubeconfig
+            .clusters
+            .into_iter()
+            .next()
+            .and_then(|named| named.cluster)
+            .unwrap_or_default();
+        let decode = |data: Option<String>| String::from_utf8(BASE64_STANDARD.decode(data?).ok()?).ok();
         let data = keys.client_key_data.context("the key")?;
         let pem = BASE64_STANDARD.decode(data.expose_secret()).context("the key")?;
         let key_pem = String::from_utf8(pem).context("the key")?;
@@ -79,7 +75,24 @@ impl Joined {
             key: pki::key_name(&key),
             key_pem,
             node,
+            certificate_pem: decode(keys.client_certificate_data).unwrap_or_default(),
+            ca_pem: decode(cluster.certificate_authority_data).unwrap_or_default(),
+            server: cluster.server.unwrap_or_default(),
         }))
+    }
+
+    /// Returns whether `url` is the server that the node joined.
+    pub fn has_server(&self, url: &str) -> bool {
+        authority(url).ok() == authority(&self.server).ok()
+    }
+
+    /// Returns whether the node has an unexpired certificate of the cluster that a token is for.
+    pub fn is_valid_for(&self, token: &str) -> bool {
+        let authorities = pem::parse_many(&self.ca_pem).unwrap_or_default();
+        let is_trusted = |pin: &str| authorities.iter().any(|ca| pki::der_pin(ca.contents()) == pin);
+        let own = x509_parser::pem::parse_x509_pem(self.certificate_pem.as_bytes());
+        pin(token, 'K').is_ok_and(is_trusted)
+            && own.is_ok_and(|(_, pem)| pem.parse_x509().is_ok_and(|own| own.validity().is_valid()))
     }
 }
 
@@ -88,13 +101,7 @@ impl Joined {
 pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<IpAddr>) -> Result<()> {
     let pin = pin(token, 'K').context("`skiff token` on a server prints the token of nodes")?;
     let authority = authority(url)?;
-    let key = match Joined::load(paths).ok().flatten() {
-        Some(known) => rcgen::KeyPair::from_pem(&known.key_pem)?,
-        None => rcgen::KeyPair::generate()?,
-    };
-    let csr = rcgen::CertificateParams::default()
-        .serialize_request(&key)?
-        .pem()?;
+    let (key, csr) = request(paths)?;
     let body = |local: IpAddr| json!({"token": token, "node": node, "csr": csr, "address": node_ip.unwrap_or(local)});
     let (ca_pem, answer) = server::runtime()?
         .block_on(post(&authority, pin, "/skiff/v1/join", body))
@@ -108,13 +115,51 @@ pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<I
     let fixed: Fixed = serde_json::from_value(answer["cluster"].clone())
         .context("the server's answer does not describe the cluster")?;
     fixed.record(&paths.data)?;
+    save(
+        paths,
+        &format!("https://{authority}"),
+        &ca_pem,
+        node,
+        certificate_pem,
+        &key,
+    )
+}
+
+/// Joins the server at `url`, whose keys are in the same data directory.
+pub fn join_local(paths: &Paths, url: &str, node: &str) -> Result<()> {
+    let pki = Pki::open(&paths.pki())?;
+    let (key, csr) = request(paths)?;
+    let saved = save(paths, url, &pki.ca_pem(), node, pki.sign_node(node, &csr)?, &key);
+    crate::kubeconfig::keep_old_on_full_disk(saved, &paths.node_kubeconfig())
+}
+
+/// Returns the node's key, or a new one, and a certificate signing request for it.
+fn request(paths: &Paths) -> Result<(rcgen::KeyPair, String)> {
+    let key = match Joined::load(paths).ok().flatten() {
+        Some(known) => rcgen::KeyPair::from_pem(&known.key_pem)?,
+        None => rcgen::KeyPair::generate()?,
+    };
+    let csr = rcgen::CertificateParams::default()
+        .serialize_request(&key)?
+        .pem()?;
+    Ok((key, csr))
+}
+
+fn save(
+    paths: &Paths,
+    url: &str,
+    ca_pem: &str,
+    node: &str,
+    certificate_pem: String,
+    key: &rcgen::KeyPair,
+) -> Result<()> {
     let identity = pki::Identity {
         certificate_pem,
         key_pem: key.serialize_pem(),
     };
     let kubeconfig = pki::kubeconfig(
-        &ca_pem,
-        &[Place::only(format!("https://{authority}"))],
+        ca_pem,
+        &[Place::only(url)],
         pki::CLUSTER,
         &format!("{NODE}{node}"),
         &identity,

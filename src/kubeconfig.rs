@@ -4,6 +4,8 @@
 //! the forwarder of an agent on this machine, which leads to whoever lives, then each other server. The forwarder is the current one,
 //! or else a server that answers.
 
+mod merge;
+
 use std::{
     fs::{File, TryLockError},
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -35,31 +37,51 @@ const LOOK: Duration = Duration::from_secs(5);
 /// How long a server may take to say that it is ready.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Prints the administrator's kubeconfig or its path.
+/// Prints the administrator's kubeconfig or its path, or merges it into the user's.
 pub fn run(paths: &Paths, args: &KubeconfigArgs) -> Result<()> {
-    let path = paths.admin_kubeconfig();
-    let text = read(paths)?;
-    let mut admin = Admin::parse(&text).with_context(|| format!("kubeconfig {path:?}"))?;
-    let now = match &args.server {
-        Some(url) => {
-            join::authority(url)?;
-            let only = [Place::only(url.trim_end_matches('/'))];
-            admin.text(&only, CLUSTER)
-        }
-        None => {
-            admin.choose(paths)?;
-            admin.text(&admin.servers, &admin.current)
-        }
-    };
     if args.path {
-        if now != text {
-            write_private(&path, &now)?;
-        }
-        crate::output::say!("{}", path.display());
-    } else {
-        crate::output::write(format_args!("{now}"));
+        crate::output::say!("{}", current_path(paths)?.display());
+        return Ok(());
     }
+    let text = current(paths, &read(paths)?, args.server.as_deref())?;
+    if args.merge {
+        return merge::run(paths, &text, &args.context);
+    }
+    crate::output::write(format_args!("{text}"));
     Ok(())
+}
+
+/// Returns the path of the administrator's kubeconfig, after selecting a context that answers.
+pub fn current_path(paths: &Paths) -> Result<std::path::PathBuf> {
+    let (path, stored) = (paths.admin_kubeconfig(), read(paths)?);
+    let text = current(paths, &stored, None)?;
+    if text != stored {
+        write_private(&path, &text)?;
+    }
+    Ok(path)
+}
+
+/// Returns the stored kubeconfig for `server` alone, or with a context that answers.
+fn current(paths: &Paths, stored: &str, server: Option<&str>) -> Result<String> {
+    let mut admin =
+        Admin::parse(stored).with_context(|| format!("kubeconfig {:?}", paths.admin_kubeconfig()))?;
+    if let Some(url) = server {
+        join::authority(url)?;
+        return Ok(admin.text(&[Place::only(url.trim_end_matches('/'))], CLUSTER));
+    }
+    admin.choose(paths)?;
+    Ok(admin.text(&admin.servers, &admin.current))
+}
+
+/// Returns a client with the credentials of this machine's node, through the agent's forwarder if it runs.
+pub async fn node_client(paths: &Paths) -> Result<Client> {
+    let path = paths.node_kubeconfig();
+    let kubeconfig = Kubeconfig::read_from(&path).with_context(|| format!("read {path:?}"))?;
+    let mut config = config(&kubeconfig, CLUSTER).await?;
+    if let Some(port) = forwarder(paths) {
+        config.cluster_url = forwarder_place(port).url.parse()?;
+    }
+    Ok(Client::try_from(config)?)
 }
 
 /// What the server on this machine has written.

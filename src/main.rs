@@ -3,20 +3,26 @@
 mod cli;
 mod cluster;
 mod commands;
+mod config;
 mod join;
 mod kubeconfig;
+mod local_server;
 mod monitor;
 mod output;
 mod paths;
 mod progress;
 mod ranges;
+mod text_file;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 
 use cli::{Cli, Command, ServerAction};
-use commands::{agent, check, down, image, members, server, services, snapshot, status, up, volume};
+use commands::{
+    agent, backup, check, down, image, install, kubectl, manual, members, server, services, snapshot, status,
+    token, up, volume,
+};
 use monitor::process;
 
 fn main() -> ExitCode {
@@ -29,47 +35,68 @@ fn main() -> ExitCode {
     }
     skiff_sys::names::without_modules();
     skiff_control::set_commit(env!("SKIFF_COMMIT"));
-    let cli = Cli::try_parse().unwrap_or_else(|error| exit_with_usage(&error));
-    let paths = match paths::Paths::resolve(cli.data_dir, cli.run_dir) {
+    let invocation = match config::parse(std::env::args_os().collect()) {
+        Ok(invocation) => invocation,
+        Err(config::Error::Usage(error)) => exit_with_usage(&error),
+        Err(config::Error::File(error)) => return failed(&error),
+    };
+    let cli = &invocation.cli;
+    let paths = match paths::Paths::resolve(cli.data_dir.clone(), cli.run_dir.clone()) {
         Ok(paths) => paths,
         Err(error) => return failed(&error),
     };
     if matches!(
         cli.command,
-        Command::Up(_) | Command::Down(_) | Command::Status(_) | Command::Server(_) | Command::Agent(_)
+        Command::Up(_)
+            | Command::Down(_)
+            | Command::Install(_)
+            | Command::Uninstall(_)
+            | Command::Status(_)
+            | Command::Server(_)
+            | Command::Agent(_)
     ) && let Err(error) = process::check_records(&paths.run)
     {
         return failed(&error);
     }
-    let result = match cli.command {
-        Command::Up(args) => up::run(&paths, &args),
-        Command::Down(args) => down::run(&paths, &args),
-        Command::Status(args) => status::run(&paths, &args),
-        Command::Services(args) => services::run(&paths, &args),
-        Command::Check(args) => check::run(&paths, &args),
-        Command::Server(command) => match command.action {
-            None => server::run(&paths, &command),
-            Some(ServerAction::List(args)) => members::list(&paths, &args),
-            Some(ServerAction::Remove { id }) => members::remove(&paths, id),
+    let result = match &cli.command {
+        Command::Up(args) => up::run(&paths, args),
+        Command::Down(args) => down::run(&paths, args),
+        Command::Status(args) => status::run(&paths, args),
+        Command::Services(args) => services::run(&paths, args),
+        Command::Check(args) => check::run(&paths, args),
+        Command::Server(command) => match &command.action {
+            None => server::run(&paths, command),
+            Some(ServerAction::List(args)) => members::list(&paths, args),
+            Some(ServerAction::Remove { id }) => members::remove(&paths, *id),
             Some(ServerAction::RotateSecretsKey) => members::rotate_secrets_key(&paths),
-            Some(ServerAction::RotateKeys { finish, force }) => members::rotate_keys(&paths, finish, force),
-            Some(ServerAction::RevokeNode { node }) => members::revoke_node(&paths, &node),
+            Some(ServerAction::RotateKeys { finish, force }) => members::rotate_keys(&paths, *finish, *force),
+            Some(ServerAction::RevokeNode { node }) => members::revoke_node(&paths, node),
         },
         // From here on single-threaded until the agent is in its namespaces.
-        Command::Agent(args) => return agent::run(&paths, &args).map_or_else(|e| failed(&e), exit_code),
-        Command::Kubeconfig(args) => kubeconfig::run(&paths, &args),
-        Command::Token(args) => join::print_token(&paths, args.server),
-        Command::Snapshot(args) => snapshot::run(&paths, &args),
-        Command::Image(args) => image::run(&paths, &args),
-        Command::Volume(args) => volume::run(&paths, &args),
+        Command::Agent(args) => return agent::run(&paths, args).map_or_else(|e| failed(&e), exit_code),
+        Command::Kubeconfig(args) => kubeconfig::run(&paths, args),
+        Command::Install(command) => install::install(&paths, command, &invocation),
+        Command::Uninstall(args) => install::uninstall(&paths, args),
+        Command::Kubectl { args } => kubectl::run(&paths, args),
+        Command::Token(args) => token::run(&paths, args),
+        Command::Backup(args) => backup::save(&paths, args),
+        Command::Restore(args) => backup::restore(&paths, args),
+        Command::StopPods => {
+            agent::stop_pods(&paths);
+            Ok(())
+        }
+        Command::Manual { dir } => manual::run(dir),
+        Command::Snapshot(args) => snapshot::run(&paths, args),
+        Command::Image(args) => image::run(&paths, args),
+        Command::Volume(args) => volume::run(&paths, args),
         Command::Oci { .. } => unreachable!("taken before parsing"),
         Command::Completion { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "skiff", &mut script);
+            clap_complete::generate(*shell, &mut Cli::command(), "skiff", &mut script);
             output::write(format_args!("{}", String::from_utf8_lossy(&script)));
             Ok(())
         }
-        Command::Monitor(args) => monitor::run(&paths, &args),
+        Command::Monitor(args) => monitor::run(&paths, args),
     };
     match result.and_then(|()| output::finish()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -60,6 +60,18 @@ pub fn amount(bytes: u64) -> String {
     }
 }
 
+/// Quotes a word for a command that a person pastes into a shell.
+pub fn shell_word(word: &str) -> String {
+    match !word.is_empty()
+        && word
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_=/.,:@+".contains(c))
+    {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
+}
+
 /// Lines with their columns below each other.
 pub fn aligned<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
     let width = |column: usize| {
@@ -83,7 +95,7 @@ pub fn aligned<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
 pub fn confirm(question: &str) -> Result<bool> {
     let mut input = io::stdin().lock();
     if !input.is_terminal() {
-        bail!("nobody can be asked: give --yes to go on");
+        bail!("cannot prompt for confirmation; pass --yes to continue");
     }
     eprint!("{question} [y/N] ");
     let mut answer = String::new();

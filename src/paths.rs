@@ -2,7 +2,7 @@
 
 use std::{
     os::unix::fs::{DirBuilderExt, MetadataExt},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -42,6 +42,7 @@ pub const IN_RUN: &[&str] = &[
     "agent.json",
     "monitor.json",
     "notify.sock",
+    crate::local_server::FILE,
     "server.foreground.json",
     "server.json",
 ];
@@ -69,11 +70,9 @@ impl Paths {
         let data = match data {
             Some(dir) => dir,
             None if uid.is_root() => "/var/lib/skiff".into(),
-            None => match std::env::var_os("XDG_DATA_HOME").filter(|v| !v.is_empty()) {
-                Some(dir) => Path::new(&dir).join("skiff"),
-                None => Path::new(&std::env::var_os("HOME").context("HOME is not set; give --data-dir")?)
-                    .join(".local/share/skiff"),
-            },
+            None => xdg_dir("XDG_DATA_HOME", ".local/share")
+                .context("HOME is not set; give --data-dir")?
+                .join("skiff"),
         };
         let run = match run {
             Some(dir) => dir,
@@ -170,6 +169,16 @@ impl Paths {
     }
 }
 
+/// Returns an XDG base directory: the variable's value, or `default` in the home directory.
+pub fn xdg_dir(variable: &str, default: &str) -> Option<PathBuf> {
+    let named = |variable| {
+        std::env::var_os(variable)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
+    named(variable).or_else(|| Some(named("HOME")?.join(default)))
+}
+
 /// The directory of this user for what lives as long as the machine is up. After `su`, `sudo -u` and in cron's jobs the environment does
 /// not name it, or names somebody else's; a cluster must be found from there too.
 pub fn runtime_dir() -> Option<PathBuf> {
@@ -195,6 +204,8 @@ fn own_directory(mut candidates: impl Iterator<Item = PathBuf>, uid: u32) -> Opt
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     #[test]

@@ -7,12 +7,16 @@ use crate::{
     cli::AgentArgs,
     cluster::{self, Fixed},
     join,
+    local_server::LocalServer,
     monitor::{notify, process},
     paths::Paths,
 };
 
 /// Joins if it has not yet, then runs the agent; the exit code is the agent's.
 pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
+    if !process::has_monitor(&paths.run) {
+        crate::monitor::scope::enter();
+    }
     args.token.mask();
     let handover = Handover {
         found: skiff_sys::process::handed_over(),
@@ -21,11 +25,19 @@ pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
     };
     paths.create()?;
     let name = cluster::node_name(args.node.node_name.as_deref(), paths)?;
-    if let Some(server) = &args.join {
+    let local = LocalServer::load(paths);
+    let node_ip = args
+        .node
+        .node_ip
+        .or(local.as_ref().and_then(|server| server.node_ip));
+    if args.local_server {
+        let server = local.context("no server has started with this data directory and run directory")?;
+        join::join_local(paths, &server.url, &name)?;
+    } else if let Some(server) = &args.join {
         // Joining writes the file, so an unreadable one must be refused first.
         Fixed::read(&paths.data)?;
         // Joining needs threads, and the agent must start without any: a child does it.
-        let asked = in_child(|| join::join(paths, server, &args.token.read()?, &name, args.node.node_ip));
+        let asked = in_child(|| join::join(paths, server, &args.token.read()?, &name, node_ip));
         // A node that is one goes on without that server, and with a token that is not valid any more.
         match asked {
             Err(error) if join::Joined::load(paths).is_ok_and(|joined| joined.is_some()) => {
@@ -43,6 +55,7 @@ pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
     let mut config = cluster::agent_config(paths, &args.node, &fixed);
     config.key = joined.key;
     config.node_name = name;
+    config.node_ip = node_ip;
     crate::commands::server::start_logging();
     Ok(skiff_node_agent::main(config, handover, &|stage| match stage {
         Stage::Alone => process::register(&paths.run, "agent"),
@@ -56,6 +69,14 @@ pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
             Ok(())
         }
     }))
+}
+
+/// Has the agent terminate its pods, and waits until it has. The service manager sets the timeout.
+pub fn stop_pods(paths: &Paths) {
+    for agent in process::running(&paths.run, "agent") {
+        agent.signal(nix::sys::signal::Signal::SIGPWR);
+        while !agent.wait(std::time::Duration::from_secs(60)) {}
+    }
 }
 
 /// Runs `work` on a thread that has ended when this returns: the process is single-threaded again.

@@ -12,18 +12,25 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::{
     cli::DownArgs,
     cluster::{self, Fixed},
-    commands::volume,
+    commands::{install, volume},
     monitor::{self, process},
     paths::{IN_DATA, IN_RUN, MARKS, Paths},
 };
 
 /// Ends the processes, then what they left: pods, mounts, namespaces, cgroups, files.
 pub fn run(paths: &Paths, args: &DownArgs) -> Result<()> {
+    // Services without their data would start a new cluster at the next boot.
+    stop(paths, args, args.purge)
+}
+
+/// As [`run`], and with `uninstall` removes the services too.
+pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
     is_ours(&paths.run, IN_RUN)?;
     is_ours(&paths.data, IN_DATA)?;
     if args.purge {
         confirm_purge(paths, args.yes)?;
     }
+    install::stop(paths)?;
     // The monitor first: it would start the others again. Each in turn is given time to drain.
     for role in ["monitor", "agent", "server"] {
         for process in process::running(&paths.run, role) {
@@ -37,6 +44,9 @@ pub fn run(paths: &Paths, args: &DownArgs) -> Result<()> {
     // Single-threaded still: this enters the agent's namespaces, where files of other ids can be removed.
     skiff_node_agent::clean(&config).context("remove what pods left")?;
     remove(&paths.run, IN_RUN)?;
+    if uninstall {
+        install::remove(paths)?;
+    }
     if args.purge {
         volume::store(paths)
             .purge()
@@ -49,6 +59,9 @@ pub fn run(paths: &Paths, args: &DownArgs) -> Result<()> {
             paths.data.display(),
             paths.command()
         );
+    }
+    if let Some(start) = install::start_command(paths) {
+        crate::output::say!("The services start again at boot, or with `{start}`.");
     }
     Ok(())
 }

@@ -1,14 +1,19 @@
 //! One module per command of `skiff`.
 
 pub mod agent;
+pub mod backup;
 pub mod check;
 pub mod down;
 pub mod image;
+pub mod install;
+pub mod kubectl;
+pub mod manual;
 pub mod members;
 pub mod recover;
 pub mod server;
 pub mod services;
 pub mod snapshot;
 pub mod status;
+pub mod token;
 pub mod up;
 pub mod volume;

@@ -19,7 +19,9 @@ use crate::{
     cli::{ServerArgs, ServerCommand, TlsVersion},
     cluster::{self, Fixed},
     commands::members,
+    join::Joined,
     kubeconfig,
+    local_server::LocalServer,
     monitor::{notify, process},
     paths::Paths,
 };
@@ -40,7 +42,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     let known = Identity::load(&paths.data)?;
     // Joining and recovery change the data directory, so an unreadable file must be refused first.
     Fixed::read(&paths.data)?;
-    let advertise = advertised(command, known.as_ref())?;
+    let advertise = advertised(args, command.join.as_deref(), known.as_ref())?;
     let advertise = SocketAddr::new(advertise, address.port());
     let has_keys = paths.ca_key().exists();
     let mut identity = match (known, &command.join) {
@@ -69,6 +71,17 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     let fixed = Fixed::check(args, &paths.data)?;
     let pki = Arc::new(Pki::open(&paths.pki())?);
     let kubeconfig = kubeconfig::Keeper::start(paths, pki.clone(), address, &identity)?;
+    if let Err(error) = LocalServer::new(args, address, advertise).save(paths) {
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "cannot record this server's address for the agent"
+        );
+    }
+    let own = paths.clone();
+    let local_node = move || {
+        let Joined { node, key, .. } = Joined::load(&own).ok()??;
+        Some(skiff_control::LocalNode { name: node, key })
+    };
     let config = member::Config {
         data_dir: paths.data.clone(),
         listener,
@@ -87,6 +100,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         disabled: args.disable.clone(),
         identity,
         host: cluster::host_name()?,
+        local_node: Box::new(local_node),
         pki,
     };
     runtime()?.block_on(async {
@@ -116,7 +130,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
 
 /// One server at a time works on a data directory, from the first file on that it writes there: the store's own lock comes
 /// after the kubeconfig.
-fn lock(paths: &Paths) -> Result<File> {
+pub fn lock(paths: &Paths) -> Result<File> {
     let path = paths.server_lock();
     let file = File::options()
         .create(true)
@@ -135,19 +149,19 @@ fn lock(paths: &Paths) -> Result<File> {
 }
 
 /// Where others reach this server: as given, else where it listens, else on the way to the members it knows.
-fn advertised(command: &ServerCommand, known: Option<&Identity>) -> Result<IpAddr> {
-    if let Some(address) = command.server.advertise {
+pub fn advertised(args: &ServerArgs, join: Option<&str>, known: Option<&Identity>) -> Result<IpAddr> {
+    if let Some(address) = args.advertise {
         return Ok(address);
     }
-    if !command.server.listen.is_unspecified() {
-        return Ok(command.server.listen);
+    if !args.listen.is_unspecified() {
+        return Ok(args.listen);
     }
     if let Some(known) = known
         && let Some(other) = known.members.iter().find(|member| member.id != known.id)
     {
         return Ok(cluster::address_towards(other.address.ip()).unwrap_or_else(cluster::default_address));
     }
-    if let Some(url) = &command.join {
+    if let Some(url) = join {
         let authority = crate::join::authority(url)?;
         let mut found = authority
             .to_socket_addrs()

@@ -28,15 +28,7 @@ use crate::{
 pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
     match &args.command {
         SnapshotCommand::Save { file } => {
-            let write = |out: &mut File| match stopped(paths)? {
-                Some(store) => {
-                    let mut out = BufWriter::with_capacity(64 << 10, out);
-                    let written = store.snapshot().write(&mut out);
-                    written.with_context(|| format!("write {file:?}"))
-                }
-                None => server::runtime()?.block_on(save_running(paths, file, out)),
-            };
-            print(&save(file, write)?);
+            print(&take(paths, file)?);
             say!("saved {}", file.display());
         }
         SnapshotCommand::Inspect { file } => print(&snapshot::inspect(file)?),
@@ -61,6 +53,18 @@ pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Saves a snapshot of the running server, or of the data directory while it is stopped.
+pub fn take(paths: &Paths, file: &Path) -> Result<Summary> {
+    save(file, |out| match stopped(paths)? {
+        Some(store) => {
+            let mut out = BufWriter::with_capacity(64 << 10, out);
+            let written = store.snapshot().write(&mut out);
+            written.with_context(|| format!("write {file:?}"))
+        }
+        None => server::runtime()?.block_on(save_running(paths, file, out)),
+    })
 }
 
 /// Prints what a snapshot or a store holds.

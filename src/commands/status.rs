@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::{
     cli::FormatArgs,
-    commands::{members, server},
+    commands::{install, members, server},
     kubeconfig::client,
     monitor::process::{self, ROLES},
     output::say,
@@ -34,6 +34,14 @@ struct Running {
     pid: i32,
     /// Its proportional set size.
     memory_bytes: Option<u64>,
+}
+
+/// A unit of `skiff install`.
+#[derive(Serialize)]
+struct Service {
+    unit: &'static str,
+    /// systemd's `ActiveState`.
+    state: String,
 }
 
 /// What the API says.
@@ -65,9 +73,21 @@ struct PodCount {
 /// Prints processes, nodes and pods; fails when the cluster is not up, or a node of it is not ready.
 pub fn run(paths: &Paths, args: &FormatArgs) -> Result<()> {
     let is_text = args.output.is_none();
-    let processes = running(paths);
+    let (processes, services) = (running(paths), services(paths));
     if is_text {
         print_processes(&processes);
+        for service in &services {
+            say!("service  {}, {}", service.unit, service.state);
+        }
+    }
+    if let Some(start) = install::start_command(paths) {
+        let stopped = services
+            .iter()
+            .find(|service| service.unit != install::units::PODS && service.state != "active");
+        if let Some(Service { unit, state }) = stopped {
+            let name = unit.trim_end_matches(".service");
+            bail!("{unit} is {state}: start it with `{start}`, and see `journalctl -t {name}`");
+        }
     }
     let is_node_only = paths.is_node_only();
     if processes.is_empty() && is_node_only {
@@ -88,7 +108,10 @@ pub fn run(paths: &Paths, args: &FormatArgs) -> Result<()> {
         (None, true) => {
             say!("api      elsewhere: this is a node; `skiff status` on a server tells of the cluster")
         }
-        (cluster, false) => say!("{:#}", json!({ "processes": processes, "cluster": cluster })),
+        (cluster, false) => say!(
+            "{:#}",
+            json!({ "processes": processes, "services": services, "cluster": cluster })
+        ),
     }
     let nodes = cluster.iter().flat_map(|cluster| &cluster.nodes);
     let missing: Vec<&str> = nodes
@@ -97,6 +120,17 @@ pub fn run(paths: &Paths, args: &FormatArgs) -> Result<()> {
         .collect();
     ensure!(missing.is_empty(), "not ready: {}", missing.join(", "));
     Ok(())
+}
+
+fn services(paths: &Paths) -> Vec<Service> {
+    let service = |unit| Service {
+        unit,
+        state: install::systemd::state(unit).unwrap_or_else(|_| "unknown".into()),
+    };
+    install::systemd::installed(paths)
+        .into_iter()
+        .map(service)
+        .collect()
 }
 
 fn running(paths: &Paths) -> Vec<Running> {
@@ -230,12 +264,12 @@ fn memory(pid: i32) -> Option<u64> {
 
 /// Waits until the node is ready; no polling: it is watched. What was said before `since` does not count: it was another agent's word.
 pub async fn wait_for_node(
-    paths: &Paths,
+    client: kube::Client,
     name: &str,
     since: Option<SystemTime>,
     timeout: Duration,
 ) -> Result<()> {
-    let nodes: Api<Node> = Api::all(client(paths).await?);
+    let nodes: Api<Node> = Api::all(client);
     let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let mut last = anyhow!("it has not registered");
     let ready = async {

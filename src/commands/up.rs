@@ -27,6 +27,12 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
         args.server.port != 0,
         "`skiff up` needs a fixed --port: the cluster must be found again after a restart"
     );
+    if let Some(start) = super::install::start_command(paths) {
+        bail!(
+            "skiff is installed as a service here: start it with `{start}`, or run `{} uninstall`",
+            paths.command()
+        );
+    }
     check::essentials().context("this machine can't run skiff yet (`skiff check` explains)")?;
     // Whatever may refuse comes before anything is written: a refused first start must not fix the cluster's settings.
     ensure!(
@@ -99,7 +105,9 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     }
     let goes_on = agent.is_some_and(Process::is_alive);
     let since = (!goes_on).then_some(begun);
-    let waited = server::runtime()?.block_on(status::wait_for_node(paths, &node, since, timeout));
+    let waited = server::runtime()?.block_on(async {
+        status::wait_for_node(crate::kubeconfig::client(paths).await?, &node, since, timeout).await
+    });
     if let Err(error) = waited {
         bail!(
             "node {node} is not ready: {error:#}\nThe agent's last words: {}\nLogs: {}",
@@ -112,10 +120,15 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
         "\nGo on with\n  export KUBECONFIG={}",
         paths.admin_kubeconfig().display()
     );
-    if !is_in_path("kubectl") {
-        crate::output::say!("  sudo apt-get install kubernetes-client   # kubectl, which is not there yet");
-    }
-    crate::output::say!("  kubectl get nodes\nStop with\n  {} down", paths.command());
+    let wrapper = if is_in_path("kubectl") {
+        String::new()
+    } else {
+        paths.command() + " "
+    };
+    crate::output::say!(
+        "  {wrapper}kubectl get nodes\nStop with\n  {} down",
+        paths.command()
+    );
     Ok(())
 }
 
@@ -174,18 +187,22 @@ fn unheeded(asked: &[String], defaults: &[String], running: &[String]) -> Vec<St
 
 /// The ports must be known to be free before anything is written: server and agent would only say so in their logs.
 fn ports_are_free(args: &UpArgs) -> Result<()> {
-    let is_free = |address: IpAddr, port: u16, option: &str| {
-        std::net::TcpListener::bind((address, port))
-            .map(drop)
-            .with_context(|| {
-                format!("port {port} is taken on {address}: stop what listens there, or choose another with {option}")
-            })
-    };
-    is_free(args.server.listen, args.server.port, "--port")?;
+    require_free_port(args.server.listen, args.server.port, "--port")?;
     match args.node.forwarder_port {
-        Some(port) => is_free(Ipv4Addr::LOCALHOST.into(), port, "--forwarder-port"),
+        Some(port) => require_free_port(Ipv4Addr::LOCALHOST.into(), port, "--forwarder-port"),
         None => Ok(()),
     }
+}
+
+/// Fails if a TCP port is taken. `option` is the flag that chooses another.
+pub fn require_free_port(address: IpAddr, port: u16, option: &str) -> Result<()> {
+    std::net::TcpListener::bind((address, port))
+        .map(drop)
+        .with_context(|| {
+            format!(
+                "port {port} is taken on {address}: stop what listens there, or choose another with {option}"
+            )
+        })
 }
 
 /// Has this program go on where the version before runs now, with the same options. Nothing ends when it does not know them.
@@ -217,6 +234,8 @@ fn start_monitor(paths: &Paths, options: &[String]) -> Result<()> {
             paths.run.as_os_str(),
         ])
         .arg("monitor")
+        // The options include those of the configuration file. Server and agent inherit this.
+        .env(crate::config::VARIABLE, "/dev/null")
         .args(options)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

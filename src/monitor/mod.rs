@@ -445,6 +445,11 @@ fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
             .iter()
             .map(|dir| format!("--volume-dir={}", dir.display())),
     );
+    out.extend(
+        node.node_taint
+            .iter()
+            .map(|taint| format!("--node-taint={taint}")),
+    );
     out.extend(node.node_ip.map(|a| format!("--node-ip={a}")));
     out.extend(node.forwarder_port.map(|port| format!("--forwarder-port={port}")));
     out.extend(

@@ -5,6 +5,7 @@
 //! runtime says what that costs.
 
 use std::{
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
@@ -13,12 +14,23 @@ use std::{
 use nix::unistd::getuid;
 
 use crate::{
+    commands::install::units,
     monitor::process::{self, Process},
     paths,
 };
 
 /// What every scope is made with.
-const SCOPE: [&str; 6] = ["--user", "--scope", "--quiet", "--collect", "-p", "Delegate=yes"];
+/// The default description would show the command line, and with it `--token`.
+const SCOPE: [&str; 6] = [
+    "--user",
+    "--scope",
+    "--quiet",
+    "--collect",
+    "--description=skiff node",
+    "--property=Delegate=yes",
+];
+/// Set in an agent that [`enter`] has moved.
+const ENTERED: &str = "SKIFF_AGENT_SCOPE";
 /// systemd before 253 does not know it for scopes, and leaves them alone; later ones would end every pod with the first that took
 /// too much memory.
 const PATIENT: [&str; 2] = ["-p", "OOMPolicy=continue"];
@@ -50,13 +62,41 @@ pub fn command(program: &Path) -> Command {
     }
 }
 
+/// Executes this program again in a new scope, with the same pid and arguments. Returns if that is not needed or not possible.
+pub fn enter() {
+    if std::env::var_os(ENTERED).is_some() || manager().is_none() || has_usable_cgroup() {
+        return;
+    }
+    let program = process::own_program();
+    let mut command = command(&program);
+    if command.get_program() != program {
+        let error = command.args(std::env::args_os().skip(1)).env(ENTERED, "1").exec();
+        eprintln!("skiff agent: cannot run systemd-run ({error}); pods get no limits");
+    }
+}
+
+/// Returns whether this process is alone in a cgroup that it may divide.
+fn has_usable_cgroup() -> bool {
+    let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
+    let own = read(Path::new("/proc/self/cgroup"));
+    let procs = Path::new("/sys/fs/cgroup")
+        .join(own.trim().trim_start_matches("0::/"))
+        .join("cgroup.procs");
+    // systemd before 254 cannot restart a service whose cgroup has controllers enabled for pods that still run.
+    !own.trim().ends_with(units::AGENT)
+        && read(&procs).lines().count() == 1
+        && std::fs::File::options().write(true).open(&procs).is_ok()
+}
+
 fn systemd_run(more: &[&str]) -> Command {
     let mut command = Command::new("systemd-run");
     // The way to the user's bus.
     if let Some(dir) = paths::runtime_dir() {
         command.env("XDG_RUNTIME_DIR", dir);
     }
-    command.args(SCOPE).args(more).arg("--");
+    // At shutdown the scope stops after the unit that terminates the pods in it.
+    let order = format!("--property=Before={}", units::PODS);
+    command.args(SCOPE).arg(order).args(more).arg("--");
     command
 }
 

@@ -1,17 +1,22 @@
 //! `skiff check`: what this machine has of what skiff needs, and the commands that would add what is missing.
 
-use std::{io::ErrorKind, net::TcpListener, os::unix::fs::PermissionsExt, path::Path, process::Command};
+mod distribution;
+mod namespaces;
+
+use std::{net::TcpListener, path::Path};
 
 use anyhow::{Result, bail, ensure};
 use nix::unistd::getuid;
-use skiff_node_agent::OverlayError;
+use skiff_node_agent::{NftablesFeature, OverlayError};
 
 use crate::{
     cli::{CheckArgs, UpArgs},
     cluster::Fixed,
     monitor::scope,
+    output::shell_word,
     paths::Paths,
 };
+use distribution::Distribution;
 
 /// How a finding matters.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,14 +67,16 @@ impl Finding {
 
 /// Prints all findings and the remedies together; fails when something essential is missing.
 pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
-    let mut findings = vec![
-        kernel(),
-        namespaces(UNSHARE),
-        id_ranges(),
-        overlay(paths),
-        cgroups(),
-        tun(),
-    ];
+    if args.apparmor_profile {
+        let profile = namespaces::apparmor_profile(&crate::monitor::process::own_program());
+        crate::output::write(format_args!("{profile}"));
+        return Ok(());
+    }
+    let namespaces = namespaces::check();
+    let has_namespaces = namespaces.level == Level::Ok;
+    let mut findings = vec![kernel(), namespaces, id_ranges(), overlay(paths)];
+    findings.extend(has_namespaces.then(nftables));
+    findings.extend([cgroups(), ca_roots(), tun()]);
     findings.push(port(args.port));
     findings.push(address_ranges(paths)?);
     findings.push(disk(paths));
@@ -101,7 +108,7 @@ pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
 
 /// Fails with text and remedy when something is missing without which nothing works.
 pub fn essentials() -> Result<()> {
-    for finding in [kernel(), namespaces(UNSHARE)] {
+    for finding in [kernel(), namespaces::check()] {
         if finding.level == Level::Missing {
             bail!(
                 "{}: {}; {}",
@@ -127,44 +134,70 @@ fn kernel() -> Finding {
         Finding::missing(
             "kernel",
             format!("{release} is older than 5.13"),
-            "apt-get install linux-image-amd64 && reboot",
+            "# upgrade to a newer kernel or a newer release of the distribution, and reboot",
         )
     }
 }
 
-/// Of util-linux. Nothing but this check needs it.
-const UNSHARE: &str = "unshare";
-
-/// Tries it, in a child: sysctls, seccomp and security modules each have their own way to refuse.
-fn namespaces(unshare: &str) -> Finding {
-    let what = "namespaces";
-    let is_root = getuid().is_root();
-    let of_a_user = ["--user", "--map-root-user"];
-    let tried = Command::new(unshare)
-        .args(of_a_user.iter().filter(|_| !is_root))
-        .args(["--mount", "--net", "true"])
-        .output();
-    let refused = match tried {
-        Ok(output) if output.status.success() => return Finding::ok(what, "allowed"),
-        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Finding::ok(what, format!("not tried: there is no program {unshare}"));
+/// A missing feature limits the node, but pods run.
+fn nftables() -> Finding {
+    let features = [
+        (
+            NftablesFeature::Filter,
+            "nf_tables nft_ct",
+            "NetworkPolicies cannot be enforced",
+        ),
+        (
+            NftablesFeature::Tproxy,
+            "nft_tproxy",
+            "rootless pods need pasta to reach the outside",
+        ),
+        (
+            NftablesFeature::Nat,
+            "nft_nat nft_chain_nat nft_numgen nft_log nfnetlink_log nft_limit nft_reject_ipv4",
+            "all Service traffic takes the userspace proxy",
+        ),
+    ];
+    let (mut problems, mut modules) = (Vec::new(), Vec::new());
+    for (feature, needed, consequence) in features {
+        if let Err(reason) = skiff_node_agent::check_nftables(feature) {
+            problems.push(format!("{consequence} ({reason})"));
+            modules.push(needed);
         }
-        Err(error) => error.to_string(),
-    };
-    let restricted = |path: &str, bad: &str| std::fs::read_to_string(path).is_ok_and(|t| t.trim() == bad);
-    let remedy = if is_root {
-        "start the container around us with --privileged, or with CAP_SYS_ADMIN and without the filters that forbid mounts"
-    } else if restricted("/proc/sys/kernel/unprivileged_userns_clone", "0") {
-        "sysctl -w kernel.unprivileged_userns_clone=1"
-    } else if restricted("/proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1") {
-        "sysctl -w kernel.apparmor_restrict_unprivileged_userns=0"
-    } else if restricted("/proc/sys/user/max_user_namespaces", "0") {
-        "sysctl -w user.max_user_namespaces=15000"
-    } else {
-        "allow user namespaces for ordinary users (a container engine or security module around us forbids them)"
-    };
-    Finding::missing(what, refused, remedy)
+    }
+    if problems.is_empty() {
+        return Finding::ok("nftables", "filtering, TPROXY and NAT work");
+    }
+    Finding::less("nftables", problems.join("; "), load_modules(&modules.join(" ")))
+}
+
+/// Returns the command that loads kernel modules now and at every boot.
+fn load_modules(names: &str) -> String {
+    format!("modprobe -a {names} && printf '%s\\n' {names} >>/etc/modules-load.d/skiff.conf")
+}
+
+fn ca_roots() -> Finding {
+    match rustls_native_certs::load_native_certs().certs.len() {
+        0 => Finding::less(
+            "CA roots",
+            "none found: images cannot be pulled from public registries",
+            Distribution::detect().install("ca-certificates"),
+        ),
+        count => Finding::ok("CA roots", format!("{count} certificates")),
+    }
+}
+
+/// Warns of the findings that limit pods, for `skiff install`.
+pub fn warn_about_limits() {
+    for finding in [id_ranges(), cgroups()]
+        .into_iter()
+        .filter(|finding| finding.level != Level::Ok)
+    {
+        eprintln!(
+            "skiff: warning: {}: {} (`skiff check` prints the remedy)",
+            finding.what, finding.text
+        );
+    }
 }
 
 fn id_ranges() -> Finding {
@@ -173,22 +206,32 @@ fn id_ranges() -> Finding {
         return Finding::ok(what, "not needed as root");
     }
     let user = login();
-    let remedy = format!(
-        "apt-get install uidmap && usermod --add-subuids 100000-165535 --add-subgids 100000-165535 {user}"
-    );
     let without = "pods run with a single user id: images that switch users will fail";
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = |name: &&str| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+    let (mut problems, mut remedies) = (Vec::new(), Vec::new());
+    if !["newuidmap", "newgidmap"].iter().all(is_installed) {
+        let distribution = Distribution::detect();
+        problems.push("newuidmap is not installed".to_owned());
+        remedies.push(distribution.install(distribution.uidmap()));
+    }
     if let Err(reason) = skiff_node_agent::check_subordinate_ids() {
-        return Finding::less(what, format!("{reason}: {without}"), remedy);
+        let free = skiff_node_agent::free_subordinate_range();
+        let range = format!("{}-{}", free.start, free.end - 1);
+        problems.push(reason);
+        remedies.push(format!(
+            "usermod --add-subuids {range} --add-subgids {range} {}",
+            shell_word(&user)
+        ));
     }
-    let helpers = ["/usr/bin/newuidmap", "/usr/bin/newgidmap"];
-    if helpers.iter().any(|h| !is_executable(h)) {
-        return Finding::less(what, format!("newuidmap is not installed: {without}"), remedy);
+    if problems.is_empty() {
+        return Finding::ok(what, format!("{user} has one"));
     }
-    Finding::ok(what, format!("{user} has one"))
-}
-
-fn is_executable(path: &str) -> bool {
-    std::fs::metadata(path).is_ok_and(|m| m.permissions().mode() & 0o111 != 0)
+    Finding::less(
+        what,
+        format!("{}: {without}", problems.join(", and ")),
+        remedies.join("\n  "),
+    )
 }
 
 fn overlay(paths: &Paths) -> Finding {
@@ -200,7 +243,7 @@ fn overlay(paths: &Paths) -> Finding {
             format!("not tried: cannot mount under {}", paths.data.display()),
         ),
         Err(error @ OverlayError::Unsupported) => {
-            Finding::missing(what, error.to_string(), "modprobe overlay")
+            Finding::missing(what, error.to_string(), load_modules("overlay"))
         }
         Err(error) => Finding {
             level: Level::Missing,
@@ -239,7 +282,7 @@ fn cgroups() -> Finding {
         return Finding::less(
             what,
             "version 1: ordinary users can't set limits with it; pods run without",
-            "add systemd.unified_cgroup_hierarchy=1 to the kernel command line && reboot",
+            Distribution::detect().add_kernel_parameter("systemd.unified_cgroup_hierarchy=1"),
         );
     }
     if getuid().is_root() {
@@ -275,12 +318,12 @@ fn cgroups() -> Finding {
             missing.join(", ")
         ),
         "mkdir -p /etc/systemd/system/user@.service.d && printf '[Service]\\nDelegate=cpu cpuset io memory pids\\n' \
-         >/etc/systemd/system/user@.service.d/delegate.conf && systemctl daemon-reload",
+         >/etc/systemd/system/user@.service.d/delegate.conf && systemctl daemon-reload && reboot",
     )
 }
 
 /// Our login name.
-fn login() -> String {
+pub fn login() -> String {
     skiff_node_agent::login(getuid()).unwrap_or_else(|| getuid().to_string())
 }
 
@@ -330,16 +373,5 @@ fn disk(paths: &Paths) -> Finding {
             format!("{}: {error}", existing.display()),
             "choose another --data-dir",
         ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_cannot_be_tried_is_not_missing() {
-        let finding = namespaces("/nowhere/unshare");
-        assert!(finding.level == Level::Ok, "{}", finding.text);
     }
 }

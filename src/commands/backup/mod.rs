@@ -1,0 +1,165 @@
+//! `skiff backup` and `skiff restore`: the control plane in one file.
+//!
+//! The file is a tar archive, optionally inside age encryption, of `backup.json` (the cluster's settings and keys) and `snapshot`.
+
+mod encryption;
+
+use std::{
+    fs::File,
+    io::{self, Read, Write},
+    path::Path,
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde::{Deserialize, Serialize};
+use skiff_control::{
+    members::identity::Identity,
+    pki::{self, Keys, Pki},
+    snapshot,
+    versioned::Format,
+};
+
+use super::{server, snapshot as snapshots};
+use crate::{
+    cli::{BackupArgs, RestoreArgs},
+    cluster::Fixed,
+    output::{self, say},
+    paths::Paths,
+};
+
+const MANIFEST: &str = "backup.json";
+const SNAPSHOT: &str = "snapshot";
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "use another backup",
+};
+const MAX_MANIFEST_BYTES: u64 = 1 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct Manifest {
+    release: String,
+    created: jiff::Timestamp,
+    cluster: Fixed,
+    keys: Keys,
+}
+
+/// Writes a backup of the running server, or of the data directory while it is stopped.
+pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
+    let encryptor = encryption::encryptor(args)?;
+    let cluster = Fixed::read(&paths.data)?.filter(|_| paths.ca_key().exists());
+    let cluster =
+        cluster.with_context(|| format!("{:?} holds no server; run this on a server", paths.data))?;
+    let target = output::regular_file(&args.file, "a backup is written to a file")?;
+    // The unencrypted snapshot stays in the data directory, which holds the same data.
+    let scratch = scratch(paths)?;
+    let snapshot = scratch.path().join(SNAPSHOT);
+    let summary = snapshots::take(paths, &snapshot)?;
+    // After the snapshot: a rotation keeps former keys, so later keys still open it.
+    let manifest = FORMAT.encode(&Manifest {
+        release: env!("CARGO_PKG_VERSION").into(),
+        created: jiff::Timestamp::now(),
+        cluster,
+        keys: Pki::open(&paths.pki())?.keys()?,
+    });
+    let is_encrypted = encryptor.is_some();
+    output::save(&target, |file| {
+        let written = match encryptor {
+            Some(encryptor) => encryptor
+                .wrap_output(file)
+                .and_then(|stream| pack(stream, &manifest, &snapshot)?.finish())
+                .map(drop),
+            None => pack(file, &manifest, &snapshot).map(drop),
+        };
+        written.with_context(|| format!("write {target:?}"))
+    })?;
+    snapshots::print(&summary);
+    say!("saved {}", args.file.display());
+    if !is_encrypted {
+        say!("It is not encrypted: whoever reads it has the cluster's keys and Secrets.");
+    }
+    Ok(())
+}
+
+/// Fills a data directory without a store from a backup. Nothing changes before the whole file has been verified.
+pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
+    let input = encryption::open(args).with_context(|| format!("read {:?}", args.file))?;
+    let store = paths.data.join("store");
+    paths.create()?;
+    let _alone = server::lock(paths)?;
+    ensure!(
+        store
+            .read_dir()
+            .map_or(true, |mut entries| entries.next().is_none()),
+        "{store:?} holds a cluster: move it away, or give another --data-dir"
+    );
+    let scratch = scratch(paths)?;
+    let snapshot = scratch.path().join(SNAPSHOT);
+    let keys = scratch.path().join("pki");
+    let verified = unpack(input, scratch.path()).and_then(|manifest| {
+        snapshot::inspect(&snapshot)?;
+        pki::prepare_member_key(&keys)?;
+        manifest.keys.install(&keys)?;
+        Ok((manifest, Pki::open(&keys)?.pins()))
+    });
+    let (manifest, pins) =
+        verified.with_context(|| format!("{:?} is damaged, or is not a backup", args.file))?;
+    let has_keys = paths.ca_key().exists();
+    ensure!(
+        !paths.is_node_only() && (!has_keys || Pki::open(&paths.pki())?.pins() == pins),
+        "{:?} holds keys that are not the backup's: move it away, or give another --data-dir",
+        paths.data
+    );
+    // First: if we are killed, no server starts an empty cluster here, and the restore can be repeated.
+    let identity = Identity {
+        stored: true,
+        ..Identity::first().alone()
+    };
+    identity.save(&paths.data)?;
+    manifest.cluster.record(&paths.data)?;
+    if !has_keys {
+        skiff_sys::tree::remove(paths.pki())?;
+        snapshot::put_in_place(&keys, &paths.pki()).context("store the keys")?;
+    }
+    snapshots::print(&snapshot::restore(&snapshot, &store, identity.id)?);
+    say!(
+        "restored the backup of {:.0}. Start the server with `{1} install server` or `{1} up`.",
+        manifest.created,
+        paths.command()
+    );
+    Ok(())
+}
+
+fn scratch(paths: &Paths) -> Result<tempfile::TempDir> {
+    let parent = paths.data.join("snapshots");
+    let made = std::fs::create_dir_all(&parent)
+        .and_then(|()| tempfile::Builder::new().prefix(".backup-").tempdir_in(&parent));
+    made.with_context(|| format!("create a directory in {parent:?}"))
+}
+
+fn pack<W: Write>(out: W, manifest: &str, snapshot: &Path) -> io::Result<W> {
+    let mut archive = tar::Builder::new(out);
+    let mut header = tar::Header::new_gnu();
+    header.set_size(manifest.len() as u64);
+    header.set_mode(0o600);
+    archive.append_data(&mut header, MANIFEST, manifest.as_bytes())?;
+    archive.append_file(SNAPSHOT, &mut File::open(snapshot)?)?;
+    archive.into_inner()
+}
+
+/// Writes the two files into `dir`. The archive chooses no path.
+fn unpack(input: impl Read, dir: &Path) -> Result<Manifest> {
+    let mut archive = tar::Archive::new(input);
+    // The reader's message would quote the bytes of a file that is no archive.
+    for entry in archive.entries()? {
+        let Ok(entry) = entry else {
+            bail!("the archive cannot be read")
+        };
+        let (name, limit) = match entry.path()?.to_str() {
+            Some(MANIFEST) => (MANIFEST, MAX_MANIFEST_BYTES),
+            Some(SNAPSHOT) => (SNAPSHOT, u64::MAX),
+            _ => continue,
+        };
+        io::copy(&mut entry.take(limit), &mut File::create(dir.join(name))?)?;
+    }
+    FORMAT.read(&dir.join(MANIFEST))?.context("it has no backup.json")
+}

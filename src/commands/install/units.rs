@@ -1,0 +1,128 @@
+//! The text of the systemd units.
+
+use std::{
+    ffi::{OsStr, OsString},
+    fmt::Write as _,
+    path::{Path, PathBuf},
+};
+
+pub const SERVER: &str = "skiff-server.service";
+pub const AGENT: &str = "skiff-agent.service";
+/// Stopping it terminates the pods. The agent's own unit cannot do that: pods outlive its restarts.
+pub const PODS: &str = "skiff-pods.service";
+/// In the order in which they start.
+pub const ALL: [&str; 3] = [SERVER, AGENT, PODS];
+
+/// The first line of every unit that `skiff install` may replace or remove.
+pub const HEADER: &str =
+    "# Written by `skiff install`, which replaces this file. Add settings with `systemctl edit`.";
+
+/// What the units of one machine have in common.
+pub struct Common {
+    pub is_user: bool,
+    pub program: PathBuf,
+    /// The global flags.
+    pub flags: Vec<OsString>,
+    /// Variables for the services, such as `HTTPS_PROXY`. The file need not exist.
+    pub environment_file: Option<PathBuf>,
+    /// A hash of the configuration file: a unit changes with it, and is restarted.
+    pub config_hash: String,
+}
+
+impl Common {
+    pub fn server(&self, flags: &[OsString]) -> String {
+        let service = "# A server is ready once it has a quorum, which may take until other machines have booted.\nTimeoutStartSec=infinity\n";
+        self.daemon("skiff control plane", "", &self.command("server", flags), service)
+    }
+
+    pub fn agent(&self, flags: &[OsString]) -> String {
+        let order = format!("After={SERVER}\nWants={PODS}\n");
+        let service = "# Pods, and the ports that the agent listens on, outlive its restarts.\nKillMode=process\nFileDescriptorStoreMax=512\n\
+                       Delegate=yes\nTasksMax=infinity\nOOMPolicy=continue\n";
+        self.daemon("skiff node agent", &order, &self.command("agent", flags), service)
+    }
+
+    pub fn pods(&self) -> String {
+        // Less than the 120 s that user@.service has to stop.
+        format!(
+            "{HEADER}\n[Unit]\nDescription=skiff pods (graceful node shutdown)\nAfter={AGENT}\n\n[Service]\nType=oneshot\n\
+             RemainAfterExit=yes\nExecStop={}\nTimeoutStopSec=100\n",
+            self.command("stop-pods", &[])
+        )
+    }
+
+    fn daemon(&self, description: &str, order: &str, command: &str, service: &str) -> String {
+        // A user's service manager knows neither of the system's targets.
+        let (network, target) = match self.is_user {
+            true => ("", "default.target"),
+            false => (
+                "Wants=network-online.target\nAfter=network-online.target\n",
+                "multi-user.target",
+            ),
+        };
+        let environment = self.environment_file.as_deref().and_then(Path::to_str);
+        let environment = environment.filter(|path| !path.contains(char::is_control));
+        let environment = environment.map(|path| format!("EnvironmentFile=-{}\n", path.replace('%', "%%")));
+        format!(
+            "{HEADER}\n# Configuration file: {}\n[Unit]\nDescription={description}\nDocumentation=man:skiff(1)\n{network}{order}\
+             StartLimitIntervalSec=0\n\n[Service]\nType=notify\nExecStart={command}\n{}SyslogIdentifier=%N\n{service}Restart=always\n\
+             RestartSec=3\n\n[Install]\nWantedBy={target}\n",
+            self.config_hash,
+            environment.unwrap_or_default(),
+        )
+    }
+
+    fn command(&self, name: &str, flags: &[OsString]) -> String {
+        let global = self.flags.iter().map(OsString::as_os_str);
+        let words = [self.program.as_os_str()]
+            .into_iter()
+            .chain(global)
+            .chain([name.as_ref()]);
+        let words: Vec<_> = words
+            .chain(flags.iter().map(OsString::as_os_str))
+            .map(quote)
+            .collect();
+        // The colon turns off the substitution of environment variables.
+        format!(":{}", words.join(" "))
+    }
+}
+
+/// Returns `--name=value`.
+pub fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
+    let mut word = OsString::from(format!("--{name}="));
+    word.push(value);
+    word
+}
+
+/// Escapes one word of a command line. Source: systemd.syntax(7), "Quoting"; systemd.unit(5), "Specifiers".
+pub fn quote(word: &OsStr) -> String {
+    let mut quoted = String::new();
+    for &byte in word.as_encoded_bytes() {
+        match byte {
+            b'%' => quoted.push_str("%%"),
+            _ if byte.is_ascii_alphanumeric() || b"-_=/.,:@+".contains(&byte) => quoted.push(byte.into()),
+            _ => drop(write!(quoted, "\\x{byte:02x}")),
+        }
+    }
+    quoted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flag_cannot_add_a_word_a_line_or_a_specifier() {
+        let common = Common {
+            is_user: true,
+            program: "/opt/my tools/skiff".into(),
+            flags: vec![flag("data-dir", "/d")],
+            environment_file: Some("/a\nExecStartPre=/x".into()),
+            config_hash: "none".into(),
+        };
+        let text = common.agent(&[flag("node-label", "a=%h $HOME\"\nExecStartPre=/x")]);
+        let line = r"ExecStart=:/opt/my\x20tools/skiff --data-dir=/d agent --node-label=a=%%h\x20\x24HOME\x22\x0aExecStartPre=/x";
+        let commands: Vec<_> = text.lines().filter(|line| line.starts_with("Exec")).collect();
+        assert_eq!(commands, [line]);
+    }
+}

@@ -1,0 +1,137 @@
+//! `skiff kubectl`: runs kubectl against this cluster, and downloads it if none is installed.
+
+use std::{
+    ffi::OsString,
+    fs::Permissions,
+    io::Write as _,
+    os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use sha2::{Digest as _, Sha256};
+use skiff_control::{KUBERNETES_MAJOR, KUBERNETES_MINOR};
+
+use super::server;
+use crate::{
+    kubeconfig, output,
+    paths::{self, Paths},
+};
+
+const RELEASES: &str = "https://dl.k8s.io/release";
+/// Names a mirror of [`RELEASES`].
+const MIRROR: &str = "SKIFF_KUBECTL_MIRROR";
+/// Set while an installed kubectl is asked for its version: it may be a wrapper that calls `skiff kubectl`.
+const PROBING: &str = "SKIFF_KUBECTL_PROBE";
+/// The oldest kubectl that skiff is tested with.
+const OLDEST_MINOR: u32 = 20;
+const MAX_BINARY_BYTES: usize = 512 << 20;
+const MAX_CHECKSUM_BYTES: usize = 4096;
+/// For connecting, and for each read.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Replaces this process with kubectl.
+pub fn run(paths: &Paths, args: &[OsString]) -> Result<()> {
+    ensure!(
+        std::env::var_os(PROBING).is_none(),
+        "kubectl is a wrapper of `skiff kubectl`"
+    );
+    let kubeconfig = kubeconfig::current_path(paths)?;
+    let program = match installed() {
+        Some(program) => program,
+        None => cached()?,
+    };
+    let error = Command::new(&program)
+        .args(args)
+        .env("KUBECONFIG", kubeconfig)
+        .exec();
+    Err(error).with_context(|| format!("run {program:?}"))
+}
+
+/// Returns the first kubectl in `PATH` that is recent enough.
+fn installed() -> Option<PathBuf> {
+    let minor = |program: &Path| -> Option<u32> {
+        let mut command = Command::new(program);
+        command
+            .args(["version", "--client", "--output=json"])
+            .env(PROBING, "1")
+            .stdin(Stdio::null());
+        let version: serde_json::Value = serde_json::from_slice(&command.output().ok()?.stdout).ok()?;
+        version["clientVersion"]["gitVersion"]
+            .as_str()?
+            .split('.')
+            .nth(1)?
+            .parse()
+            .ok()
+    };
+    let path = std::env::var_os("PATH")?;
+    let mut candidates = std::env::split_paths(&path).map(|dir| dir.join("kubectl"));
+    candidates.find(|program| program.is_file() && minor(program).is_some_and(|minor| minor >= OLDEST_MINOR))
+}
+
+/// Returns the release that matches the API server, from the user's cache directory.
+fn cached() -> Result<PathBuf> {
+    let release = format!("v{KUBERNETES_MAJOR}.{KUBERNETES_MINOR}.0");
+    let dir = paths::xdg_dir("XDG_CACHE_HOME", ".cache")
+        .context("HOME is not set")?
+        .join("skiff");
+    let program = dir.join(format!("kubectl-{release}"));
+    if program.exists() {
+        return Ok(program);
+    }
+    let architecture = match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "powerpc64" => "ppc64le",
+        other => other,
+    };
+    let base = std::env::var(MIRROR).ok().filter(|url| !url.is_empty());
+    let base = base.as_deref().unwrap_or(RELEASES).trim_end_matches('/');
+    let url = format!("{base}/{release}/bin/linux/{architecture}/kubectl");
+    eprintln!("skiff: kubectl is not installed; downloading {url}");
+    let binary = server::runtime()?.block_on(download(&url));
+    let binary = binary.with_context(|| format!("cannot download kubectl (install it, or set {MIRROR})"))?;
+    std::fs::create_dir_all(&dir).with_context(|| format!("create {dir:?}"))?;
+    output::save(&program, |file| {
+        file.write_all(&binary)
+            .with_context(|| format!("write {program:?}"))?;
+        Ok(file.as_file().set_permissions(Permissions::from_mode(0o755))?)
+    })?;
+    Ok(program)
+}
+
+async fn download(url: &str) -> Result<Vec<u8>> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let client = reqwest::Client::builder()
+        .tls_backend_preconfigured(tls)
+        .https_only(url.starts_with("https:"))
+        .connect_timeout(TIMEOUT)
+        .read_timeout(TIMEOUT)
+        .build()?;
+    let checksum = get(&client, &format!("{url}.sha256"), MAX_CHECKSUM_BYTES).await?;
+    let checksum = String::from_utf8_lossy(&checksum).to_lowercase();
+    let binary = get(&client, url, MAX_BINARY_BYTES).await?;
+    ensure!(
+        checksum.split_whitespace().next() == Some(&hex::encode(Sha256::digest(&binary))),
+        "{url} does not match its SHA-256 checksum"
+    );
+    Ok(binary)
+}
+
+async fn get(client: &reqwest::Client, url: &str, limit: usize) -> Result<Vec<u8>> {
+    let mut response = client.get(url).send().await?.error_for_status()?;
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend_from_slice(&chunk);
+        ensure!(body.len() <= limit, "{url} is larger than {limit} bytes");
+    }
+    Ok(body)
+}

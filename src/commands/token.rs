@@ -1,0 +1,156 @@
+//! `skiff token`: prints the permanent join tokens, and creates, lists and revokes expiring ones.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Secret;
+use kube::{
+    Api,
+    api::{DeleteParams, ListParams, PostParams},
+};
+use serde_json::json;
+use skiff_control::pki::{
+    Pki,
+    join_token::{self, Record, Role},
+};
+
+use super::server;
+use crate::{
+    cli::{FormatArgs, TokenAction, TokenArgs, TokenKind},
+    kubeconfig,
+    local_server::LocalServer,
+    output::{self, say},
+    paths::Paths,
+};
+
+pub fn run(paths: &Paths, args: &TokenArgs) -> Result<()> {
+    ensure!(
+        paths.ca_key().exists(),
+        "no server has been started here yet (`skiff up` or `skiff server`)"
+    );
+    let pki = Pki::open(&paths.pki())?;
+    let Some(action) = &args.action else {
+        let token = if args.kind.server {
+            pki.server_token()
+        } else {
+            pki.join_token()
+        };
+        say!("{}{token}", prefix(paths, &args.kind)?);
+        return Ok(());
+    };
+    server::runtime()?.block_on(async {
+        let secrets = Api::namespaced(kubeconfig::client(paths).await?, join_token::NAMESPACE);
+        match action {
+            TokenAction::Create {
+                kind,
+                ttl,
+                description,
+            } => {
+                let prefix = prefix(paths, kind)?;
+                say!(
+                    "{prefix}{}",
+                    create(&secrets, &pki, role(kind), *ttl, description).await?
+                );
+                Ok(())
+            }
+            TokenAction::List(format) => list(&secrets, &pki, format).await,
+            TokenAction::Revoke { token } => revoke(&secrets, token.trim()).await,
+        }
+    })
+}
+
+fn role(kind: &TokenKind) -> Role {
+    if kind.server { Role::Server } else { Role::Agent }
+}
+
+/// Returns the join command up to the token, if it was asked for.
+fn prefix(paths: &Paths, kind: &TokenKind) -> Result<String> {
+    if !kind.print_join_command {
+        return Ok(String::new());
+    }
+    let server =
+        LocalServer::load(paths).context("the server's address is unknown, because it is not running")?;
+    ensure!(
+        !server.advertise.ip().is_loopback(),
+        "the server advertises {}, which other machines cannot reach; start it with --advertise ADDRESS",
+        server.advertise.ip()
+    );
+    let url = output::shell_word(&format!("https://{}", server.advertise));
+    Ok(format!(
+        "skiff install {} --join {url} --token ",
+        role(kind).name()
+    ))
+}
+
+/// Stores a new token, and deletes those that have ended.
+async fn create(
+    secrets: &Api<Secret>,
+    pki: &Pki,
+    role: Role,
+    ttl: SignedDuration,
+    description: &str,
+) -> Result<String> {
+    let now = Timestamp::now();
+    let expires = Timestamp::from_second(now.as_second() + 1)?.checked_add(ttl);
+    let expires = Some(expires.context("--ttl is too long")?).filter(|_| !ttl.is_zero());
+    for ended in records(secrets)
+        .await?
+        .iter()
+        .filter(|record| !record.is_current(pki, now))
+    {
+        // The next `create` tries again.
+        let _ = secrets
+            .delete(&join_token::secret_name(&ended.id), &DeleteParams::default())
+            .await;
+    }
+    let (token, record) = join_token::create(pki, role, expires, description.to_owned());
+    let stored = secrets.create(&PostParams::default(), &record.to_secret()).await;
+    stored.context("store the token")?;
+    Ok(token)
+}
+
+async fn records(secrets: &Api<Secret>) -> Result<Vec<Record>> {
+    let selector = ListParams::default().fields(&format!("type={}", join_token::SECRET_TYPE));
+    let listed = secrets.list(&selector).await.context("list the tokens")?;
+    Ok(listed.items.iter().filter_map(Record::from_secret).collect())
+}
+
+async fn list(secrets: &Api<Secret>, pki: &Pki, format: &FormatArgs) -> Result<()> {
+    let mut records = records(secrets).await?;
+    records.retain(|record| record.is_current(pki, Timestamp::now()));
+    if format.output.is_some() {
+        let object = |record: &Record| json!({"id": record.id, "role": record.role.name(), "expires": record.expires, "description": record.description});
+        say!("{:#}", records.iter().map(object).collect::<serde_json::Value>());
+        return Ok(());
+    }
+    let mut rows = vec![["ID", "ROLE", "EXPIRES", "DESCRIPTION"].map(str::to_owned)];
+    for record in records {
+        let expires = record.expires.map_or("never".into(), |time| time.to_string());
+        let description = record.description.replace(char::is_control, " ");
+        rows.push([record.id, record.role.name().into(), expires, description]);
+    }
+    say!("{}", output::aligned(&rows).join("\n"));
+    Ok(())
+}
+
+async fn revoke(secrets: &Api<Secret>, given: &str) -> Result<()> {
+    let id = match join_token::id_of(given) {
+        Some(id) => id,
+        None if given.contains("::") => {
+            bail!(
+                "this is not a token of `skiff token create`; `skiff server rotate-keys` replaces the permanent ones"
+            )
+        }
+        None => given,
+    };
+    let is_known = records(secrets).await?.iter().any(|record| record.id == id);
+    ensure!(
+        is_known,
+        "there is no token with the ID {id:?}; see `skiff token list`"
+    );
+    let deleted = secrets
+        .delete(&join_token::secret_name(id), &DeleteParams::default())
+        .await;
+    deleted.context("delete the token")?;
+    say!("token {id} is revoked");
+    Ok(())
+}

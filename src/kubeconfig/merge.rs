@@ -1,0 +1,319 @@
+//! `skiff kubeconfig --merge`: adds this cluster to the user's kubeconfig.
+//!
+//! The file is edited as text, which keeps comments, order and unknown fields. The result is parsed and compared with the intended
+//! content; a layout that the edit does not fit, such as JSON, is written again in full, and the original is kept beside it.
+
+use std::{
+    fs::File,
+    io::{ErrorKind, Write as _},
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use serde_json::{Value, json};
+
+use crate::{
+    output::{self, say},
+    paths::Paths,
+};
+
+/// The extension that marks a cluster entry as ours, and names its data directory.
+const OWNER: &str = "skiff.dev/merged";
+const MAX_BYTES: u64 = 16 << 20;
+const EMPTY: &str = "apiVersion: v1\nkind: Config\n";
+
+/// An entry of one of the lists `clusters`, `users` and `contexts`.
+type Entry = (&'static str, Value);
+
+/// Merges `own`, a kubeconfig with one user, as the context `name`.
+pub fn run(paths: &Paths, own: &str, name: &str) -> Result<()> {
+    let target = output::regular_file(&target(paths)?, "a kubeconfig is a file")?;
+    let dir = target.parent().unwrap_or(Path::new("."));
+    std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
+    let _lock = Lock::take(&target)?;
+    let old = match target.exists() {
+        true => crate::text_file::read(&target, MAX_BYTES).with_context(|| format!("read {target:?}"))?,
+        false => String::new(),
+    };
+    let entries = entries(&parse(own)?, name, &paths.data);
+    let merged =
+        merge(&old, &entries).with_context(|| format!("merge into {target:?}, which is unchanged"))?;
+    if merged.is_reformatted {
+        let copy = beside(&target, &format!("{}.bak", jiff::Timestamp::now().as_second()));
+        std::fs::copy(&target, &copy).with_context(|| format!("write {copy:?}"))?;
+        say!(
+            "the file had to be reformatted; the original is {}",
+            copy.display()
+        );
+    }
+    if merged.text != old {
+        output::save(&target, |file| Ok(file.write_all(merged.text.as_bytes())?))?;
+    }
+    say!("context {name:?} is in {}", target.display());
+    if parse(&merged.text)?["current-context"] != name {
+        say!(
+            "Select it with\n  kubectl config use-context {}",
+            output::shell_word(name)
+        );
+    }
+    Ok(())
+}
+
+/// Returns the first file of `KUBECONFIG` that is not the one the server maintains, or else `~/.kube/config`.
+fn target(paths: &Paths) -> Result<PathBuf> {
+    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let own = paths.admin_kubeconfig().canonicalize().ok();
+    let is_users = |path: &PathBuf| !path.as_os_str().is_empty() && path.canonicalize().ok() != own;
+    let default = std::env::home_dir().map(|home| home.join(".kube/config"));
+    let found = std::env::split_paths(&listed).chain(default).find(is_users);
+    found.context("there is no kubeconfig to merge into; set KUBECONFIG to one")
+}
+
+fn beside(path: &Path, extension: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".{extension}"));
+    name.into()
+}
+
+/// The lock file that kubectl creates while it changes a kubeconfig.
+struct Lock(PathBuf);
+
+impl Lock {
+    fn take(target: &Path) -> Result<Self> {
+        let path = beside(target, "lock");
+        match File::create_new(&path) {
+            Ok(_) => Ok(Self(path)),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(anyhow!(
+                "another program is changing {target:?}; if none is, remove {path:?}"
+            )),
+            Err(error) => Err(error).with_context(|| format!("create {path:?}")),
+        }
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+fn parse(text: &str) -> Result<Value> {
+    let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true };
+    let mut documents =
+        serde_saphyr::from_multiple_with_options::<Value>(text, options).map_err(|error| {
+            anyhow!(
+                "invalid YAML: {}",
+                error.render_with_formatter(&serde_saphyr::UserMessageFormatter)
+            )
+        })?;
+    ensure!(documents.len() <= 1, "it has several YAML documents");
+    let document = documents.pop().unwrap_or(json!({}));
+    ensure!(document.is_object(), "it is not a kubeconfig");
+    Ok(document)
+}
+
+fn find<'a>(config: &'a Value, list: &str, name: &Value) -> Option<&'a Value> {
+    config[list]
+        .as_array()?
+        .iter()
+        .find(|entry| entry["name"] == *name)
+}
+
+/// Returns the cluster, user and context to add.
+fn entries(own: &Value, name: &str, data: &Path) -> [Entry; 3] {
+    let current = find(own, "clusters", &own["current-context"]).unwrap_or(&own["clusters"][0]);
+    let mut cluster = current["cluster"].clone();
+    cluster["extensions"] = json!([{"name": OWNER, "extension": {"data-dir": data.to_string_lossy()}}]);
+    let user = format!("{name}-admin");
+    [
+        ("clusters", json!({"name": name, "cluster": cluster})),
+        ("users", json!({"name": user, "user": own["users"][0]["user"]})),
+        (
+            "contexts",
+            json!({"name": name, "context": {"cluster": name, "user": user}}),
+        ),
+    ]
+}
+
+struct Merged {
+    text: String,
+    is_reformatted: bool,
+}
+
+fn merge(old: &str, entries: &[Entry; 3]) -> Result<Merged> {
+    let mut text = if old.trim().is_empty() { EMPTY } else { old }.to_owned();
+    let mut config = parse(&text)?;
+    let (_, cluster) = &entries[0];
+    let owner = |entry: &Value| find(&entry["cluster"], "extensions", &OWNER.into()).cloned();
+    let is_ours = find(&config, "clusters", &cluster["name"]).and_then(owner) == owner(cluster);
+    for (list, new) in entries {
+        let known = find(&config, list, &new["name"]);
+        ensure!(
+            known.is_none() || is_ours,
+            "its {list} have another entry named {}: choose a name with --context",
+            new["name"]
+        );
+        // What the user has added to an entry stays, such as a namespace or a proxy.
+        let mut entry = known.cloned().unwrap_or_default();
+        if known.is_none() || *list != "contexts" {
+            json_patch::merge(&mut entry, new);
+        }
+        if known == Some(&entry) {
+            continue;
+        }
+        let mut items = config[list].as_array().cloned().unwrap_or_default();
+        ensure!(
+            config[list].is_null() || config[list].is_array(),
+            "{list} is not a list"
+        );
+        let position = items.iter().position(|item| item["name"] == new["name"]);
+        text = put_item(
+            &text,
+            list,
+            position,
+            &serde_saphyr::to_string_with_options(&entry, unfolded())?,
+        );
+        match position {
+            Some(position) => items[position] = entry,
+            None => items.insert(0, entry),
+        }
+        config[list] = items.into();
+    }
+    if config["current-context"].as_str().unwrap_or_default().is_empty() {
+        config["current-context"] = cluster["name"].clone();
+        let mut lines = lines(&text);
+        lines.retain(|line| !line.starts_with("current-context:"));
+        lines.push(format!("current-context: {}", cluster["name"]));
+        text = join(&lines, &text);
+    }
+    let is_reformatted = !parse(&text).is_ok_and(|edited| edited == config);
+    if is_reformatted {
+        text = serde_saphyr::to_string_with_options(&config, unfolded())?;
+    }
+    Ok(Merged { text, is_reformatted })
+}
+
+/// Folding would put spaces into base64.
+fn unfolded() -> serde_saphyr::SerializerOptions {
+    serde_saphyr::ser_options! { prefer_block_scalars: false }
+}
+
+fn lines(text: &str) -> Vec<String> {
+    text.lines().map(str::to_owned).collect()
+}
+
+/// Joins lines with the line ending of `original`.
+fn join(lines: &[String], original: &str) -> String {
+    let ending = if original.contains("\r\n") { "\r\n" } else { "\n" };
+    lines.join(ending) + ending
+}
+
+/// Replaces the item at `position` of a top-level block list, or inserts one at its start. The caller verifies the result.
+fn put_item(text: &str, list: &str, position: Option<usize>, item: &str) -> String {
+    let mut lines = lines(text);
+    let key = format!("{list}:");
+    let start = lines
+        .iter()
+        .position(|line| line.starts_with(&key))
+        .unwrap_or_else(|| {
+            lines.push(key.clone());
+            lines.len() - 1
+        });
+    if let Some(rest) = ["null", "[]"]
+        .iter()
+        .find_map(|empty| lines[start][key.len()..].trim_start().strip_prefix(empty))
+    {
+        lines[start] = format!("{key}{rest}");
+    }
+    let (indent, items) = items(&lines, start + 1);
+    let replaced = position.and_then(|position| items.get(position).cloned());
+    let replaced = replaced.unwrap_or(start + 1..start + 1);
+    let comments = lines[replaced.clone()]
+        .iter()
+        .filter(|line| is_comment(line))
+        .cloned();
+    let line = |(index, line)| format!("{:indent$}{} {line}", "", if index == 0 { '-' } else { ' ' });
+    let new: Vec<_> = item.lines().enumerate().map(line).chain(comments).collect();
+    lines.splice(replaced, new);
+    join(&lines, text)
+}
+
+fn is_comment(line: &str) -> bool {
+    line.trim().is_empty() || line.trim_start().starts_with('#')
+}
+
+/// Returns the indentation and the lines of each item of the block list that starts at line `from`.
+fn items(lines: &[String], from: usize) -> (usize, Vec<Range<usize>>) {
+    let (mut indent, mut items) = (None, Vec::<Range<usize>>::new());
+    for (number, line) in lines
+        .iter()
+        .enumerate()
+        .skip(from)
+        .filter(|(_, line)| !is_comment(line))
+    {
+        let depth = line.len() - line.trim_start().len();
+        let is_item = line.trim_start().starts_with('-') && !line.starts_with("---");
+        match items.last_mut() {
+            Some(last) if Some(depth) > indent => last.end = number + 1,
+            _ if is_item => {
+                indent = Some(depth);
+                items.push(number..number + 1);
+            }
+            _ => break,
+        }
+    }
+    (indent.unwrap_or(0), items)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ours(certificate: &str, data: &str) -> [Entry; 3] {
+        let own = json!({"current-context": "skiff", "users": [{"user": {"client-certificate-data": certificate.repeat(200)}}],
+            "clusters": [{"name": "skiff", "cluster": {"server": "https://127.0.0.1:6443"}}]});
+        entries(&own, "skiff", Path::new(data))
+    }
+
+    const THEIRS: &str = "# work\napiVersion: v1\nclusters:\n  # production\n  - name: prod\n    cluster: {server: 'https://p', x-unknown: 1}\n\
+        contexts: []  # none yet\ncurrent-context: prod\nusers:\n- name: me\n  user:\n    exec:\n      args:\n      - login\n";
+
+    #[test]
+    fn every_line_of_the_users_file_stays() {
+        for old in [THEIRS.to_owned(), THEIRS.replace('\n', "\r\n")] {
+            let first = merge(&old, &ours("a", "/d")).unwrap();
+            assert!(!first.is_reformatted);
+            let mut kept = first.text.split_inclusive('\n');
+            for line in old.replace(" []", "").split_inclusive('\n') {
+                assert!(kept.any(|found| found == line), "{line:?} in {}", first.text);
+            }
+            assert_eq!(merge(&first.text, &ours("a", "/d")).unwrap().text, first.text);
+            let renewed = merge(&first.text, &ours("b", "/d")).unwrap().text;
+            assert_eq!(renewed, first.text.replace(&"a".repeat(200), &"b".repeat(200)));
+        }
+    }
+
+    #[test]
+    fn an_empty_file_gets_a_current_context_and_json_keeps_its_content() {
+        let new = merge("", &ours("a", "/d")).unwrap();
+        assert!(!new.is_reformatted);
+        assert_eq!(parse(&new.text).unwrap()["current-context"], "skiff");
+        let json = merge(&parse(THEIRS).unwrap().to_string(), &ours("a", "/d")).unwrap();
+        assert!(json.is_reformatted);
+        assert_eq!(
+            parse(&json.text).unwrap(),
+            parse(&merge(THEIRS, &ours("a", "/d")).unwrap().text).unwrap()
+        );
+    }
+
+    #[test]
+    fn entries_of_others_are_not_replaced() {
+        let other = merge(THEIRS, &ours("a", "/other")).unwrap().text;
+        for old in [other.as_str(), &THEIRS.replace("name: me", "name: skiff-admin")] {
+            let message = merge(old, &ours("a", "/d")).err().unwrap().to_string();
+            assert!(message.contains("--context"), "{message}");
+        }
+        assert!(merge("clusters: [", &ours("a", "/d")).is_err());
+    }
+}

@@ -1,0 +1,49 @@
+//! The addresses of the server on this machine, which it leaves in the run directory for the agent and for commands.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use skiff_control::versioned::Format;
+
+use crate::{cli::ServerArgs, cluster, kubeconfig, paths::Paths};
+
+pub const FILE: &str = "server.address.json";
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "restart the server",
+};
+
+#[derive(Serialize, Deserialize)]
+pub struct LocalServer {
+    /// Where clients on this machine reach it.
+    pub url: String,
+    /// Where other machines reach it.
+    pub advertise: SocketAddr,
+    /// The address of a node beside it; `None` if that is the default route's, which the agent follows by itself.
+    pub node_ip: Option<IpAddr>,
+}
+
+impl LocalServer {
+    pub fn new(args: &ServerArgs, listening: SocketAddr, advertise: SocketAddr) -> Self {
+        let is_chosen = args.advertise.is_some() || advertise.ip() != cluster::default_address();
+        Self {
+            url: kubeconfig::local_url(listening),
+            advertise,
+            node_ip: Some(advertise.ip()).filter(|ip| is_chosen && !ip.is_loopback()),
+        }
+    }
+
+    pub fn save(&self, paths: &Paths) -> Result<()> {
+        Ok(skiff_control::pki::write_private(
+            &paths.run.join(FILE),
+            &FORMAT.encode(self),
+        )?)
+    }
+
+    /// Returns `None` unless a server with this data directory has started since the machine did.
+    pub fn load(paths: &Paths) -> Option<Self> {
+        let found = FORMAT.read(&paths.run.join(FILE)).ok()?;
+        found.filter(|_| paths.ca_key().exists())
+    }
+}
