@@ -55,14 +55,11 @@ impl Attributes {
     }
 }
 
-/// Reads a value with a syscall that returns the length when given an empty buffer.
+/// Reads a list or a value of extended attributes, which have at most 64 KiB. Source: xattr(7).
 fn sized(read: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<u8>, Errno> {
-    let mut value = vec![0; read(&mut [])?];
-    if !value.is_empty() {
-        let length = read(&mut value)?;
-        value.truncate(length);
-    }
-    Ok(value)
+    let mut buffer = vec![0; 64 << 10];
+    let length = read(&mut buffer)?;
+    Ok(buffer[..length].to_vec())
 }
 
 /// Gives `target` the attributes and the mtime of `source`.

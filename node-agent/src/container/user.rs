@@ -57,9 +57,10 @@ pub(crate) fn read(layers: &[PathBuf], path: &str) -> Option<String> {
                     continue;
                 }
                 Entry::File(file) if rest.as_os_str().is_empty() => {
-                    let mut text = String::new();
-                    file.take(4 << 20).read_to_string(&mut text).ok()?;
-                    return Some(text);
+                    let mut bytes = Vec::new();
+                    file.take(4 << 20).read_to_end(&mut bytes).ok()?;
+                    // A full name in Latin-1 must not hide the other lines.
+                    return Some(String::from_utf8_lossy(&bytes).into_owned());
                 }
                 Entry::File(_) => return None,
             },

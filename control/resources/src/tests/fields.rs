@@ -15,7 +15,8 @@ use crate::Part;
 const COPIED: &str = "PersistentVolumeClaimTemplate";
 
 /// The code that acts on pods and services, from this crate's directory. Validation is not part of it.
-const ACTING: [&str; 4] = [
+const ACTING: [&str; 5] = [
+    "../api/src/registry",
     "../../node-agent/src",
     "../controllers/src",
     "../api/src/admission",

@@ -39,7 +39,7 @@ fn volumes_nest_and_paths_may_be_spelled_in_any_way(cluster: &Cluster) -> Result
     let ns = cluster.namespace()?;
     let script = "pwd; cat conf d/conf tls/key key /etc/hosts /data; echo; touch cache/x; touch x 2>&1; \
                   stat -Lc '%u %a' d/conf tls/key cache; grep -c 'cache .*noexec' /proc/mounts; \
-                  df -k cache | grep -o ' 65536 '; echo bye >log";
+                  df -k cache | grep -o ' 65536 ' | uniq; echo bye >log";
     let items = json!([{"key": "conf", "path": "./conf"}, {"key": "conf", "path": "d//conf/", "user": 7}]);
     let mut pod = with_volumes(
         shell_pod("p", &cluster.image("v1")?, script),
@@ -111,12 +111,12 @@ fn a_restricted_user_has_its_token_its_file_capabilities_and_enough_descriptors(
     let dir = cluster.home().join(ns.name());
     fs::create_dir(&dir)?;
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
-    fs::copy("/bin/busybox", dir.join("grep"))?;
+    fs::copy("/bin/busybox", dir.join("sh"))?;
     // `cap_net_bind_service=ep`, as a `vfs_cap_data` of revision 2. Source: capabilities(7).
     let capability = [0x0200_0001_u32, 1 << 10, 0, 0, 0].map(u32::to_le_bytes).concat();
     let flags = rustix::fs::XattrFlags::empty();
-    rustix::fs::setxattr(dir.join("grep"), "security.capability", &capability, flags)?;
-    let script = "grep CapEff /proc/self/status; /host/grep CapEff /proc/self/status; stat -Lc '%u %a' /token/t; \
+    rustix::fs::setxattr(dir.join("sh"), "security.capability", &capability, flags)?;
+    let script = "/bin/grep CapEff /proc/$$/status; stat -Lc '%u %a' /token/t; \
                   grep -cE ' /etc/(hostname|resolv.conf) [^ ]* ro' /proc/mounts; ulimit -Sn";
     let token = json!({"defaultMode": 0o400, "sources": [{"serviceAccountToken": {"path": "t"}}]});
     let mut pod = with_volumes(
@@ -124,6 +124,8 @@ fn a_restricted_user_has_its_token_its_file_capabilities_and_enough_descriptors(
         json!([{"name": "host", "hostPath": {"path": dir}}, {"name": "token", "projected": token}]),
         json!([{"name": "host", "mountPath": "/host"}, {"name": "token", "mountPath": "/token"}]),
     );
+    // With no_new_privs only the container's own command gets its file capabilities, as with runc.
+    pod["spec"]["containers"][0]["command"] = json!(["/host/sh", "-c", script]);
     pod["spec"]["containers"][0]["securityContext"] = json!({
         "runAsUser": 101, "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
         "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}, "seLinuxOptions": {"level": "s0"},
@@ -137,7 +139,7 @@ fn a_restricted_user_has_its_token_its_file_capabilities_and_enough_descriptors(
     let open_files = hard.unwrap_or(u64::MAX).min(1 << 20);
     same(
         ns.wait_succeeded("p")?,
-        format!("CapEff:\t0000000000000000\nCapEff:\t0000000000000400\n101 600\n2\n{open_files}\n"),
+        format!("CapEff:\t0000000000000400\n101 600\n2\n{open_files}\n"),
     )
 }
 
