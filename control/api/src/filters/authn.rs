@@ -2,7 +2,8 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use http::{HeaderMap, header};
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use skiff_auth::{Attributes, User, token::Verified};
 
@@ -76,6 +77,29 @@ fn still_there(storage: &Storage, verified: &Verified) -> bool {
         && bound("pods", namespace, &request.pod)
         && bound("secrets", namespace, &request.secret)
         && (request.pod.is_some() || bound("nodes", "", &request.node))
+}
+
+/// Moves a bearer token from the WebSocket subprotocols, where browsers send it, to `Authorization`. Nodes and pods must not see it.
+///
+/// # Errors
+/// 401 if it is not base64url, or there are several.
+pub(crate) fn take_websocket_token(headers: &mut HeaderMap) -> Result<(), Status> {
+    const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
+    let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
+    let offered = offered.flat_map(|value| value.to_str().unwrap_or_default().split(','));
+    let (tokens, others): (Vec<_>, Vec<_>) =
+        offered.map(str::trim).partition(|name| name.starts_with(PREFIX));
+    let token = match tokens[..] {
+        [] => return Ok(()),
+        [token] => BASE64_URL_SAFE_NO_PAD.decode(&token[PREFIX.len()..]).ok(),
+        _ => None,
+    };
+    let authorization = token.and_then(|token| HeaderValue::try_from([b"Bearer ", &token[..]].concat()).ok());
+    let authorization = authorization.ok_or_else(Status::unauthorized)?;
+    let others = HeaderValue::try_from(others.join(", ")).map_err(Status::internal)?;
+    headers.insert(header::SEC_WEBSOCKET_PROTOCOL, others);
+    headers.entry(header::AUTHORIZATION).or_insert(authorization);
+    Ok(())
 }
 
 /// The user of a request, before impersonation. `certificate` is the user of the connection's certificate.
@@ -237,4 +261,26 @@ pub(crate) fn impersonate(
         impersonated.extra.entry(key).or_default().push(value.to_owned());
     }
     Ok(Arc::new(impersonated))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_among_websocket_subprotocols_authenticates_and_is_not_passed_on() {
+        let taken = |offered: &'static str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(offered));
+            take_websocket_token(&mut headers).map(|()| headers)
+        };
+        let headers = taken("base64url.bearer.authorization.k8s.io.YS5iLmM, v5.channel.k8s.io").unwrap();
+        assert_eq!(headers[header::AUTHORIZATION], "Bearer a.b.c");
+        assert_eq!(headers[header::SEC_WEBSOCKET_PROTOCOL], "v5.channel.k8s.io");
+        assert_eq!(
+            taken("base64url.bearer.authorization.k8s.io.!").unwrap_err().code,
+            401
+        );
+        assert_eq!(taken("v5.channel.k8s.io").unwrap().len(), 1);
+    }
 }
