@@ -26,12 +26,21 @@ pub fn encryptor(args: &BackupArgs) -> Result<Option<Encryptor>> {
         return Ok(None);
     }
     // The message must not quote a private key that was given by mistake.
-    let parse = |text: &String| text.trim().parse::<age::x25519::Recipient>().ok();
+    #[expect(
+        deprecated,
+        reason = "the age-keygen of current distributions makes X25519 keys"
+    )]
+    let parse = |text: &String| -> Option<Box<dyn age::Recipient>> {
+        match text.trim().parse::<age::x25519::Recipient>() {
+            Ok(key) => Some(Box::new(key)),
+            Err(_) => Some(Box::new(text.trim().parse::<age::pq::Recipient>().ok()?)),
+        }
+    };
     let recipients: Option<Vec<_>> = args.recipient.iter().map(parse).collect();
     let recipients =
         recipients.context("--recipient takes an age public key, as `age-keygen -y` prints it")?;
     Ok(Some(Encryptor::with_recipients(
-        recipients.iter().map(|key| key as _),
+        recipients.iter().map(AsRef::as_ref),
     )?))
 }
 
