@@ -116,7 +116,7 @@ fn a_restricted_user_has_its_token_its_file_capabilities_and_enough_descriptors(
     let capability = [0x0200_0001_u32, 1 << 10, 0, 0, 0].map(u32::to_le_bytes).concat();
     let flags = rustix::fs::XattrFlags::empty();
     rustix::fs::setxattr(dir.join("sh"), "security.capability", &capability, flags)?;
-    let script = "/bin/grep CapEff /proc/$$/status; stat -Lc '%u %a' /token/t; \
+    let script = "/bin/grep CapEff /proc/1/status; stat -Lc '%u %a' /token/t; \
                   grep -cE ' /etc/(hostname|resolv.conf) [^ ]* ro' /proc/mounts; ulimit -Sn";
     let token = json!({"defaultMode": 0o400, "sources": [{"serviceAccountToken": {"path": "t"}}]});
     let mut pod = with_volumes(
