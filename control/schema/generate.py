@@ -8,7 +8,7 @@ PATH is the package kubernetes-validate (a .whl) or its `_definitions.json`; wit
 with pip. It holds the OpenAPI definitions that Kubernetes publishes, for each version. Only facts are taken
 (names, types, list types, keys, merge keys, required fields), no sentence of the documentation.
 
-PROGRAM is a Go program that links the API types, oldest first: see gotypes.py and docs/canonical-form.md.
+PROGRAM is a Go program that links the API types, oldest first: see gotypes.py and docs/internals/canonical-form.md.
 """
 
 import argparse

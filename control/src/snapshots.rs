@@ -14,7 +14,7 @@ const EVERY: Duration = Duration::from_secs(6 * 3600);
 /// How many are kept.
 const KEPT: usize = 4;
 const BEGINNING: &str = "auto-";
-/// What the store may take beside three times its data: see `docs/store.md`, Checkpoints.
+/// What the store may take beside three times its data: see `docs/internals/store.md`, Checkpoints.
 const LOG: u64 = 64 << 20;
 
 /// Saves a snapshot into `dir` whenever it is time, counted from the last one that is there. Never returns.

@@ -1,7 +1,7 @@
 //! Canonical form: the JSON that results when Kubernetes decodes an object into its Go type and encodes it again.
 //!
 //! Two objects that a Go client cannot tell apart have the same canonical form. Where Go writes `null`, the field is
-//! absent. See `docs/canonical-form.md`.
+//! absent. See `docs/internals/canonical-form.md`.
 
 use serde_json::{Map, Value};
 

@@ -9,7 +9,7 @@
 //!
 //! The main path, by file: `store.rs` (the calls) → `codec.rs` → the Raft group → `machine.rs` → `state.rs` (apply,
 //! range) over `map.rs` and `history.rs`; `watch.rs` reads the history, `rounds.rs` says when; `checkpoint.rs` and `directory.rs` are the disk.
-//! The design and its invariants: `docs/store.md`.
+//! The design and its invariants: `docs/internals/store.md`.
 
 mod checkpoint;
 mod codec;

@@ -1,7 +1,7 @@
 //! Files of control groups, looked for from the directory of all hierarchies, which stays open.
 //!
 //! On a path that begins at `/` the kernel takes a lock of sysfs for `fs` and for `cgroup`, the one that making a network namespace
-//! and its loopback device needs too. With a hundred containers at once all wait for each other there (`docs/profiling.md`).
+//! and its loopback device needs too. With a hundred containers at once all wait for each other there (`docs/internals/profiling.md`).
 
 use std::{
     ffi::OsStr,

@@ -1,4 +1,4 @@
-//! That docs/oci.md has a row for every field of the specification, as our types have them, and names tests that exist.
+//! That docs/internals/oci.md has a row for every field of the specification, as our types have them, and names tests that exist.
 
 use std::{
     cell::RefCell,
@@ -184,7 +184,7 @@ impl<'de> MapAccess<'de> for Once<'_> {
 
 /// The rows of the page's part on fields: what the first cell and the last name in code.
 fn rows() -> Vec<[BTreeSet<String>; 2]> {
-    let text = fs::read_to_string(repository().join("docs/oci.md")).unwrap();
+    let text = fs::read_to_string(repository().join("docs/internals/oci.md")).unwrap();
     let part = text.split("\n## ").find(|part| part.starts_with("Every field"));
     let code = |cell: Option<&str>| -> BTreeSet<String> {
         let names = cell.unwrap_or_default().split('`').skip(1).step_by(2);
