@@ -12,6 +12,8 @@ use crate::{
 /// A group of nftables expressions that a kernel may lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NftablesFeature {
+    /// A table of the `ip` family. The pod network does not come up without it.
+    Table,
     /// Filtering with connection tracking, for NetworkPolicies.
     Filter,
     /// TPROXY, for egress through the agent's sockets.
@@ -29,6 +31,7 @@ impl NftablesFeature {
         let chain = |hook, rule| nftables::try_out(&Chain::at(hook, "trial", vec![rule]), Family::V4);
         let tcp = || Rule::new().protocol(libc::IPPROTO_TCP as u8);
         let outcome = match self {
+            Self::Table => chain(Hook::Forward, tcp().accept()),
             Self::Filter => chain(Hook::Forward, Rule::new().answers().accept()),
             Self::Tproxy => chain(Hook::Prerouting, tcp().tproxy(Family::V4.loopback(), 1).accept()),
             Self::Nat => translate::set_up(Ipv4Net::new_assert(Ipv4Addr::new(192, 0, 2, 0), 24)),

@@ -139,12 +139,30 @@ fn kernel() -> Finding {
     }
 }
 
-/// A missing feature limits the node, but pods run.
+/// Fails if the pod network cannot come up. `skiff up` leaves this to the agent, which saves it a network namespace at every start.
+pub fn require_nftables() -> Result<()> {
+    let finding = nftables();
+    ensure!(
+        finding.level != Level::Missing,
+        "nftables: {}; {}",
+        finding.text,
+        finding.remedy.unwrap_or_default()
+    );
+    Ok(())
+}
+
 fn nftables() -> Finding {
+    if let Err(reason) = skiff_node_agent::check_nftables(NftablesFeature::Table) {
+        return Finding::missing(
+            "nftables",
+            format!("the pod network needs it ({reason})"),
+            load_modules("nf_tables"),
+        );
+    }
     let features = [
         (
             NftablesFeature::Filter,
-            "nf_tables nft_ct",
+            "nft_ct",
             "NetworkPolicies cannot be enforced",
         ),
         (

@@ -71,7 +71,9 @@ pub fn install(paths: &Paths, command: &InstallCommand, invocation: &Invocation)
     }
     systemd::require()?;
     if node.is_some() {
-        check::essentials().context("this machine can't run skiff yet (`skiff check` explains)")?;
+        check::essentials()
+            .and_then(|()| check::require_nftables())
+            .context("this machine can't run skiff yet (`skiff check` explains)")?;
         skiff_node_agent::check_overlay(&paths.data.join("agent"))?;
     }
     if systemd::is_user() {
