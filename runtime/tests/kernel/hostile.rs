@@ -1,5 +1,5 @@
 //! Bundles and images that mean harm: the public vulnerabilities of runc since 2019, which must not happen here.
-//! `docs/security.md` lists them with the names of these tests.
+//! `docs/internals/runtime-security.md` lists them with the names of these tests.
 
 use std::{
     fs,
