@@ -22,7 +22,7 @@ pub use self::{
 /// Port that API servers listen on unless told otherwise.
 pub const API_PORT: u16 = 6443;
 
-/// A Kubernetes cluster in one binary, for ordinary users: no root, no Docker, no etcd.
+/// Rootless Kubernetes in one binary, without Docker, containerd or etcd.
 #[derive(Parser)]
 #[command(
     version,
@@ -32,10 +32,10 @@ pub const API_PORT: u16 = 6443;
                   skiff down --purge                         stop it and remove everything"
 )]
 pub struct Cli {
-    /// Where state is kept [default: $XDG_DATA_HOME/skiff, as root /var/lib/skiff]
+    /// Directory for persistent state [default: $XDG_DATA_HOME/skiff, as root /var/lib/skiff]
     #[arg(long, global = true, env = "SKIFF_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where sockets and what lives as long as the machine is up are kept [default: $XDG_RUNTIME_DIR/skiff, as root /run/skiff]
+    /// Directory for sockets and other state that ends with a reboot [default: $XDG_RUNTIME_DIR/skiff, as root /run/skiff]
     #[arg(long, global = true, env = "SKIFF_RUN_DIR", value_name = "DIR")]
     pub run_dir: Option<PathBuf>,
     /// YAML file whose keys are the flags of `server` and `agent`; flags and the environment win [default:
@@ -64,11 +64,11 @@ pub enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
     },
-    /// Show what runs and how it is; fails when nothing runs here, or a node is not ready
+    /// Show processes, servers, nodes and pods; fails if skiff is not running or a node is not ready
     Status(FormatArgs),
-    /// Show what the proxies of the nodes do for each service
+    /// Show connections, traffic and backends of each Service
     Services(ServicesArgs),
-    /// Look at this machine: what skiff needs, what is missing, and which commands would help
+    /// Check this machine's requirements, and print the commands that add missing ones
     Check(CheckArgs),
     /// Run the control plane in the foreground: API server, store, scheduler, controllers
     Server(ServerCommand),
@@ -82,7 +82,7 @@ pub enum Command {
     Backup(BackupArgs),
     /// Rebuild the control plane from a backup, in a data directory without a cluster
     Restore(RestoreArgs),
-    /// Snapshots of everything the cluster knows: save, inspect, restore
+    /// Save, inspect and restore snapshots of the API objects, without keys (see `backup`)
     Snapshot(SnapshotArgs),
     /// Images of this node: import, pull, list, remove
     Image(ImageArgs),
@@ -100,7 +100,7 @@ pub enum Command {
         /// Which shell
         shell: clap_complete::Shell,
     },
-    /// Keeps server and agent of `skiff up` running
+    /// Supervise the server and agent of `skiff up`
     #[command(hide = true)]
     Monitor(UpArgs),
     /// Terminate this node's pods with their grace periods, as the host shuts down
@@ -137,7 +137,7 @@ impl UpArgs {
 /// How something is printed.
 #[derive(Args, Clone)]
 pub struct FormatArgs {
-    /// For programs instead of people
+    /// Print machine-readable output
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<Format>,
 }
@@ -159,10 +159,10 @@ pub struct DownArgs {
 
 #[derive(Args, Clone)]
 pub struct ServicesArgs {
-    /// Only services with this in NAMESPACE/NAME
+    /// Only Services whose NAMESPACE/NAME contains this text
     #[arg(value_name = "TEXT")]
     pub filter: Option<String>,
-    /// Their backends too, with the share of connections each got
+    /// Also list each backend and its share of the connections
     #[arg(long)]
     pub backends: bool,
     /// Seconds over which rates are measured
@@ -187,13 +187,12 @@ pub struct ServerCommand {
     pub action: Option<ServerAction>,
     #[command(flatten)]
     pub server: ServerArgs,
-    /// Server to join as a further member, https://host:port (6443 if none is given; with --token-file); not needed again after the first start
+    /// Join the control plane at https://HOST:PORT (default port: 6443); needs a token, and only at the first start
     #[arg(long, value_name = "URL", requires = "join_token")]
     pub join: Option<String>,
     #[command(flatten)]
     pub token: JoinTokenArgs,
-    /// Go on without the others when most of them are lost for good: shows what this server has, asks, and makes it the
-    /// only member
+    /// Recover from a permanent loss of quorum: after confirmation, this server becomes the only member
     #[arg(long, conflicts_with = "join")]
     pub recover: bool,
     /// With --recover: do not ask
@@ -209,17 +208,17 @@ pub struct SnapshotArgs {
 
 #[derive(Subcommand, Clone)]
 pub enum SnapshotCommand {
-    /// Save the objects of the cluster to a file: of the running server, else of the data directory
+    /// Save the API objects to a file, from the running server or from a stopped one's data directory
     Save {
         /// File to write
         file: PathBuf,
     },
-    /// Check a snapshot and show what is in it
+    /// Verify a snapshot and count its objects
     Inspect {
         /// File to read
         file: PathBuf,
     },
-    /// Make the store of a new cluster from a snapshot; the data directory must not have a store
+    /// Create the store from a snapshot; the data directory must not have one
     Restore {
         /// File to read
         file: PathBuf,
@@ -228,28 +227,27 @@ pub enum SnapshotCommand {
 
 #[derive(Subcommand, Clone)]
 pub enum ServerAction {
-    /// List the members: who leads, who is there, how far behind
+    /// List the control-plane members, with leader, reachability and replication lag
     #[command(alias = "ls")]
     List(FormatArgs),
-    /// Take a member out of the group, dead or alive; its certificate is refused from then on
+    /// Remove a member, running or not, and revoke its certificate
     #[command(alias = "rm")]
     Remove {
-        /// Its number in `skiff server list`
+        /// Its ID in `skiff server list`
         id: u64,
     },
-    /// Seal all secrets with a new key
+    /// Encrypt all Secrets with a new key
     RotateSecretsKey,
-    /// Make a new CA, new keys of service-account tokens and of secrets, and new join tokens; those before stay valid until
-    /// --finish
+    /// Rotate the CA, the service account and Secret encryption keys, and the join tokens; the old ones stay valid until --finish
     RotateKeys {
-        /// End the validity of the keys before, once members, nodes and pods have the new ones
+        /// Revoke the old keys, once all servers, nodes and pods have the new ones
         #[arg(long)]
         finish: bool,
-        /// With --finish: whoever has not got the new keys yet is refused from then on
+        /// With --finish: lock out servers and nodes that still lack the new keys
         #[arg(long, requires = "finish")]
         force: bool,
     },
-    /// Refuse the certificate of a node from now on, whatever it runs; it can't join again with the same key
+    /// Revoke a node's certificate; it cannot join again with the same key
     RevokeNode {
         /// Its name
         node: String,
@@ -267,14 +265,14 @@ pub enum TlsVersion {
 /// How pods reach the world.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Egress {
-    /// The first of the others that works: masquerade (as root), sockets, pasta
+    /// The first that works of masquerade (as root), sockets and pasta
     #[default]
     Auto,
-    /// Through sockets of the agent
+    /// Userspace NAT through the agent's sockets
     Sockets,
     /// Masqueraded by the kernel; needs root
     Masquerade,
-    /// By the program pasta
+    /// Userspace NAT by pasta
     Pasta,
 }
 
@@ -312,7 +310,7 @@ impl TlsVersion {
 
 #[derive(Args, Clone)]
 pub struct ServerArgs {
-    /// Address of the API server
+    /// Address that the API server listens on
     #[arg(long, default_value = "0.0.0.0", value_name = "ADDRESS")]
     pub listen: IpAddr,
     /// Port of the API server; 0: any free one
@@ -321,17 +319,17 @@ pub struct ServerArgs {
     /// Address other machines and pods reach the API server at [default: that of --listen, or of the default route]
     #[arg(long, value_name = "ADDRESS")]
     pub advertise: Option<IpAddr>,
-    /// Further names and addresses for the server's certificate
+    /// Additional DNS name or IP address for the server's certificate; may be repeated
     #[arg(long, value_name = "NAME")]
     pub tls_san: Vec<String>,
-    /// Addresses of pods; each node gets a /24 of it, and a /64 of the IPv6 range where one is given [default: what the cluster
-    /// has; for a new one 10.244.0.0/16, unless the host uses that]
+    /// Pod CIDR, with a second one for dual-stack; each node gets a /24 and a /64 [default: the cluster's; for a new one
+    /// 10.244.0.0/16, unless the host uses that]
     #[arg(long, value_name = "CIDR[,IPV6-CIDR]")]
     pub cluster_cidr: Option<DualRange>,
-    /// Addresses of services [default: what the cluster has; for a new one 10.96.0.0/16, unless the host uses that]
+    /// Service CIDR, with a second one for dual-stack [default: the cluster's; for a new one 10.96.0.0/16, unless the host uses that]
     #[arg(long, value_name = "CIDR[,IPV6-CIDR]")]
     pub service_cidr: Option<DualRange>,
-    /// Domain of the cluster's DNS names [default: cluster.local, or what the cluster has]
+    /// Cluster DNS domain [default: the cluster's; for a new one cluster.local]
     #[arg(long, value_name = "DOMAIN")]
     pub cluster_domain: Option<String>,
     /// Addresses for services of type LoadBalancer: ranges, CIDRs, single ones, separated by commas; the same on every server
@@ -341,7 +339,7 @@ pub struct ServerArgs {
     /// Built-in components to switch off, separated by commas: hpa, ingress, metrics; the same on every server
     #[arg(long, value_name = "COMPONENTS", value_delimiter = ',', value_parser = component)]
     pub disable: Vec<Component>,
-    /// Oldest TLS that clients may speak
+    /// Minimum TLS version of API clients
     #[arg(long, value_name = "VERSION", default_value = "1.3")]
     pub tls_min_version: TlsVersion,
     /// Policy (audit.k8s.io/v1) of the audit log
@@ -350,13 +348,13 @@ pub struct ServerArgs {
     /// Audit log; -: standard output
     #[arg(long, value_name = "FILE", requires = "audit_policy_file")]
     pub audit_log_path: Option<PathBuf>,
-    /// Megabytes after which a new audit log is begun
+    /// Size in megabytes at which the audit log is rotated
     #[arg(long, value_name = "MB", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     pub audit_log_maxsize: u64,
-    /// Old audit logs that stay; 0: all
+    /// Number of rotated audit logs to keep; 0: all
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub audit_log_maxbackup: usize,
-    /// Days that old audit logs stay; 0: for ever
+    /// Days to keep rotated audit logs; 0: no limit
     #[arg(long, value_name = "DAYS", default_value_t = 0)]
     pub audit_log_maxage: u64,
     #[command(flatten)]
@@ -395,21 +393,21 @@ pub struct NodeArgs {
     /// Address of this machine that node ports listen on [default: all]
     #[arg(long, value_name = "ADDRESS")]
     pub node_port_address: Vec<IpAddr>,
-    /// Most pods on this node
+    /// Maximum number of pods on this node
     #[arg(long, default_value_t = 250, value_name = "N")]
     pub max_pods: u32,
-    /// Port of this machine's loopback that leads to whichever API server lives; 0: any free one [default: the one before, or
-    /// one that is free, 6440 first]
+    /// Loopback port that forwards to a healthy API server; 0: any free one [default: the previous one, else 6440 or the next
+    /// free one below]
     #[arg(long, value_name = "PORT")]
     pub forwarder_port: Option<u16>,
     /// Directory for new persistent volumes, on another disk for example; remembered for later starts [default: agent/volumes in
     /// the data directory]
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     pub volume_dir: Option<PathBuf>,
-    /// How pods reach the world
+    /// How pod traffic leaves the cluster
     #[arg(long, value_name = "WAY", default_value = "auto")]
     pub egress: Egress,
-    /// Sysctls that pods may set beside the safe ones, separated by commas; a * at the end stands for any more (kernel.msg*)
+    /// Unsafe sysctls that pods may set, separated by commas; may end in a wildcard (kernel.msg*)
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = sysctls)]
     pub allowed_unsafe_sysctls: Vec<String>,
     /// Evict pods below these levels, such as 'memory.available<500Mi,nodefs.available<10%'; '' evicts none [default: 100Mi of
@@ -429,7 +427,7 @@ pub struct NodeArgs {
 
 #[derive(Args, Clone)]
 pub struct AgentArgs {
-    /// API server to join, https://host:port (6443 if none is given; with --token-file); not needed again after the first start
+    /// Join the cluster at https://HOST:PORT (default port: 6443); needs a token, and only at the first start
     #[arg(long, value_name = "URL", requires = "join_token")]
     pub join: Option<String>,
     #[command(flatten)]
@@ -439,13 +437,13 @@ pub struct AgentArgs {
     pub local_server: bool,
     #[command(flatten)]
     pub node: NodeArgs,
-    /// Addresses of pods [default: what the server says; anything else is refused]
+    /// Pod CIDR; must match the server's [default: the server's]
     #[arg(long, value_name = "CIDR")]
     pub cluster_cidr: Option<DualRange>,
-    /// Addresses of services [default: what the server says; anything else is refused]
+    /// Service CIDR; must match the server's [default: the server's]
     #[arg(long, value_name = "CIDR")]
     pub service_cidr: Option<DualRange>,
-    /// Domain of the cluster's DNS names [default: what the server says; anything else is refused]
+    /// Cluster DNS domain; must match the server's [default: the server's]
     #[arg(long, value_name = "DOMAIN")]
     pub cluster_domain: Option<String>,
 }
@@ -484,7 +482,7 @@ pub enum ImageCommand {
     Import {
         /// Folder or tar file
         source: PathBuf,
-        /// Name to give it instead of those inside
+        /// Name to use instead of the names in the archive
         #[arg(long)]
         name: Option<String>,
     },
@@ -496,7 +494,7 @@ pub enum ImageCommand {
     /// List images
     #[command(alias = "ls")]
     List,
-    /// Remove a name, and the image when it was its last
+    /// Remove an image name, and the image with its last name
     #[command(alias = "rm")]
     Remove {
         /// As shown by `skiff image list`
@@ -547,11 +545,11 @@ fn component(name: &str) -> Result<Component, String> {
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
-    let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is no number"))?;
+    let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
     (0.0..=3600.0)
         .contains(&seconds)
         .then_some(seconds)
-        .ok_or_else(|| "from 0 to 3600".to_owned())
+        .ok_or_else(|| "must be between 0 and 3600".to_owned())
 }
 
 fn duration(text: &str) -> Result<std::time::Duration, String> {
@@ -566,7 +564,7 @@ fn sysctls(pattern: &str) -> Result<String, String> {
     if skiff_node_agent::is_namespaced(pattern) {
         Ok(pattern.to_owned())
     } else {
-        Err("pods have no such sysctls of their own, only kernel.sem, kernel.shm*, kernel.msg*, fs.mqueue.* and net.*".to_owned())
+        Err("the sysctl is not namespaced; allowed are kernel.sem, kernel.shm*, kernel.msg*, fs.mqueue.* and net.*".to_owned())
     }
 }
 
