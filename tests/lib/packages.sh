@@ -1,22 +1,27 @@
 # Sourced by quickstart and test: makes sure that Debian packages are installed.
 
-# need_packages PACKAGE...: installs the missing ones as root; tells an ordinary user the one command.
+# confirm QUESTION: asks on the terminal. Without one the answer is no.
+confirm() {
+    local answer
+    [ -t 0 ] && [ -t 2 ] && read -r -p "$1 [y/N] " answer && [[ $answer == [yY]* ]]
+}
+
+# need_packages PACKAGE...: installs the missing ones. An ordinary user is asked first, and needs sudo.
 need_packages() {
-    local missing=() package
+    local missing=() apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300) package
     for package in "$@"; do
         dpkg-query -W -f '${Status}' "$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$package")
     done
     [ ${#missing[@]} -eq 0 ] && return 0
     if [ "$(id -u)" -ne 0 ]; then
-        echo "Some packages are missing. Install them with" >&2
+        echo "Some packages are missing. This installs them:" >&2
         echo "  sudo apt-get update && sudo apt-get install -y --no-install-recommends ${missing[*]}" >&2
-        echo "and start this again." >&2
-        exit 1
+        { command -v sudo >/dev/null && confirm "Run it now?"; } || exit 1
+        apt=(sudo "${apt[@]}")
     fi
     echo "installing ${missing[*]}"
-    export DEBIAN_FRONTEND=noninteractive
-    apt-get -qq -o DPkg::Lock::Timeout=300 update
-    apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends "${missing[@]}" >/dev/null
+    "${apt[@]}" update
+    "${apt[@]}" install -y --no-install-recommends "${missing[@]}" >/dev/null
 }
 
 # need_test_packages: everything that the tests of ./test use.
@@ -27,12 +32,16 @@ need_test_packages() {
     need_packages "${packages[@]}"
 }
 
-# need_cargo: a Rust toolchain must be there already.
+# need_cargo: finds a Rust toolchain, or offers to install rustup, which then fetches the one in rust-toolchain.toml.
 need_cargo() {
     command -v cargo >/dev/null && return 0
     [ -r "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
     command -v cargo >/dev/null && return 0
-    echo "There is no Rust toolchain: 'sudo apt-get install rustup && rustup toolchain install 1.95.0'" >&2
-    echo "(Debian 13 and later), or follow the installation page of the Rust project." >&2
-    exit 1
+    if ! confirm "Rust is not installed. Install it into ~/.cargo and ~/.rustup with the installer of rustup.rs?"; then
+        echo "Rust is not installed: see https://rustup.rs, then run this again." >&2
+        exit 1
+    fi
+    need_packages curl ca-certificates
+    curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal --default-toolchain none
+    . "$HOME/.cargo/env"
 }
