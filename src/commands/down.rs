@@ -38,15 +38,17 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
         }
     }
     let _alone = alone(paths, Duration::from_secs(1))?;
+    // Before `clean`, after which a rootless process is UID 0 and would look for root's units and directories.
+    if uninstall {
+        install::remove(paths)?;
+    }
+    let (skiff, start) = (paths.command(), install::start_command(paths));
     // A corrupt `cluster.json` must not prevent stopping pods; nothing here writes it.
     let fixed = Fixed::read(&paths.data).ok().flatten().unwrap_or_default();
     let config = cluster::agent_config(paths, &Default::default(), &fixed);
     // Single-threaded still: this enters the agent's namespaces, where files of other ids can be removed.
     skiff_node_agent::clean(&config).context("remove what pods left")?;
     remove(&paths.run, IN_RUN)?;
-    if uninstall {
-        install::remove(paths)?;
-    }
     if args.purge {
         volume::store(paths)
             .purge()
@@ -55,12 +57,11 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
         crate::output::say!("skiff is down, its data is removed");
     } else {
         crate::output::say!(
-            "skiff is down; its data stays in {} (`{} down --purge` removes it)",
-            paths.data.display(),
-            paths.command()
+            "skiff is down; its data stays in {} (`{skiff} down --purge` removes it)",
+            paths.data.display()
         );
     }
-    if let Some(start) = install::start_command(paths) {
+    if let Some(start) = start {
         crate::output::say!("The services start again at boot, or with `{start}`.");
     }
     Ok(())

@@ -98,7 +98,8 @@ fn a_backup_rebuilds_the_cluster_with_its_secrets_and_ranges(user: User) -> Resu
     let (plain, encrypted) = (file("plain"), file("encrypted"));
     old.skiff(format!("backup {encrypted} --recipient {recipient}"))
         .ok()?;
-    old.down().ok()?;
+    // The advice is for this user, although the command ends inside a user namespace.
+    has(&old.down().ok()?, &["`skiff down --purge`"])?;
     has(&old.skiff(format!("backup {plain}")).ok()?, &["not encrypted"])?;
     let opened =
         run(user
