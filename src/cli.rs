@@ -1,6 +1,7 @@
 //! The commands and their options.
 
 mod backup;
+mod dashboard;
 mod install;
 mod join_token;
 mod oidc;
@@ -14,6 +15,7 @@ use skiff_node_agent::EgressWay;
 
 pub use self::{
     backup::{BackupArgs, RestoreArgs},
+    dashboard::DashboardArgs,
     install::{InstallArgs, InstallCommand, UninstallArgs},
     join_token::JoinTokenArgs,
     token::{TokenAction, TokenArgs, TokenKind},
@@ -68,6 +70,8 @@ pub enum Command {
     Status(FormatArgs),
     /// Show connections, traffic and backends of each Service
     Services(ServicesArgs),
+    /// Serve the web dashboard on this machine and open it in a browser
+    Dashboard(DashboardArgs),
     /// Check this machine's requirements, and print the commands that add missing ones
     Check(CheckArgs),
     /// Run the control plane in the foreground: API server, store, scheduler, controllers

@@ -117,7 +117,8 @@ pub async fn client(paths: &Paths) -> Result<Client> {
     Ok(Client::try_from(local.context("the kubeconfig has no context")?)?)
 }
 
-async fn config(kubeconfig: &Kubeconfig, context: &str) -> Result<Config> {
+/// Returns the client settings of one context.
+pub async fn config(kubeconfig: &Kubeconfig, context: &str) -> Result<Config> {
     let options = KubeConfigOptions {
         context: Some(context.to_owned()),
         ..KubeConfigOptions::default()

@@ -63,6 +63,7 @@ fn main() -> ExitCode {
         Command::Down(args) => down::run(&paths, args),
         Command::Status(args) => status::run(&paths, args),
         Command::Services(args) => services::run(&paths, args),
+        Command::Dashboard(args) => commands::dashboard::run(&paths, args),
         Command::Check(args) => check::run(&paths, args),
         Command::Server(command) => match &command.action {
             None => server::run(&paths, command),

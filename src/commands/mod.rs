@@ -3,6 +3,7 @@
 pub mod agent;
 pub mod backup;
 pub mod check;
+pub mod dashboard;
 pub mod down;
 pub mod image;
 pub mod install;

@@ -9,6 +9,7 @@
 //! `SKIFF_TEST_KEEP=1` leaves clusters running, for a look at them.
 
 mod background;
+mod browser;
 mod case;
 mod clock;
 mod cluster;
@@ -28,6 +29,7 @@ mod registry;
 mod user;
 
 pub use background::Background;
+pub use browser::Browser;
 pub use case::{Outcome, own, plain, shared};
 pub use clock::Clock;
 pub use cluster::Cluster;

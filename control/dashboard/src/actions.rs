@@ -1,0 +1,91 @@
+//! Changes to the cluster: scale, restart, roll back and delete.
+
+use http::Method;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::{
+    api::{Api, DEPLOYMENTS, Failure, JSON, REPLICA_SETS, REVISIONS},
+    object::Object as _,
+    route::Target,
+};
+
+const MERGE_PATCH: &str = "application/merge-patch+json";
+
+#[derive(Deserialize)]
+#[serde(tag = "verb", rename_all = "lowercase")]
+pub enum Action {
+    Scale {
+        replicas: u32,
+    },
+    Restart,
+    /// `revision` names a ReplicaSet or a ControllerRevision.
+    Rollback {
+        revision: String,
+    },
+    Delete,
+}
+
+impl Action {
+    /// Applies the action to the object that the user saw, identified by `uid`, and describes the result.
+    pub async fn apply(&self, api: &Api, target: &Target, uid: &str) -> Result<String, Failure> {
+        let (path, name) = (target.api_path(), &target.name);
+        let object = api.get(&path).await?;
+        if object.uid() != uid {
+            return Err(Failure::Refused(format!(
+                "{name} was replaced by another object of the same name"
+            )));
+        }
+        match self {
+            Self::Restart | Self::Rollback { .. } if object.is("spec.paused") => {
+                Err(Failure::Refused(format!("{name} is paused; resume it first")))
+            }
+            Self::Scale { replicas } => {
+                let patch = json!({"spec": {"replicas": replicas}});
+                api.write(Method::PATCH, &format!("{path}/scale"), MERGE_PATCH, &patch)
+                    .await?;
+                Ok(format!("Scaled {name} to {replicas}"))
+            }
+            Self::Restart => {
+                let annotations = json!({"kubectl.kubernetes.io/restartedAt": jiff::Timestamp::now()});
+                let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
+                api.write(Method::PATCH, &path, MERGE_PATCH, &patch).await?;
+                Ok(format!("Restarting {name}"))
+            }
+            Self::Rollback { revision } => {
+                let is_deployment = target.resource == DEPLOYMENTS;
+                let history = if is_deployment { &REPLICA_SETS } else { &REVISIONS };
+                let old = api.get(&history.object(&target.namespace, revision)).await?;
+                if old.controller().is_none_or(|owner| owner["uid"] != uid) {
+                    return Err(Failure::Refused(format!(
+                        "{revision} is not a revision of {name}"
+                    )));
+                }
+                let (media, patch) = if is_deployment {
+                    ("application/json-patch+json", template_patch(&old))
+                } else {
+                    ("application/strategic-merge-patch+json", old["data"].clone())
+                };
+                api.write(Method::PATCH, &path, media, &patch).await?;
+                Ok(format!("Rolling {name} back"))
+            }
+            Self::Delete => {
+                let options = json!({"preconditions": {"uid": uid}, "propagationPolicy": "Background"});
+                api.write(Method::DELETE, &path, JSON, &options).await?;
+                Ok(format!("Deleted {name}"))
+            }
+        }
+    }
+}
+
+/// Returns the JSON patch that gives a Deployment the pod template of one of its ReplicaSets.
+fn template_patch(replica_set: &Value) -> Value {
+    let mut template = replica_set.at("spec.template").clone();
+    if let Some(labels) = template
+        .pointer_mut("/metadata/labels")
+        .and_then(Value::as_object_mut)
+    {
+        labels.remove("pod-template-hash");
+    }
+    json!([{"op": "replace", "path": "/spec/template", "value": template}])
+}

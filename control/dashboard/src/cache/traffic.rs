@@ -1,0 +1,187 @@
+//! Traffic rates, from the cumulative counters of each node's Service proxy and Ingress.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::{Cache, Feed};
+use crate::{
+    api::{Failure, NODES},
+    object::Object as _,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Keeps one slow node from holding up the others.
+const NODE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// What is counted. Services and Ingresses are `namespace/name`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Flow {
+    Route {
+        ingress: String,
+        host: String,
+        path: String,
+    },
+    /// A default backend, which nodes report once per host, without a path.
+    Fallback {
+        ingress: String,
+        service: String,
+    },
+    Service(String),
+    Backend {
+        service: String,
+        ip: String,
+    },
+}
+
+/// Counters as a node reports them, or their rates per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Measure {
+    /// Requests of a route, connections otherwise.
+    pub count: f64,
+    pub errors: f64,
+    pub bytes: f64,
+    /// Open connections; not a counter.
+    pub open: i64,
+    pub p99_micros: Option<u64>,
+    /// Whether a proxy has ejected this backend.
+    pub failing: bool,
+}
+
+impl Measure {
+    fn add(&mut self, other: Self) {
+        self.count += other.count;
+        self.errors += other.errors;
+        self.bytes += other.bytes;
+        self.open += other.open;
+        self.p99_micros = self.p99_micros.max(other.p99_micros);
+        self.failing |= other.failing;
+    }
+
+    /// Returns the rates since `earlier`. A counter that was reset counts as no traffic.
+    fn rates(self, earlier: Self, seconds: f64) -> Self {
+        let rate = |now: f64, then: f64| (now - then).max(0.0) / seconds;
+        Self {
+            count: rate(self.count, earlier.count),
+            errors: rate(self.errors, earlier.errors),
+            bytes: rate(self.bytes, earlier.bytes),
+            ..self
+        }
+    }
+}
+
+type Flows = HashMap<Flow, Measure>;
+
+#[derive(Clone, Default)]
+pub struct Traffic {
+    /// Rates summed over the nodes, with the latency of the slowest.
+    pub flows: Flows,
+    /// Nodes that did not report.
+    pub missing: Vec<String>,
+}
+
+fn counters(services: &Value, ingress: &Value) -> Flows {
+    let mut flows = Flows::new();
+    let mut add = |flow, entry: &Value, [count, errors, p99]: [&str; 3]| {
+        flows.entry(flow).or_default().add(Measure {
+            count: entry.int(count) as f64,
+            errors: entry.int(errors) as f64,
+            bytes: entry.int("received") as f64 + entry.int("sent") as f64,
+            open: entry.int("inFlight"),
+            p99_micros: entry[p99].as_u64(),
+            failing: entry.is("failing"),
+        });
+    };
+    let of_proxy = ["connections", "failures", "connectP99"];
+    for port in services.items("ports") {
+        let service = || port.text("service").to_owned();
+        add(Flow::Service(service()), port, of_proxy);
+        for backend in port.items("backends") {
+            if let Ok(address) = backend.text("address").parse::<std::net::SocketAddr>() {
+                let (service, ip) = (service(), address.ip().to_string());
+                add(Flow::Backend { service, ip }, backend, of_proxy);
+            }
+        }
+    }
+    for route in ingress.items("routes") {
+        let [ingress, host, path] = ["ingress", "host", "path"].map(|field| route.text(field).to_owned());
+        let of_route = ["requests", "errors", "latencyP99"];
+        if path.is_empty() {
+            let (ingress, service) = (ingress.clone(), route.text("service").to_owned());
+            add(Flow::Fallback { ingress, service }, route, of_route);
+        }
+        add(Flow::Route { ingress, host, path }, route, of_route);
+    }
+    flows
+}
+
+async fn poll(cache: &Cache, node: &str) -> Result<(Instant, Flows), Failure> {
+    let [services, ingress] =
+        ["services", "ingress"].map(|report| format!("{}/proxy/{report}", NODES.object("", node)));
+    let both = futures::future::join(cache.api.get(&services), cache.api.get(&ingress));
+    let (services, ingress) = tokio::time::timeout(NODE_TIMEOUT, both)
+        .await
+        .map_err(|_| Failure::Unreachable(format!("node {node} timed out")))?;
+    // The built-in Ingress may be disabled.
+    Ok((Instant::now(), counters(&services?, &ingress.unwrap_or_default())))
+}
+
+pub(super) async fn run(cache: Cache, feed: Arc<Feed<Traffic>>) {
+    let mut earlier = HashMap::<String, (Instant, Flows)>::new();
+    let mut changes = cache.changes();
+    loop {
+        let nodes = cache.nodes();
+        if nodes.is_loading() {
+            let _ = changes.changed().await;
+            continue;
+        }
+        let ready = nodes
+            .data
+            .iter()
+            .filter(|node| node.condition("Ready", "True").is_some());
+        let names: Vec<String> = ready.map(|node| node.name().to_owned()).collect();
+        let reports = futures::future::join_all(names.iter().map(|name| poll(&cache, name))).await;
+        let (mut traffic, mut failure, mut latest) = (Traffic::default(), nodes.failure, HashMap::new());
+        for (name, report) in names.into_iter().zip(reports) {
+            match report {
+                Ok((time, flows)) => {
+                    let (then, before) = earlier.remove(&name).unwrap_or((time, Flows::new()));
+                    let seconds = (time - then).as_secs_f64().max(0.001);
+                    for (flow, now) in &flows {
+                        let rates = now.rates(*before.get(flow).unwrap_or(now), seconds);
+                        traffic.flows.entry(flow.clone()).or_default().add(rates);
+                    }
+                    latest.insert(name, (time, flows));
+                }
+                Err(error) => {
+                    traffic.missing.push(name);
+                    failure = Some(error);
+                }
+            }
+        }
+        match failure {
+            Some(failure) if latest.is_empty() => feed.fail(failure),
+            _ => feed.update(|data| *data = traffic),
+        }
+        earlier = latest;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn ports_are_summed_and_a_reset_counter_is_no_negative_rate() {
+        let measure = |connections: u64| {
+            let port = json!({"service": "n/web", "connections": connections});
+            counters(&json!({"ports": [port, port]}), &Value::Null)[&Flow::Service("n/web".into())]
+        };
+        assert_eq!(measure(30).rates(measure(10), 2.0).count, 20.0);
+        assert_eq!(measure(1).rates(measure(30), 2.0).count, 0.0);
+    }
+}

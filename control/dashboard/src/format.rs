@@ -1,0 +1,66 @@
+//! Numbers and times as people read them.
+
+use jiff::Timestamp;
+
+pub fn age(time: Option<Timestamp>) -> String {
+    match time.map(|time| (Timestamp::now().as_second() - time.as_second()).max(0)) {
+        None => String::new(),
+        Some(seconds @ ..120) => format!("{seconds}s"),
+        Some(seconds @ ..7200) => format!("{}m", seconds / 60),
+        Some(seconds @ ..172_800) => format!("{}h", seconds / 3600),
+        Some(seconds) => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// Rounds to one decimal below 10 and to none above.
+fn short(value: f64) -> f64 {
+    // Adding zero turns the -0 of an empty sum into 0.
+    0.0 + if value < 10.0 {
+        (value * 10.0).round() / 10.0
+    } else {
+        value.round()
+    }
+}
+
+pub fn cores(cores: f64) -> String {
+    if cores < 1.0 {
+        format!("{}m", short(cores * 1000.0))
+    } else {
+        format!("{} CPU", short(cores))
+    }
+}
+
+pub fn bytes(mut value: f64) -> String {
+    for unit in ["B", "KiB", "MiB", "GiB"] {
+        if value < 1024.0 {
+            return format!("{} {unit}", short(value));
+        }
+        value /= 1024.0;
+    }
+    format!("{} TiB", short(value))
+}
+
+pub fn rate(per_second: f64, unit: &str) -> String {
+    if per_second < 1000.0 {
+        format!("{} {unit}/s", short(per_second))
+    } else {
+        format!("{}k {unit}/s", short(per_second / 1000.0))
+    }
+}
+
+pub fn percent(share: f64) -> String {
+    format!("{}%", short(share * 100.0))
+}
+
+pub fn micros(micros: u64) -> String {
+    match micros {
+        ..1000 => format!("{micros} µs"),
+        1000..1_000_000 => format!("{} ms", short(micros as f64 / 1e3)),
+        _ => format!("{} s", short(micros as f64 / 1e6)),
+    }
+}
+
+/// Returns "1 pod" or "2 pods".
+pub fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}

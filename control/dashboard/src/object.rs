@@ -1,0 +1,247 @@
+//! Reading API objects as JSON. A missing or mistyped field reads as empty, so no object can break a page.
+
+use jiff::Timestamp;
+use serde_json::Value;
+use skiff_quantity::Quantity;
+
+/// Field access by dotted path.
+pub trait Object {
+    fn at(&self, path: &str) -> &Value;
+
+    fn text(&self, path: &str) -> &str {
+        self.at(path).as_str().unwrap_or_default()
+    }
+
+    fn int(&self, path: &str) -> i64 {
+        self.at(path).as_i64().unwrap_or_default()
+    }
+
+    fn is(&self, path: &str) -> bool {
+        self.at(path) == true
+    }
+
+    fn items(&self, path: &str) -> &[Value] {
+        self.at(path).as_array().map_or(&[], Vec::as_slice)
+    }
+
+    fn entries(&self, path: &str) -> impl Iterator<Item = (&String, &Value)> {
+        self.at(path).as_object().into_iter().flatten()
+    }
+
+    fn time(&self, path: &str) -> Option<Timestamp> {
+        self.at(path).as_str()?.parse().ok()
+    }
+
+    /// Reads a quantity in base units: cores or bytes.
+    fn quantity(&self, path: &str) -> f64 {
+        Quantity::from_value(self.at(path)).map_or(0.0, |quantity| quantity.ratio(Quantity::units(1)))
+    }
+
+    fn name(&self) -> &str {
+        self.text("metadata.name")
+    }
+
+    fn namespace(&self) -> &str {
+        self.text("metadata.namespace")
+    }
+
+    fn uid(&self) -> &str {
+        self.text("metadata.uid")
+    }
+
+    /// Returns `namespace/name`.
+    fn key(&self) -> String {
+        format!("{}/{}", self.namespace(), self.name())
+    }
+
+    fn is_deleting(&self) -> bool {
+        !self.at("metadata.deletionTimestamp").is_null()
+    }
+
+    /// Returns the condition of this type if it has this status.
+    fn condition(&self, kind: &str, status: &str) -> Option<&Value> {
+        let conditions = self.items("status.conditions");
+        conditions
+            .iter()
+            .find(|c| c["type"] == kind && c["status"] == status)
+    }
+
+    /// Returns the owner reference of the controller.
+    fn controller(&self) -> Option<&Value> {
+        let owners = self.items("metadata.ownerReferences");
+        owners.iter().find(|owner| owner.is("controller"))
+    }
+}
+
+impl Object for Value {
+    fn at(&self, path: &str) -> &Value {
+        path.split('.').fold(self, |value, field| &value[field])
+    }
+}
+
+/// Returns a string as it is, null as nothing and anything else as JSON.
+pub fn plain(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Null => String::new(),
+        other => other.to_string(),
+    }
+}
+
+/// Whether a `LabelSelector` matches. A missing selector matches nothing.
+pub fn selects(selector: &Value, labels: &Value) -> bool {
+    let holds = |term: &Value| {
+        let value = &labels[term.text("key")];
+        match term.text("operator") {
+            "In" => term.items("values").contains(value),
+            "NotIn" => !term.items("values").contains(value),
+            "Exists" => !value.is_null(),
+            _ => value.is_null(),
+        }
+    };
+    selector.is_object()
+        && selector
+            .entries("matchLabels")
+            .all(|(key, value)| labels[key] == *value)
+        && selector.items("matchExpressions").iter().all(holds)
+}
+
+/// How a state is coloured, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tone {
+    Bad,
+    Warn,
+    Good,
+    Idle,
+}
+
+impl Tone {
+    pub fn class(self) -> &'static str {
+        match self {
+            Self::Bad => "bad",
+            Self::Warn => "warn",
+            Self::Good => "good",
+            Self::Idle => "idle",
+        }
+    }
+}
+
+/// Returns the statuses of a pod's init containers, then of its other containers.
+pub fn container_statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+    let init = pod.items("status.initContainerStatuses");
+    init.iter().chain(pod.items("status.containerStatuses"))
+}
+
+/// Returns a pod's init containers, then its other containers.
+pub fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    pod.items("spec.initContainers")
+        .iter()
+        .chain(pod.items("spec.containers"))
+}
+
+/// Returns why a container cannot run, unless it runs or is starting normally.
+pub fn container_failure(status: &Value) -> Option<&str> {
+    if status.int("state.terminated.exitCode") != 0 {
+        return Some(status.at("state.terminated.reason").as_str().unwrap_or("Error"));
+    }
+    Some(status.text("state.waiting.reason"))
+        .filter(|reason| !matches!(*reason, "" | "ContainerCreating" | "PodInitializing"))
+}
+
+/// Summarises a pod in one word.
+pub fn pod_state(pod: &Value) -> (Tone, &str) {
+    let phase = pod.text("status.phase");
+    if pod.is_deleting() {
+        (Tone::Idle, "Terminating")
+    } else if phase == "Succeeded" {
+        (Tone::Idle, "Completed")
+    } else if let Some(reason) = container_statuses(pod).find_map(container_failure) {
+        (Tone::Bad, reason)
+    } else if phase == "Failed" {
+        (Tone::Bad, pod.at("status.reason").as_str().unwrap_or(phase))
+    } else if let Some(condition) = pod.condition("PodScheduled", "False") {
+        (Tone::Warn, condition.at("reason").as_str().unwrap_or("Pending"))
+    } else if pod.condition("Ready", "True").is_some() {
+        (Tone::Good, "Running")
+    } else if phase == "Running" {
+        (Tone::Warn, "NotReady")
+    } else {
+        (Tone::Warn, "Pending")
+    }
+}
+
+/// When an event last happened.
+pub fn event_time(event: &Value) -> Option<Timestamp> {
+    let fields = [
+        "series.lastObservedTime",
+        "lastTimestamp",
+        "eventTime",
+        "metadata.creationTimestamp",
+    ];
+    fields.iter().find_map(|field| event.time(field))
+}
+
+/// Returns `namespace/name` of the Service that an EndpointSlice belongs to.
+pub fn slice_service(slice: &Value) -> String {
+    let name = plain(&slice.at("metadata.labels")["kubernetes.io/service-name"]);
+    format!("{}/{name}", slice.namespace())
+}
+
+/// Whether this is skiff's cluster DNS, which each node answers itself: it has no endpoints.
+pub fn is_built_in_dns(service: &Value) -> bool {
+    (service.namespace(), service.name()) == ("kube-system", "kube-dns")
+        && service.at("spec.selector").is_null()
+}
+
+/// One rule of an Ingress. The default backend has an empty host and path.
+pub struct IngressRule<'a> {
+    pub host: &'a str,
+    pub path: &'a str,
+    pub service: &'a str,
+}
+
+impl IngressRule<'_> {
+    /// Returns host and path, with `*` for any host.
+    pub fn address(&self) -> String {
+        format!(
+            "{}{}",
+            if self.host.is_empty() { "*" } else { self.host },
+            self.path
+        )
+    }
+}
+
+/// Returns the rules of an Ingress that lead to a Service.
+pub fn ingress_rules(ingress: &Value) -> impl Iterator<Item = IngressRule<'_>> {
+    let default = IngressRule {
+        host: "",
+        path: "",
+        service: ingress.text("spec.defaultBackend.service.name"),
+    };
+    let rules = ingress.items("spec.rules").iter().flat_map(|rule| {
+        rule.items("http.paths").iter().map(|path| IngressRule {
+            host: rule.text("host"),
+            path: path.text("path"),
+            service: path.text("backend.service.name"),
+        })
+    });
+    rules.chain([default]).filter(|rule| !rule.service.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn selectors_match_by_labels_and_expressions() {
+        let labels = json!({"app": "web"});
+        let term =
+            |operator| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": ["web"]}]});
+        assert!(selects(&json!({"matchLabels": labels}), &labels));
+        assert!(selects(&term("In"), &labels) && selects(&term("Exists"), &labels));
+        assert!(!selects(&term("NotIn"), &labels) && !selects(&term("DoesNotExist"), &labels));
+        assert!(!selects(&Value::Null, &labels));
+    }
+}

@@ -1,0 +1,79 @@
+//! Events, newest first.
+
+use std::cmp::Reverse;
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::{Context, table::Table, widgets};
+use crate::{
+    api::EVENTS,
+    cache::{Collection, Snapshot},
+    format,
+    object::{Object as _, Tone, event_time},
+};
+
+pub fn page(cx: &Context) -> Markup {
+    html! {
+        (widgets::heading("Events", "Newest first"))
+        section.card { (table(cx, &cx.list(&EVENTS), |_| true)) }
+    }
+}
+
+pub fn table(cx: &Context, events: &Snapshot<Collection>, wanted: impl Fn(&Value) -> bool) -> Markup {
+    if let Some(state) = widgets::unavailable(events) {
+        return state;
+    }
+    let searched = [
+        "type",
+        "reason",
+        "message",
+        "involvedObject.kind",
+        "involvedObject.name",
+        "metadata.namespace",
+    ];
+    let matches = |event: &&Value| wanted(event) && cx.matches(&searched.map(|field| event.text(field)));
+    let mut rows: Vec<_> = events.data.iter().filter(matches).collect();
+    rows.sort_by_cached_key(|event| Reverse(event_time(event)));
+    let tone = |event: &Value| {
+        if event["type"] == "Warning" {
+            Tone::Warn
+        } else {
+            Tone::Idle
+        }
+    };
+    Table::new(cx, |event| event)
+        .column(
+            "Last seen",
+            |event| {
+                (
+                    event_time(event).map_or(0, |time| -time.as_second()),
+                    String::new(),
+                )
+            },
+            |event| html! { (format::age(event_time(event))) },
+        )
+        .column(
+            "Reason",
+            |event| (tone(event) as i64, event.text("reason").to_owned()),
+            |event| widgets::badge((tone(event), event.text("reason"))),
+        )
+        .column(
+            "Object",
+            |event| (0, event.text("involvedObject.name").to_owned()),
+            |event| cx.link_reference(event.text("involvedObject.namespace"), &event["involvedObject"]),
+        )
+        .column(
+            "Message",
+            |event| (0, event.text("message").to_owned()),
+            |event| html! { span.message { (event.text("message")) } },
+        )
+        .text("Count", |event| {
+            event
+                .int("count")
+                .max(event.int("series.count"))
+                .max(1)
+                .to_string()
+        })
+        .render(rows, "events")
+}

@@ -1,0 +1,104 @@
+//! Any kind, custom ones too: the index from discovery, and the table that the API server prints.
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::{Context, SLOW_POLL, table, table::Table, widgets};
+use crate::{
+    api::{Resource, TABLE},
+    object::{Object as _, plain},
+    route::list_path,
+};
+
+/// Returns the entries of a discovery document, without subresources.
+pub fn served(discovery: &Value) -> impl Iterator<Item = &Value> {
+    discovery
+        .items("resources")
+        .iter()
+        .filter(|entry| !entry.text("name").contains('/'))
+}
+
+pub fn index(cx: &Context) -> Markup {
+    let groups = cx.document("/apis", SLOW_POLL);
+    let mut versions: Vec<_> = groups
+        .data
+        .items("groups")
+        .iter()
+        .map(|group| group.text("preferredVersion.groupVersion"))
+        .collect();
+    versions.sort_unstable();
+    versions.insert(0, "v1");
+    let group = |version: &str| {
+        let discovery = cx.document(&Resource::new(version, "").discovery(), SLOW_POLL);
+        let is_listed = |entry: &&Value| {
+            entry.items("verbs").iter().any(|verb| verb == "list")
+                && cx.matches(&[version, entry.text("kind"), entry.text("name")])
+        };
+        let mut entries: Vec<_> = served(&discovery.data).filter(is_listed).collect();
+        entries.sort_by_key(|entry| entry.text("kind"));
+        let links = html! { ul { @for entry in &entries {
+            li { a href=(cx.route.to(&list_path(&Resource::new(version, entry.text("name"))))) { (entry.text("kind")) } }
+        } } };
+        (!entries.is_empty()).then(|| widgets::card(version, links))
+    };
+    let cards: Vec<_> = versions.into_iter().filter_map(group).collect();
+    html! {
+        (widgets::heading("All kinds", "Every resource that the cluster serves"))
+        @if let Some(state) = widgets::unavailable(&groups) { (state) }
+        @else if cards.is_empty() { (table::nothing(cx, "kinds")) }
+        div.kinds { @for card in cards { (card) } }
+    }
+}
+
+pub fn list(cx: &Context, resource: &Resource) -> Markup {
+    let discovery = cx.document(&resource.discovery(), SLOW_POLL);
+    let Some(entry) = served(&discovery.data).find(|entry| entry["name"] == *resource.plural) else {
+        let state = widgets::unavailable(&discovery);
+        return state
+            .unwrap_or_else(|| widgets::empty("Not found", "The cluster does not serve this resource."));
+    };
+    let namespace = if entry.is("namespaced") { cx.namespace } else { "" };
+    let objects = cx.track(cx.cache.collection(&resource.collection(namespace), "", TABLE));
+    let matches = |object: &&Value| {
+        cx.search.is_empty() || {
+            let (cells, labels) = (object["cells"].to_string(), label_text(object));
+            cx.matches(&[object.name(), object.namespace(), &cells, &labels])
+        }
+    };
+    let rows: Vec<_> = objects.data.iter().filter(matches).collect();
+    let mut table = Table::new(cx, |object| object)
+        .name(|object| cx.link_to(resource, object))
+        .when(entry.is("namespaced") && namespace.is_empty(), Table::namespace);
+    for (index, column) in objects.data.columns.iter().enumerate() {
+        // The server's ages would stand still between events.
+        if column.int("priority") == 0 && !matches!(column.text("name"), "Name" | "Age" | "Created At") {
+            table = table.text(column.text("name"), move |object| plain(&object["cells"][index]));
+        }
+    }
+    html! {
+        (widgets::heading(&plural_title(entry.text("kind"), &resource.plural), discovery.data.text("groupVersion")))
+        section.card { (widgets::unavailable(&objects).unwrap_or_else(|| table.age().render(rows, &resource.plural))) }
+    }
+}
+
+/// Returns the labels as `key=value` words, for searching.
+pub fn label_text(object: &Value) -> String {
+    object
+        .entries("metadata.labels")
+        .map(|(key, value)| format!("{key}={} ", plain(value)))
+        .collect()
+}
+
+/// Spells a resource's plural with the capitals of its kind: `NetworkPolicies`.
+fn plural_title(kind: &str, plural: &str) -> String {
+    let mut capitals = kind.chars();
+    plural
+        .chars()
+        .map(|letter| {
+            capitals
+                .next()
+                .filter(|c| c.eq_ignore_ascii_case(&letter))
+                .unwrap_or(letter)
+        })
+        .collect()
+}

@@ -1,0 +1,322 @@
+//! The traffic map: one lane per Service, from its Ingress routes to its pods on their nodes. Lanes have no crossing edges.
+
+use std::collections::{BTreeMap, HashMap};
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::{Context, table, widgets};
+use crate::{
+    api::{INGRESSES, NODES, PODS, SERVICES, SLICES},
+    cache::{
+        Collection,
+        traffic::{Flow, Measure},
+    },
+    format,
+    object::{IngressRule, Object as _, Tone, ingress_rules, is_built_in_dns, pod_state, slice_service},
+    route::object_path,
+};
+
+const LANES_PER_PAGE: usize = 20;
+/// Height of a box and the gap below it, in pixels. `app.css` has the same number.
+const PITCH: usize = 88;
+/// Above this many pods on a node, they are drawn without names.
+const MAX_NAMED_PODS: usize = 4;
+const MAX_PODS: usize = 24;
+
+#[derive(Default)]
+struct Lane<'a> {
+    service: Option<&'a Value>,
+    routes: Vec<(&'a Value, IngressRule<'a>)>,
+    /// Endpoints by node, then by pod name: a dual-stack pod has two.
+    nodes: BTreeMap<&'a str, BTreeMap<&'a str, Vec<&'a Value>>>,
+}
+
+fn lanes<'a>(
+    ingresses: &'a Collection,
+    services: &'a Collection,
+    slices: &'a Collection,
+) -> Vec<(String, Lane<'a>)> {
+    let mut lanes = BTreeMap::<String, Lane>::new();
+    for service in services.iter() {
+        lanes.entry(service.key()).or_default().service = Some(service);
+    }
+    for ingress in ingresses.iter() {
+        for rule in ingress_rules(ingress) {
+            let key = format!("{}/{}", ingress.namespace(), rule.service);
+            lanes.entry(key).or_default().routes.push((ingress, rule));
+        }
+    }
+    for slice in slices.iter() {
+        let Some(lane) = lanes.get_mut(&slice_service(slice)) else {
+            continue;
+        };
+        for endpoint in slice.items("endpoints") {
+            let name = endpoint
+                .at("targetRef.name")
+                .as_str()
+                .unwrap_or(address(endpoint));
+            lane.nodes
+                .entry(endpoint.text("nodeName"))
+                .or_default()
+                .entry(name)
+                .or_default()
+                .push(endpoint);
+        }
+    }
+    let mut lanes: Vec<_> = lanes.into_iter().collect();
+    lanes.sort_by_key(|(_, lane)| lane.routes.is_empty());
+    lanes
+}
+
+fn address(endpoint: &Value) -> &str {
+    endpoint["addresses"][0].as_str().unwrap_or_default()
+}
+
+fn is_ready(endpoints: &[&Value]) -> bool {
+    endpoints
+        .iter()
+        .any(|endpoint| endpoint.at("conditions.ready") != false)
+}
+
+pub fn page(cx: &Context) -> Markup {
+    let [ingresses, services, slices, pods] =
+        [&INGRESSES, &SERVICES, &SLICES, &PODS].map(|resource| cx.list(resource));
+    let traffic = cx.track(cx.cache.traffic());
+    let mut lanes = lanes(&ingresses.data, &services.data, &slices.data);
+    lanes.retain(|(key, lane)| {
+        let routes = lane
+            .routes
+            .iter()
+            .flat_map(|(ingress, rule)| [ingress.name(), rule.host, rule.path]);
+        cx.matches(
+            &routes
+                .chain(lane.nodes.keys().copied())
+                .chain([key.as_str()])
+                .collect::<Vec<_>>(),
+        )
+    });
+    let (shown, pager) = table::paginate(cx, &lanes, LANES_PER_PAGE);
+    let map = Map {
+        cx,
+        flows: &traffic.data.flows,
+        pods: &pods.data,
+        knows_endpoints: slices.loaded,
+    };
+    html! {
+        (widgets::heading("Traffic map", "From Ingress to Service to pods, with live rates from each node's proxy"))
+        section.card {
+            @if let Some(state) = widgets::unavailable(&services) { (state) }
+            @else if lanes.is_empty() { (table::nothing(cx, "Services")) }
+            @else {
+                div.scroll { div.map {
+                    div.lane.titles { h3 { "Ingress" } i {} h3 { "Service" } i {} h3 { "Pods by node" } }
+                    @for (key, lane) in shown { (map.lane(key, lane)) }
+                } }
+                (pager)
+            }
+            (widgets::omissions([("ingresses", &ingresses), ("endpointslices", &slices)]))
+            @if traffic.is_forbidden() { p.note { "No traffic rates: they need the rights to list nodes and to get nodes/proxy." } }
+            @else if let Some(failure) = &traffic.failure { p.note { "No current traffic rates: " (failure) } }
+            @else if !traffic.data.missing.is_empty() { p.note { "No traffic report from " (traffic.data.missing.join(", ")) "." } }
+        }
+    }
+}
+
+struct Map<'a> {
+    cx: &'a Context<'a>,
+    flows: &'a HashMap<Flow, Measure>,
+    pods: &'a Collection,
+    knows_endpoints: bool,
+}
+
+impl Map<'_> {
+    fn lane(&self, key: &str, lane: &Lane) -> Markup {
+        let (namespace, name) = key.split_once('/').unwrap_or_default();
+        let routes: Vec<_> = lane
+            .routes
+            .iter()
+            .map(|(ingress, rule)| self.route(ingress, rule))
+            .collect();
+        let requests: f64 = lane
+            .routes
+            .iter()
+            .filter_map(|(ingress, rule)| self.route_measure(ingress, rule))
+            .map(|measure| measure.count)
+            .sum();
+        let nodes: Vec<_> = lane
+            .nodes
+            .iter()
+            .map(|(node, pods)| self.node(key, node, pods, requests > 0.0))
+            .collect();
+        let external = lane.service.and_then(|service| {
+            let built_in = is_built_in_dns(service).then_some("Answered by each node");
+            service.at("spec.externalName").as_str().or(built_in)
+        });
+        let fault = match lane.service {
+            None => Some("Service does not exist"),
+            _ if external.is_some() || !self.knows_endpoints => None,
+            _ => (!lane
+                .nodes
+                .values()
+                .flat_map(BTreeMap::values)
+                .any(|pod| is_ready(pod)))
+            .then_some("No ready endpoints"),
+        };
+        let measure = self.flows.get(&Flow::Service(key.to_owned()));
+        html! { div.lane data-key=(key) {
+            div { @for (route, _) in &routes { (route) } }
+            (edges(&routes, true))
+            div { div.box.service.broken[fault.is_some()] {
+                strong { (self.cx.link(&SERVICES, namespace, name)) }
+                span.muted { (namespace) @if let Some(service) = lane.service {
+                    " · " (service.text("spec.type"))
+                    @for port in service.items("spec.ports") {
+                        " " (port.int("port")) "/" (port.text("protocol"))
+                    }
+                } }
+                span {
+                    @if let Some(fault) = fault { span.bad { (fault) } }
+                    @else if let Some(host) = external { (host) }
+                    @else if requests > 0.0 {
+                        b { (format::rate(requests, "req")) }
+                        @if let Some(measure) = measure.filter(|measure| measure.count > 0.0) { " · " (rates(measure, "conn")) }
+                    } @else if let Some(measure) = measure {
+                        (rates(measure, "conn"))
+                        span.muted { " · " (measure.open) " open · " (format::bytes(measure.bytes)) "/s" }
+                    }
+                }
+            } }
+            (edges(&nodes, false))
+            div { @for (node, _) in &nodes { (node) } }
+        } }
+    }
+
+    fn route_measure(&self, ingress: &Value, rule: &IngressRule) -> Option<&Measure> {
+        let flow = match (rule.host, rule.path) {
+            ("", "") => Flow::Fallback {
+                ingress: ingress.key(),
+                service: format!("{}/{}", ingress.namespace(), rule.service),
+            },
+            (host, path) => Flow::Route {
+                ingress: ingress.key(),
+                host: host.to_owned(),
+                path: path.to_owned(),
+            },
+        };
+        self.flows.get(&flow)
+    }
+
+    /// Returns a route's box and the class of its edge.
+    fn route(&self, ingress: &Value, rule: &IngressRule) -> (Markup, &'static str) {
+        let measure = self.route_measure(ingress, rule);
+        let covers = |tls: &Value| {
+            tls.items("hosts").is_empty() || tls.items("hosts").iter().any(|host| host == rule.host)
+        };
+        let markup = html! { div.box.route {
+            strong { a href=(self.cx.href(&INGRESSES, ingress)) title=(rule.address()) { (rule.address()) } }
+            span.muted { (ingress.name()) @if ingress.items("spec.tls").iter().any(covers) { " · TLS" } }
+            span { @if let Some(measure) = measure {
+                (rates(measure, "req"))
+                @if let Some(p99) = measure.p99_micros { span.muted { " · p99 " (format::micros(p99)) } }
+            } }
+        } };
+        (
+            markup,
+            measure.map_or("", |measure| {
+                edge_class(measure.count > 0.0, measure.errors > 0.0)
+            }),
+        )
+    }
+
+    /// Returns a node's box and the class of its edge. The Ingress counts requests by route, not by pod.
+    fn node(
+        &self,
+        service: &str,
+        node: &str,
+        pods: &BTreeMap<&str, Vec<&Value>>,
+        has_requests: bool,
+    ) -> (Markup, &'static str) {
+        let measures = |endpoints: &[&Value]| -> Vec<&Measure> {
+            let flow = |endpoint| Flow::Backend {
+                service: service.to_owned(),
+                ip: address(endpoint).to_owned(),
+            };
+            endpoints
+                .iter()
+                .filter_map(|endpoint| self.flows.get(&flow(endpoint)))
+                .collect()
+        };
+        let all: Vec<_> = pods.values().flat_map(|endpoints| measures(endpoints)).collect();
+        let rate: f64 = all.iter().map(|measure| measure.count).sum();
+        let chip = |name: &str, endpoints: &[&Value]| {
+            let namespace = endpoints[0].text("targetRef.namespace");
+            let pod = self.pods.get(namespace, name);
+            let (tone, state) = match pod {
+                _ if measures(endpoints).iter().any(|measure| measure.failing) => {
+                    (Tone::Bad, "connections fail")
+                }
+                Some(pod) => pod_state(pod),
+                None if is_ready(endpoints) => (Tone::Good, "Ready"),
+                None => (Tone::Warn, "NotReady"),
+            };
+            let href = pod.map(|_| self.cx.route.to(&object_path(&PODS, namespace, name)));
+            let prefix = pod.map_or("", |pod| pod.text("metadata.generateName"));
+            // The random suffix tells the pods of one controller apart; an ordinal alone says too little.
+            let short = name
+                .strip_prefix(prefix)
+                .filter(|suffix| suffix.len() >= 5)
+                .unwrap_or(name);
+            let label = format!("{name}: {state}");
+            html! { a class={ "badge " (tone.class()) } href=[href] title=(label) aria-label=(label) data-key=(name) {
+                @if pods.len() <= MAX_NAMED_PODS { (short) }
+            } }
+        };
+        let markup = html! { div.box.node data-key=(node) {
+            div.spread {
+                strong { @if node.is_empty() { "Other endpoints" } @else { (self.cx.link(&NODES, "", node)) } }
+                span.muted {
+                    (pods.values().filter(|pod| is_ready(pod)).count()) "/" (pods.len()) " ready"
+                    @if rate > 0.0 { " · " (format::rate(rate, "conn")) }
+                }
+            }
+            div.pods {
+                @for (name, endpoints) in pods.iter().take(MAX_PODS) { (chip(name, endpoints)) }
+                @if pods.len() > MAX_PODS { span.muted { "+" (pods.len() - MAX_PODS) } }
+            }
+        } };
+        let serves_requests = has_requests && pods.values().any(|pod| is_ready(pod));
+        let is_busy = serves_requests || rate > 0.0 || all.iter().any(|measure| measure.open > 0);
+        (
+            markup,
+            edge_class(is_busy, all.iter().any(|measure| measure.failing)),
+        )
+    }
+}
+
+fn rates(measure: &Measure, unit: &str) -> Markup {
+    html! {
+        b { (format::rate(measure.count, unit)) }
+        @if measure.errors > 0.0 { " · " span.bad { (format::percent(measure.errors / measure.count.max(measure.errors))) " errors" } }
+    }
+}
+
+fn edge_class(is_busy: bool, has_errors: bool) -> &'static str {
+    match (is_busy, has_errors) {
+        (_, true) => "busy bad",
+        (true, _) => "busy",
+        _ => "",
+    }
+}
+
+/// Draws the curves between a column of boxes and the Service at its middle.
+fn edges(boxes: &[(Markup, &str)], towards_service: bool) -> Markup {
+    let height = boxes.len().max(1) * PITCH;
+    html! { svg.edges height=(height) viewBox={ "0 0 100 " (height) } preserveAspectRatio="none" aria-hidden="true" {
+        @for (index, (_, class)) in boxes.iter().enumerate() {
+            @let (outer, middle) = (index * PITCH + PITCH / 2, height / 2);
+            @let (from, to) = if towards_service { (outer, middle) } else { (middle, outer) };
+            path class=(class) d=(format!("M0 {from}C50 {from} 50 {to} 100 {to}")) {}
+        }
+    } }
+}

@@ -1,0 +1,238 @@
+//! Pods: the table, one pod's containers and volumes, and logs.
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::{
+    Context, chart,
+    kinds::label_text,
+    table::{Table, by_amount},
+    widgets::{self, badge, card, fact},
+};
+use crate::{
+    api::{CLAIMS, CONFIG_MAPS, NODES, POD_METRICS, PODS, SECRETS},
+    cache::{Collection, Snapshot},
+    format,
+    object::{Object as _, Tone, container_failure, container_statuses, containers, plain, pod_state},
+    problems::explain_pod,
+    route::{object_path, url},
+};
+
+/// Pods offered in a workload's log view.
+const MAX_LOG_PODS: usize = 200;
+
+pub fn page(cx: &Context) -> Markup {
+    let pods = cx.list(&PODS);
+    let subtitle = if pods.loaded {
+        format::count(pods.data.iter().count(), "pod")
+    } else {
+        String::new()
+    };
+    html! {
+        (widgets::heading("Pods", &subtitle))
+        section.card { (table(cx, &pods, cx.namespace, |_| true)) }
+    }
+}
+
+/// Lists the wanted pods of a feed that covers `namespace`.
+pub fn table(
+    cx: &Context,
+    pods: &Snapshot<Collection>,
+    namespace: &str,
+    wanted: impl Fn(&Value) -> bool,
+) -> Markup {
+    if let Some(state) = widgets::unavailable(pods) {
+        return state;
+    }
+    let usage = cx.usage(&POD_METRICS, namespace);
+    let matches = |pod: &Value| {
+        cx.search.is_empty()
+            || cx.matches(&[
+                pod.name(),
+                pod.namespace(),
+                pod_state(pod).1,
+                pod.text("spec.nodeName"),
+                &label_text(pod),
+            ])
+    };
+    let rows = pods
+        .data
+        .iter()
+        .filter(|pod| wanted(pod) && matches(pod))
+        .collect();
+    let cores = |pod: &Value| usage.data.current(pod).map(|sample| sample.cores);
+    let bytes = |pod: &Value| usage.data.current(pod).map(|sample| sample.bytes);
+    let amount = |value: Option<f64>, format: fn(f64) -> String| html! { (value.map_or("–".into(), format)) };
+    Table::new(cx, |pod| pod)
+        .name(|pod| cx.link_to(&PODS, pod))
+        .when(namespace.is_empty(), Table::namespace)
+        .column(
+            "Status",
+            |pod| (pod_state(pod).0 as i64, pod_state(pod).1.to_owned()),
+            |pod| badge(pod_state(pod)),
+        )
+        .text("Ready", |pod| {
+            let ready = pod
+                .items("status.containerStatuses")
+                .iter()
+                .filter(|status| status.is("ready"));
+            format!("{}/{}", ready.count(), pod.items("spec.containers").len())
+        })
+        .text("Restarts", |pod| {
+            container_statuses(pod)
+                .map(|status| status.int("restartCount"))
+                .sum::<i64>()
+                .to_string()
+        })
+        .when(usage.loaded, |table| {
+            table
+                .column(
+                    "CPU",
+                    |pod| by_amount(cores(pod)),
+                    |pod| amount(cores(pod), format::cores),
+                )
+                .column(
+                    "Memory",
+                    |pod| by_amount(bytes(pod)),
+                    |pod| amount(bytes(pod), format::bytes),
+                )
+        })
+        .column(
+            "Node",
+            |pod| (0, pod.text("spec.nodeName").to_owned()),
+            |pod| cx.link(&NODES, "", pod.text("spec.nodeName")),
+        )
+        .age()
+        .render(rows, "pods")
+}
+
+pub fn facts(cx: &Context, pod: &Value) -> Markup {
+    html! {
+        @if pod_state(pod).0 <= Tone::Warn { (fact("Why", explain_pod(pod, None))) }
+        (fact("Node", cx.link(&NODES, "", pod.text("spec.nodeName"))))
+        (fact("IP", pod.text("status.podIP")))
+        (fact("Service account", pod.text("spec.serviceAccountName")))
+        (fact("QoS class", pod.text("status.qosClass")))
+    }
+}
+
+pub fn sections(cx: &Context, pod: &Value) -> Markup {
+    let key = pod.key();
+    let amounts = |amounts: &Value| {
+        amounts
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(name, amount)| format!("{name} {}", plain(amount)))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let rows = html! { @for container in containers(pod) {
+        @let status = container_statuses(pod).find(|status| status["name"] == container["name"]).unwrap_or(&Value::Null);
+        tr {
+            td { (container.text("name")) }
+            td { (badge(container_state(status))) }
+            td { code { (container.text("image")) } }
+            td { (status.int("restartCount")) }
+            td { (amounts(container.at("resources.requests"))) }
+            td { (amounts(container.at("resources.limits"))) }
+        }
+    } };
+    html! {
+        @if pod.at("status.phase") == "Running" { (chart::usage(&cx.usage(&POD_METRICS, pod.namespace()), |series, _| series == key)) }
+        (card("Containers", widgets::plain_table(&["Name", "State", "Image", "Restarts", "Requests", "Limits"], rows)))
+        (volumes(cx, pod.namespace(), pod, &[]))
+    }
+}
+
+fn container_state(status: &Value) -> (Tone, &str) {
+    match container_failure(status) {
+        Some(reason) => (Tone::Bad, reason),
+        None if status.at("state.terminated").is_object() => (Tone::Idle, "Completed"),
+        None if status.is("ready") => (Tone::Good, "Running"),
+        None if status.at("state.running").is_object() => (Tone::Warn, "NotReady"),
+        None => (Tone::Warn, "Waiting"),
+    }
+}
+
+/// Lists the volumes of a pod or a pod template, and a StatefulSet's claim templates.
+pub fn volumes(cx: &Context, namespace: &str, pod: &Value, claim_templates: &[Value]) -> Markup {
+    let volumes = pod.items("spec.volumes");
+    if volumes.is_empty() && claim_templates.is_empty() {
+        return html! {};
+    }
+    let mounts = |name: &str| {
+        let mounts = containers(pod).flat_map(|container| container.items("volumeMounts"));
+        html! { @for mount in mounts.filter(|mount| mount["name"] == name) { code.chip { (mount.text("mountPath")) } } }
+    };
+    let source = |kind: &str, source: &Value| match kind {
+        "configMap" => cx.link(&CONFIG_MAPS, namespace, source.text("name")),
+        "secret" => cx.link(&SECRETS, namespace, source.text("secretName")),
+        "persistentVolumeClaim" => {
+            let (claims, name) = (cx.list_in(&CLAIMS, namespace, ""), source.text("claimName"));
+            html! {
+                (cx.link(&CLAIMS, namespace, name))
+                @if let Some(claim) = claims.data.get(namespace, name) {
+                    span.muted { " " (claim.text("status.phase")) " " (claim.text("status.capacity.storage")) }
+                }
+            }
+        }
+        _ => html! { (source.text("path")) },
+    };
+    let rows = html! {
+        @for volume in volumes { @for (kind, details) in volume.as_object().into_iter().flatten().filter(|(key, _)| *key != "name") {
+            tr { td { (volume.text("name")) } td { (kind) } td { (source(kind, details)) } td { (mounts(volume.text("name"))) } }
+        } }
+        @for claim in claim_templates { tr {
+            td { (claim.name()) } td { "volumeClaimTemplate" }
+            td { (claim.text("spec.resources.requests.storage")) " per pod" } td { (mounts(claim.name())) }
+        } }
+    };
+    card(
+        "Volumes",
+        widgets::plain_table(&["Name", "Type", "Source", "Mounted at"], rows),
+    )
+}
+
+/// Shows the log of one container of one of these pods. The browser fills and follows the `pre`.
+pub fn logs(cx: &Context, pods: &[&Value]) -> Markup {
+    let chosen = pods.iter().find(|pod| pod.name() == cx.route.get("pod"));
+    let running = || {
+        pods.iter()
+            .find(|pod| pod.at("status.phase") == "Running" && !pod.is_deleting())
+    };
+    let Some(&pod) = chosen.or_else(running).or(pods.first()) else {
+        return html! { section.card { (widgets::empty("No pods", "Logs appear when this workload has a pod.")) } };
+    };
+    let names: Vec<_> = containers(pod).map(|container| container.text("name")).collect();
+    let annotated = pod.at("metadata.annotations")["kubectl.kubernetes.io/default-container"].as_str();
+    let first = pod
+        .items("spec.containers")
+        .first()
+        .map_or("", |container| container.text("name"));
+    let container = [cx.route.get("container"), annotated.unwrap_or_default()]
+        .into_iter()
+        .find(|name| names.contains(name))
+        .unwrap_or(first);
+    let previous = cx.route.get("previous");
+    let source = url(
+        &object_path(&PODS, pod.namespace(), pod.name()),
+        [("container", container), ("previous", previous)],
+    );
+    let others = pods
+        .iter()
+        .take(MAX_LOG_PODS)
+        .filter(|other| other.name() != pod.name());
+    html! { section.card {
+        div.toolbar {
+            select data-param="pod" aria-label="Pod" { option selected { (pod.name()) } @for other in others { option { (other.name()) } } }
+            select data-param="container" aria-label="Container" { @for name in names { option selected[name == container] { (name) } } }
+            select data-param="previous" aria-label="Run" {
+                option value="" selected[previous.is_empty()] { "Current run" }
+                option value="1" selected[!previous.is_empty()] { "Previous run" }
+            }
+            span.muted #log-state role="status" data-keep {}
+        }
+        pre.log tabindex="0" data-key=(source) data-log=(source) data-keep {}
+    } }
+}

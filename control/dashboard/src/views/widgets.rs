@@ -1,0 +1,88 @@
+//! Small pieces that pages share.
+
+use maud::{Markup, Render, html};
+use serde_json::Value;
+
+use crate::{
+    api::Failure,
+    cache::Snapshot,
+    object::{Tone, plain},
+};
+
+pub fn heading(title: &str, subtitle: &str) -> Markup {
+    html! { div.heading { div { h1 { (title) } p.muted { (subtitle) } } } }
+}
+
+pub fn card(title: &str, body: Markup) -> Markup {
+    html! { section.card { h2 { (title) } (body) } }
+}
+
+pub fn badge((tone, text): (Tone, &str)) -> Markup {
+    html! { span class={ "badge " (tone.class()) } { (text) } }
+}
+
+pub fn bar(tone: Tone, value: f64, max: f64) -> Markup {
+    html! { progress class=(tone.class()) value=(value) max=(max) {} }
+}
+
+/// Shows usage against a capacity.
+pub fn gauge(used: f64, capacity: f64, format: fn(f64) -> String) -> Markup {
+    let tone = if used > capacity * 0.9 {
+        Tone::Warn
+    } else {
+        Tone::Idle
+    };
+    html! { span.gauge { (bar(tone, used, capacity)) (format(used)) span.muted { "of " (format(capacity)) } } }
+}
+
+pub fn empty(title: &str, detail: &str) -> Markup {
+    html! { div.empty { strong { (title) } p { (detail) } } }
+}
+
+pub fn loading() -> Markup {
+    html! { div.empty.loading role="status" { p { "Loading…" } } }
+}
+
+/// Explains why a feed has no data, or returns `None` if it has.
+pub fn unavailable<T>(snapshot: &Snapshot<T>) -> Option<Markup> {
+    Some(match &snapshot.failure {
+        _ if snapshot.loaded => return None,
+        None => loading(),
+        Some(Failure::Forbidden(message)) => empty("Forbidden", message),
+        Some(Failure::NotFound(message)) => empty("Not found", message),
+        Some(Failure::Refused(message)) => empty("The API server returned an error", message),
+        Some(Failure::Unreachable(message)) => empty("Cannot reach the cluster", message),
+    })
+}
+
+/// Names the feeds of a page that failed, so that a partial page is not taken for a complete one.
+pub fn omissions<'a, T: 'a>(feeds: impl IntoIterator<Item = (&'a str, &'a Snapshot<T>)>) -> Markup {
+    let failed = feeds.into_iter().filter(|(_, feed)| !feed.loaded);
+    let names: Vec<_> = failed
+        .filter_map(|(name, feed)| match feed.failure.as_ref()? {
+            Failure::NotFound(_) => None,
+            Failure::Forbidden(_) => Some(format!("{name} (forbidden)")),
+            _ => Some(format!("{name} (unavailable)")),
+        })
+        .collect();
+    html! { @if !names.is_empty() { p.note { "Not included: " (names.join(", ")) "." } } }
+}
+
+/// One row of a `dl.facts`, left out if it has no value.
+pub fn fact(name: &str, value: impl Render) -> Markup {
+    let value = value.render();
+    html! { @if !value.0.is_empty() { dt { (name) } dd { (value) } } }
+}
+
+pub fn labels(map: &Value) -> Markup {
+    html! { @for (key, value) in map.as_object().into_iter().flatten() { span.chip { (key) "=" (plain(value)) } } }
+}
+
+pub fn icon(path: &str) -> Markup {
+    html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { path d=(path) {} } }
+}
+
+/// A table that is too short to need sorting or paging.
+pub fn plain_table(titles: &[&str], rows: Markup) -> Markup {
+    html! { div.scroll { table { thead { tr { @for title in titles { th scope="col" { (title) } } } } tbody { (rows) } } } }
+}

@@ -1,0 +1,409 @@
+//! Workloads: rollout progress, autoscalers and revisions.
+
+use std::cmp::Reverse;
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::{
+    Context, chart,
+    kinds::label_text,
+    pod,
+    table::Table,
+    widgets::{self, badge, card, fact},
+};
+use crate::{
+    api::{
+        AUTOSCALERS, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, POD_METRICS, PODS, REPLICA_SETS, REVISIONS,
+        Resource, STATEFUL_SETS,
+    },
+    cache::Collection,
+    format,
+    object::{Object as _, Tone, plain, selects},
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Deployment,
+    StatefulSet,
+    DaemonSet,
+    Job,
+    CronJob,
+}
+
+static KINDS: [(Kind, &Resource); 5] = [
+    (Kind::Deployment, &DEPLOYMENTS),
+    (Kind::StatefulSet, &STATEFUL_SETS),
+    (Kind::DaemonSet, &DAEMON_SETS),
+    (Kind::Job, &JOBS),
+    (Kind::CronJob, &CRON_JOBS),
+];
+
+pub fn kind(resource: &Resource) -> Option<Kind> {
+    KINDS
+        .iter()
+        .find(|(_, known)| *known == resource)
+        .map(|(kind, _)| *kind)
+}
+
+#[derive(Clone, Copy)]
+pub struct Workload<'a> {
+    pub kind: Kind,
+    pub resource: &'a Resource,
+    pub object: &'a Value,
+}
+
+/// Numbers of pods. A Job's are completions.
+struct Replicas {
+    desired: i64,
+    ready: i64,
+    updated: i64,
+    existing: i64,
+}
+
+impl<'a> Workload<'a> {
+    fn replicas(self) -> Replicas {
+        let fields = match self.kind {
+            Kind::DaemonSet => [
+                "status.desiredNumberScheduled",
+                "status.numberReady",
+                "status.updatedNumberScheduled",
+                "status.currentNumberScheduled",
+            ],
+            Kind::Job | Kind::CronJob => [
+                "spec.completions",
+                "status.succeeded",
+                "status.active",
+                "status.active",
+            ],
+            _ => [
+                "spec.replicas",
+                "status.readyReplicas",
+                "status.updatedReplicas",
+                "status.replicas",
+            ],
+        };
+        let [desired, ready, updated, existing] = fields.map(|field| self.object.int(field));
+        Replicas {
+            desired,
+            ready,
+            updated,
+            existing,
+        }
+    }
+
+    pub fn state(self) -> (Tone, &'static str) {
+        let (object, replicas) = (self.object, self.replicas());
+        let holds = |condition| object.condition(condition, "True").is_some();
+        match self.kind {
+            _ if object.is_deleting() => (Tone::Idle, "Terminating"),
+            _ if object.is("spec.suspend") => (Tone::Idle, "Suspended"),
+            Kind::CronJob if object.items("status.active").is_empty() => (Tone::Idle, "Scheduled"),
+            Kind::Job if holds("Failed") => (Tone::Bad, "Failed"),
+            Kind::Job if holds("Complete") => (Tone::Idle, "Complete"),
+            Kind::Job | Kind::CronJob => (Tone::Good, "Running"),
+            _ if object.is("spec.paused") => (Tone::Idle, "Paused"),
+            _ if holds("ReplicaFailure") || object.condition("Progressing", "False").is_some() => {
+                (Tone::Bad, "Stalled")
+            }
+            _ if replicas.updated < replicas.existing => (Tone::Warn, "Rolling out"),
+            _ if replicas.existing != replicas.desired => (Tone::Warn, "Scaling"),
+            _ if replicas.desired == 0 => (Tone::Idle, "No replicas"),
+            _ if replicas.ready == 0 => (Tone::Bad, "Unavailable"),
+            _ if replicas.ready < replicas.desired => (Tone::Warn, "Degraded"),
+            _ => (Tone::Good, "Available"),
+        }
+    }
+
+    /// Whether it replaces its pods when the template changes.
+    pub fn rolls_out(self) -> bool {
+        !matches!(self.kind, Kind::Job | Kind::CronJob)
+    }
+
+    fn template(self) -> &'a Value {
+        self.object.at(if self.kind == Kind::CronJob {
+            "spec.jobTemplate.spec.template"
+        } else {
+            "spec.template"
+        })
+    }
+
+    fn progress(self) -> Markup {
+        let Replicas {
+            desired,
+            ready,
+            updated,
+            existing,
+        } = self.replicas();
+        html! { @if self.kind == Kind::CronJob { code { (self.object.text("spec.schedule")) } } @else {
+            span.gauge {
+                (widgets::bar(self.state().0, ready as f64, desired as f64)) (ready) "/" (desired)
+                @if updated < existing { span.muted { (updated) " updated" } }
+            }
+        } }
+    }
+
+    pub fn autoscaler(self, autoscalers: &Collection) -> Option<&Value> {
+        autoscalers.iter().find(|autoscaler| {
+            let target = autoscaler.at("spec.scaleTargetRef");
+            target["name"] == self.object.name()
+                && autoscaler.namespace() == self.object.namespace()
+                && target["kind"] == format!("{:?}", self.kind)
+        })
+    }
+
+    /// Returns a test for the labels of this workload's pods. A CronJob has those of its Jobs.
+    pub fn pod_filter(self, cx: &Context) -> impl Fn(&Value) -> bool + use<> {
+        let selectors: Vec<Value> = if self.kind == Kind::CronJob {
+            let jobs = cx.list_in(&JOBS, self.object.namespace(), "");
+            self.children(&jobs.data)
+                .map(|job| job.at("spec.selector").clone())
+                .collect()
+        } else {
+            vec![self.object.at("spec.selector").clone()]
+        };
+        move |labels| selectors.iter().any(|selector| selects(selector, labels))
+    }
+
+    fn children(self, objects: &Collection) -> impl Iterator<Item = &Value> {
+        objects.iter().filter(move |child| {
+            child
+                .controller()
+                .is_some_and(|owner| owner["uid"] == self.object.uid())
+        })
+    }
+
+    pub fn facts(self, cx: &Context) -> Markup {
+        let (object, autoscalers) = (self.object, cx.list_in(&AUTOSCALERS, self.object.namespace(), ""));
+        let strategy = object
+            .at("spec.strategy.type")
+            .as_str()
+            .unwrap_or(object.text("spec.updateStrategy.type"));
+        let title = match self.kind {
+            Kind::CronJob => "Schedule",
+            Kind::Job => "Completions",
+            _ => "Ready",
+        };
+        html! {
+            (fact(title, self.progress()))
+            @if let Some(autoscaler) = self.autoscaler(&autoscalers.data) {
+                (fact("Autoscaler", html! {
+                    (cx.link_to(&AUTOSCALERS, autoscaler)) ": " (replica_range(autoscaler)) " replicas, wants " (autoscaler.int("status.desiredReplicas")) " "
+                    @for metric in metrics(autoscaler) { span.chip { (metric) } }
+                }))
+            }
+            (fact("Strategy", strategy))
+            (fact("Images", images(self.template())))
+            (fact("Selector", widgets::labels(object.at("spec.selector.matchLabels"))))
+        }
+    }
+
+    pub fn sections(self, cx: &Context) -> Markup {
+        let (namespace, is_ours) = (self.object.namespace(), self.pod_filter(cx));
+        let (pods, usage) = (
+            cx.list_in(&PODS, namespace, ""),
+            cx.usage(&POD_METRICS, namespace),
+        );
+        // A metrics server need not repeat the labels of a pod.
+        let is_our_series = |key: &str, labels: &Value| {
+            let pod = key
+                .split_once('/')
+                .and_then(|(namespace, name)| pods.data.get(namespace, name));
+            is_ours(pod.map_or(labels, |pod| pod.at("metadata.labels")))
+        };
+        html! {
+            (chart::usage(&usage, is_our_series))
+            (card("Pods", pod::table(cx, &pods, namespace, |pod| is_ours(pod.at("metadata.labels")))))
+            @if self.rolls_out() { (card("Revisions", self.revisions(cx))) }
+            (pod::volumes(cx, namespace, self.template(), self.object.items("spec.volumeClaimTemplates")))
+        }
+    }
+
+    fn revisions(self, cx: &Context) -> Markup {
+        let is_deployment = self.kind == Kind::Deployment;
+        let resource = if is_deployment { &REPLICA_SETS } else { &REVISIONS };
+        let history = cx.list_in(resource, self.object.namespace(), "");
+        let number = |revision: &Value| {
+            let annotation =
+                revision.at("metadata.annotations")["deployment.kubernetes.io/revision"].as_str();
+            revision["revision"]
+                .as_i64()
+                .or_else(|| annotation?.parse().ok())
+                .unwrap_or_default()
+        };
+        let mut revisions: Vec<_> = self.children(&history.data).collect();
+        revisions.sort_by_key(|revision| Reverse(number(revision)));
+        let rows = html! { @for (index, revision) in revisions.into_iter().enumerate() {
+            tr data-key=(revision.uid()) {
+                td { (number(revision)) }
+                td { (cx.link_to(resource, revision)) }
+                td { (images(revision.at(if is_deployment { "spec.template" } else { "data.spec.template" }))) }
+                td { @if is_deployment { (revision.int("status.readyReplicas")) "/" (revision.int("spec.replicas")) } @else { "–" } }
+                td { (format::age(revision.time("metadata.creationTimestamp"))) }
+                td { @if index == 0 { (badge((Tone::Good, "Current"))) } @else {
+                    button data-verb="rollback" data-revision=(revision.name()) data-uid=(self.object.uid())
+                        data-question={ "Roll " (self.object.name()) " back to revision " (number(revision)) "?" }
+                        data-consequence="Its pods are replaced with pods of that revision's template." { "Roll back" }
+                } }
+            }
+        } };
+        widgets::unavailable(&history).unwrap_or_else(|| {
+            widgets::plain_table(&["Revision", "Name", "Images", "Ready", "Age", ""], rows)
+        })
+    }
+}
+
+fn images(template: &Value) -> Markup {
+    html! { @for container in template.items("spec.containers") { code.chip { (container.text("image")) } } }
+}
+
+fn replica_range(autoscaler: &Value) -> String {
+    format!(
+        "{}–{}",
+        autoscaler.at("spec.minReplicas").as_i64().unwrap_or(1),
+        autoscaler.int("spec.maxReplicas")
+    )
+}
+
+/// Describes each metric of an autoscaler as "name current / target".
+fn metrics(autoscaler: &Value) -> impl Iterator<Item = String> {
+    fn source(metric: &Value) -> Option<(&str, &Value)> {
+        let source = metric.as_object()?.values().find(|value| value.is_object())?;
+        Some((
+            source["name"].as_str().unwrap_or(source.text("metric.name")),
+            source,
+        ))
+    }
+    autoscaler
+        .items("spec.metrics")
+        .iter()
+        .filter_map(source)
+        .filter_map(|(name, spec)| {
+            let fields = [("averageUtilization", "%"), ("averageValue", ""), ("value", "")];
+            let (field, unit) = fields
+                .into_iter()
+                .find(|(field, _)| !spec["target"][field].is_null())?;
+            let status = autoscaler
+                .items("status.currentMetrics")
+                .iter()
+                .filter_map(source)
+                .find(|(other, _)| *other == name);
+            let current = status
+                .map(|(_, status)| &status["current"][field])
+                .filter(|value| !value.is_null());
+            let current = current.map_or("unknown".into(), |value| plain(value) + unit);
+            Some(format!(
+                "{name} {current} / {}{unit}",
+                plain(&spec["target"][field])
+            ))
+        })
+}
+
+pub fn page(cx: &Context) -> Markup {
+    let feeds = KINDS.map(|(kind, resource)| (kind, resource, cx.list(resource)));
+    let autoscalers = cx.list(&AUTOSCALERS);
+    let matches = |row: &Workload| {
+        let (object, state) = (row.object, row.state().1);
+        cx.search.is_empty()
+            || cx.matches(&[
+                object.name(),
+                object.namespace(),
+                &row.resource.plural,
+                state,
+                &label_text(object),
+            ])
+    };
+    let all = feeds.iter().flat_map(|(kind, resource, feed)| {
+        feed.data.iter().map(|object| Workload {
+            kind: *kind,
+            resource,
+            object,
+        })
+    });
+    let rows: Vec<_> = all.filter(matches).collect();
+    let scaling = |row: Workload| {
+        html! { @if let Some(autoscaler) = row.autoscaler(&autoscalers.data) {
+            a href=(cx.href(&AUTOSCALERS, autoscaler)) { (replica_range(autoscaler)) }
+            @if let Some(metric) = metrics(autoscaler).next() { span.muted { " " (metric) } }
+        } }
+    };
+    let table = Table::new(cx, |row: Workload| row.object)
+        .name(|row| cx.link_to(row.resource, row.object))
+        .when(cx.namespace.is_empty(), Table::namespace)
+        .text("Kind", |row| format!("{:?}", row.kind))
+        .column(
+            "Status",
+            |row| (row.state().0 as i64, row.state().1.to_owned()),
+            |row| badge(row.state()),
+        )
+        .column(
+            "Ready",
+            |row| (row.replicas().ready, String::new()),
+            Workload::progress,
+        )
+        .column(
+            "Autoscaler",
+            |row| {
+                (
+                    i64::from(row.autoscaler(&autoscalers.data).is_none()),
+                    String::new(),
+                )
+            },
+            scaling,
+        )
+        .age();
+    let state = widgets::unavailable(&feeds[0].2).filter(|_| rows.is_empty());
+    html! {
+        (widgets::heading("Workloads", "Deployments, StatefulSets, DaemonSets, Jobs and CronJobs"))
+        section.card {
+            (state.unwrap_or_else(|| table.render(rows, "workloads")))
+            (widgets::omissions(feeds.iter().map(|(_, resource, feed)| (&*resource.plural, feed))))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_rollout_lasts_until_the_old_pods_are_gone() {
+        for ([existing, updated, ready], expected) in [
+            ([3, 1, 2], "Rolling out"),
+            ([3, 2, 3], "Rolling out"),
+            ([1, 1, 1], "Scaling"),
+            ([2, 2, 1], "Degraded"),
+            ([2, 2, 2], "Available"),
+        ] {
+            let status = json!({"replicas": existing, "updatedReplicas": updated, "readyReplicas": ready});
+            let object = &json!({"spec": {"replicas": 2}, "status": status});
+            assert_eq!(
+                Workload {
+                    kind: Kind::Deployment,
+                    resource: &DEPLOYMENTS,
+                    object
+                }
+                .state()
+                .1,
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn autoscaler_metrics_pair_the_current_value_with_the_target() {
+        let autoscaler = json!({
+            "spec": {"metrics": [
+                {"type": "Pods", "pods": {"metric": {"name": "rps"}, "target": {"averageValue": "10"}}},
+                {"type": "Resource", "resource": {"name": "cpu", "target": {"averageUtilization": 50}}},
+            ]},
+            "status": {"currentMetrics": [{"resource": {"name": "cpu", "current": {"averageUtilization": 80}}}]},
+        });
+        assert_eq!(
+            Vec::from_iter(metrics(&autoscaler)),
+            ["rps unknown / 10", "cpu 80% / 50%"]
+        );
+    }
+}

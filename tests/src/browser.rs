@@ -1,0 +1,137 @@
+//! Headless Chromium, driven over WebDriver.
+
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::{Background, eventually, need, run};
+
+/// The key of an element reference in the WebDriver protocol.
+const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+
+/// A browser that can reach nothing but 127.0.0.1; closed when dropped.
+#[derive(Debug)]
+pub struct Browser {
+    session: String,
+    _driver: Background,
+    _home: TempDir,
+}
+
+impl Browser {
+    /// Starts Chromium with an empty profile.
+    ///
+    /// # Errors
+    /// [`crate::Unmet`] without `chromium` and `chromedriver`.
+    pub fn start() -> Result<Self> {
+        let (chromium, home) = (need("chromium")?, tempfile::tempdir()?);
+        let mut command = Command::new(need("chromedriver")?);
+        command
+            .arg("--port=0")
+            .env("HOME", home.path())
+            .env("TMPDIR", home.path());
+        let mut driver = Background::start(&mut command)?;
+        let line = driver.line(|line| line.contains("started successfully on port"))?;
+        let port = line.trim_end_matches('.').rsplit(' ').next().unwrap_or_default();
+        let mut args = vec![
+            "--headless",
+            "--disable-gpu",
+            "--disable-quic",
+            "--disable-component-update",
+            "--no-proxy-server",
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+            "--remote-debugging-pipe",
+            "--window-size=1280,900",
+        ];
+        if rustix::process::geteuid().is_root() {
+            args.push("--no-sandbox");
+        }
+        let options = json!({"goog:chromeOptions": {"binary": chromium, "args": args}});
+        let url = format!("http://127.0.0.1:{port}/session");
+        let session = call("POST", &url, &json!({"capabilities": {"alwaysMatch": options}}))?;
+        Ok(Self {
+            session: format!("{url}/{}", session["sessionId"].as_str().context("session id")?),
+            _driver: driver,
+            _home: home,
+        })
+    }
+
+    fn post(&self, path: &str, body: &Value) -> Result<Value> {
+        call("POST", &format!("{}/{path}", self.session), body)
+    }
+
+    /// Loads a URL.
+    pub fn open(&self, url: &str) -> Result<()> {
+        self.post("url", &json!({"url": url})).map(drop)
+    }
+
+    /// Returns the value of a JavaScript expression.
+    pub fn evaluate(&self, expression: &str) -> Result<Value> {
+        self.post(
+            "execute/sync",
+            &json!({"script": format!("return {expression}"), "args": []}),
+        )
+    }
+
+    /// Waits until a visible element that matches a CSS selector contains `text`.
+    pub fn wait_text(&self, selector: &str, text: &str) -> Result<()> {
+        let script = format!(
+            "[...document.querySelectorAll({})].filter(e => e.checkVisibility()).map(e => e.innerText).join('\\n')",
+            json!(selector)
+        );
+        eventually(&format!("{selector} shows {text:?}"), || {
+            let shown = self.evaluate(&script)?;
+            ensure!(
+                shown.as_str().is_some_and(|shown| shown.contains(text)),
+                "it shows {shown}"
+            );
+            Ok(())
+        })
+    }
+
+    /// Waits for an element and clicks it.
+    pub fn click(&self, selector: &str) -> Result<()> {
+        self.post(&format!("element/{}/click", self.find(selector)?), &json!({}))
+            .map(drop)
+    }
+
+    /// Waits for an element and types into it.
+    pub fn type_into(&self, selector: &str, text: &str) -> Result<()> {
+        self.post(
+            &format!("element/{}/value", self.find(selector)?),
+            &json!({"text": text}),
+        )
+        .map(drop)
+    }
+
+    fn find(&self, selector: &str) -> Result<String> {
+        let query = json!({"using": "css selector", "value": selector});
+        let element = eventually(selector, || self.post("element", &query))?;
+        Ok(element[ELEMENT].as_str().context("element id")?.to_owned())
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        let _ = call("DELETE", &self.session, &json!({}));
+    }
+}
+
+fn call(method: &str, url: &str, body: &Value) -> Result<Value> {
+    let mut curl = Command::new(need("curl")?);
+    curl.args([
+        "-sS",
+        "--noproxy",
+        "*",
+        "-X",
+        method,
+        "--json",
+        &body.to_string(),
+        url,
+    ]);
+    let mut answer: Value = serde_json::from_str(&run(&mut curl)?.ok()?)?;
+    let value = answer["value"].take();
+    ensure!(value["error"].is_null(), "WebDriver: {}", value["message"]);
+    Ok(value)
+}
