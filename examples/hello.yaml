@@ -1,4 +1,5 @@
 # Three replicas of a small web server behind one service. The image is made by ./quickstart from Debian's busybox.
+# Without a registry, run hello-image.sh on every node.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
