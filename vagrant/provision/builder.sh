@@ -1,0 +1,27 @@
+#!/bin/bash
+# builder.sh package|runtime-tests SOURCE.tar: on a Debian 13 guest, builds ~/skiff.deb or runs the runtime's integration tests as root.
+set -euo pipefail
+# shellcheck source=vagrant/provision/lib.sh
+. "$(dirname "$0")/lib.sh"
+
+need_packages rustup gcc libc6-dev libseccomp-dev pkg-config python3 xz-utils uidmap busybox-static iproute2 ca-certificates
+rm -rf ~/source
+mkdir ~/source
+tar -C ~/source -xf "$2"
+cd ~/source
+rustup toolchain install --profile minimal "$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)"
+# Outside the source, so that the next build is incremental.
+export CARGO_TARGET_DIR=~/target
+
+case $1 in
+    package)
+        rm -rf ~/target/package
+        ./package deb
+        mv ~/target/package/*.deb ~/skiff.deb
+        ;;
+    runtime-tests)
+        # Compiles as the login user, and runs only the test binaries as root.
+        cargo --config "target.'cfg(unix)'.runner='sudo'" test --locked --package skiff-runtime --test kernel --test binary
+        ;;
+    *) echo "builder.sh: unknown command $1" >&2; exit 2 ;;
+esac
