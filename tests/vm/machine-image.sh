@@ -50,8 +50,4 @@ mount --bind /dev "$root/dev"
 mount -t proc proc "$root/proc"
 unshare --pid --fork chroot "$root" sh -e /tmp/setup
 umount -R "$root"
-# The kernel's parameters. Under emulation udev is half of the boot time.
-echo console=ttyS0 quiet mitigations=off audit=0 modules_load=virtio_net,virtio_rng \
-    systemd.mask={systemd-udevd{.service,-control.socket,-kernel.socket},{systemd-udev-trigger,ifupdown-pre,modprobe@loop,modprobe@dm_mod}.service} \
-    >"$work/machine/cmdline"
 mv "$work/machine" "$cache/"
