@@ -80,26 +80,23 @@ fn still_there(storage: &Storage, verified: &Verified) -> bool {
 }
 
 /// Moves a bearer token from the WebSocket subprotocols, where browsers send it, to `Authorization`. Nodes and pods must not see it.
-///
-/// # Errors
-/// 401 if it is not base64url, or there are several.
-pub(crate) fn take_websocket_token(headers: &mut HeaderMap) -> Result<(), Status> {
+/// A malformed one becomes an empty token, which fails unless the client has a certificate.
+pub(crate) fn take_websocket_token(headers: &mut HeaderMap) {
     const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
     let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
     let offered = offered.flat_map(|value| value.to_str().unwrap_or_default().split(','));
     let (tokens, others): (Vec<_>, Vec<_>) =
         offered.map(str::trim).partition(|name| name.starts_with(PREFIX));
     let token = match tokens[..] {
-        [] => return Ok(()),
+        [] => return,
         [token] => BASE64_URL_SAFE_NO_PAD.decode(&token[PREFIX.len()..]).ok(),
         _ => None,
     };
     let authorization = token.and_then(|token| HeaderValue::try_from([b"Bearer ", &token[..]].concat()).ok());
-    let authorization = authorization.ok_or_else(Status::unauthorized)?;
-    let others = HeaderValue::try_from(others.join(", ")).map_err(Status::internal)?;
+    let others = HeaderValue::try_from(others.join(", ")).unwrap_or(HeaderValue::from_static(""));
     headers.insert(header::SEC_WEBSOCKET_PROTOCOL, others);
+    let authorization = authorization.unwrap_or(HeaderValue::from_static("Bearer"));
     headers.entry(header::AUTHORIZATION).or_insert(authorization);
-    Ok(())
 }
 
 /// The user of a request, before impersonation. `certificate` is the user of the connection's certificate.
@@ -272,15 +269,16 @@ mod tests {
         let taken = |offered: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(offered));
-            take_websocket_token(&mut headers).map(|()| headers)
+            take_websocket_token(&mut headers);
+            headers
         };
-        let headers = taken("base64url.bearer.authorization.k8s.io.YS5iLmM, v5.channel.k8s.io").unwrap();
+        let headers = taken("base64url.bearer.authorization.k8s.io.YS5iLmM, v5.channel.k8s.io");
         assert_eq!(headers[header::AUTHORIZATION], "Bearer a.b.c");
         assert_eq!(headers[header::SEC_WEBSOCKET_PROTOCOL], "v5.channel.k8s.io");
         assert_eq!(
-            taken("base64url.bearer.authorization.k8s.io.!").unwrap_err().code,
-            401
+            taken("base64url.bearer.authorization.k8s.io.!")[header::AUTHORIZATION],
+            "Bearer"
         );
-        assert_eq!(taken("v5.channel.k8s.io").unwrap().len(), 1);
+        assert_eq!(taken("v5.channel.k8s.io").len(), 1);
     }
 }

@@ -120,7 +120,7 @@ async fn admit(
         return Err(status);
     }
     let member = peer.member(app);
-    authn::take_websocket_token(request.headers_mut())?;
+    authn::take_websocket_token(request.headers_mut());
     let user = authn::authenticate(app, request.headers(), certificate.as_ref()).await?;
     if let Some(tap) = trail.and_then(|trail| trail.identified(&user)) {
         request.extensions_mut().insert(tap);
