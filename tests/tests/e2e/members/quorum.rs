@@ -128,7 +128,7 @@ fn recovers(members: &Members, last: usize, gone: &[usize]) -> Result<()> {
     let unasked = run(&mut members.server(last, "--recover"))?;
     ensure!(unasked.code == 1, "{unasked}");
     has(&unasked.stdout, &shown)?;
-    has(&unasked.stderr, &["give --yes"])?;
+    has(&unasked.stderr, &["pass --yes"])?;
     let refused = run_with_input(&mut on_a_terminal(&members.server(last, "--recover")), b"n\n")?;
     ensure!(refused.code == 1, "{refused}");
     has(&refused.stdout, &shown)?;
