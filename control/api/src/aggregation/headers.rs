@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skiff_auth::User;
 
-use crate::status::Status;
+use crate::{request::subprotocols, status::Status};
 
 pub(super) const USER: &str = "X-Remote-User";
 pub(super) const UID: &str = "X-Remote-Uid";
@@ -13,8 +13,6 @@ pub(super) const EXTRA_PREFIX: &str = "X-Remote-Extra-";
 
 /// The bytes of an extra's key that are percent-encoded in a header name.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
-/// Starts a WebSocket subprotocol that carries a bearer token.
-const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Replaces the client's credentials, and all it claims about its identity, with the authenticated `user`.
 ///
@@ -48,14 +46,7 @@ fn remove_credentials(headers: &mut HeaderMap) {
     for name in claims.into_iter().chain([header::AUTHORIZATION, header::COOKIE]) {
         headers.remove(name);
     }
-    let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
-    let offered = offered
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','));
-    let kept: Vec<&str> = offered
-        .map(str::trim)
-        .filter(|protocol| !protocol.starts_with(TOKEN_PROTOCOL))
-        .collect();
+    let (_, kept) = subprotocols::split(headers);
     match HeaderValue::from_str(&kept.join(", ")) {
         Ok(kept) if !kept.is_empty() => headers.insert(header::SEC_WEBSOCKET_PROTOCOL, kept),
         _ => headers.remove(header::SEC_WEBSOCKET_PROTOCOL),

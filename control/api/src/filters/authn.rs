@@ -9,6 +9,7 @@ use skiff_auth::{Attributes, User, token::Verified};
 
 use crate::{
     app::App,
+    request::subprotocols,
     status::Status,
     storage::authz,
     storage::{Storage, meta},
@@ -82,14 +83,10 @@ fn still_there(storage: &Storage, verified: &Verified) -> bool {
 /// Moves a bearer token from the WebSocket subprotocols, where browsers send it, to `Authorization`. Nodes and pods must not see it.
 /// A malformed one becomes an empty token, which fails unless the client has a certificate.
 pub(crate) fn take_websocket_token(headers: &mut HeaderMap) {
-    const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
-    let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
-    let offered = offered.flat_map(|value| value.to_str().unwrap_or_default().split(','));
-    let (tokens, others): (Vec<_>, Vec<_>) =
-        offered.map(str::trim).partition(|name| name.starts_with(PREFIX));
+    let (tokens, others) = subprotocols::split(headers);
     let token = match tokens[..] {
         [] => return,
-        [token] => BASE64_URL_SAFE_NO_PAD.decode(&token[PREFIX.len()..]).ok(),
+        [token] => BASE64_URL_SAFE_NO_PAD.decode(token).ok(),
         _ => None,
     };
     let authorization = token.and_then(|token| HeaderValue::try_from([b"Bearer ", &token[..]].concat()).ok());

@@ -6,6 +6,7 @@ mod call;
 mod context;
 pub(crate) mod protobuf;
 pub mod query;
+pub(crate) mod subprotocols;
 
 pub(crate) use call::Call;
 pub use context::{AuditAnnotations, RequestContext, Warnings};
