@@ -23,7 +23,7 @@ use crate::causes::chain;
 /// The most requests for one probe, as with the kubelet.
 const MAX_REQUESTS: usize = 10;
 
-/// What a request says it is for, in its `User-Agent`.
+/// The purpose of a request, which sets its `User-Agent`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Caller {
     Probe,

@@ -33,7 +33,7 @@ use crate::{
 use systemd::systemctl;
 use units::{AGENT, PODS, SERVER};
 
-/// What this machine is to run.
+/// The services to install, with their options.
 struct Plan<'a> {
     args: &'a InstallArgs,
     server: Option<&'a ServerArgs>,

@@ -17,7 +17,7 @@ pub const ALL: [&str; 3] = [SERVER, AGENT, PODS];
 pub const HEADER: &str =
     "# Written by `skiff install`, which replaces this file. Add settings with `systemctl edit`.";
 
-/// What the units of one machine have in common.
+/// The settings that all units of a machine share.
 pub struct Common {
     pub is_user: bool,
     pub program: PathBuf,

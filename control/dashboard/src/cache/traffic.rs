@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Keeps one slow node from holding up the others.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What is counted. Services and Ingresses are `namespace/name`.
+/// The subject of a counter. Services and Ingresses are `namespace/name`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Flow {
     Route {
