@@ -169,6 +169,16 @@ impl Paths {
     }
 }
 
+/// Returns the files of this name in the directories of `PATH`, in its order.
+pub fn find_programs(name: &str) -> Vec<PathBuf> {
+    let path = std::env::var_os("PATH");
+    let candidates = path
+        .iter()
+        .flat_map(std::env::split_paths)
+        .map(|dir| dir.join(name));
+    candidates.filter(|program| program.is_file()).collect()
+}
+
 /// Returns an XDG base directory: the variable's value, or `default` in the home directory.
 pub fn xdg_dir(variable: &str, default: &str) -> Option<PathBuf> {
     let named = |variable| {

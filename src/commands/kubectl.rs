@@ -67,9 +67,8 @@ fn installed() -> Option<PathBuf> {
             .parse()
             .ok()
     };
-    let path = std::env::var_os("PATH")?;
-    let mut candidates = std::env::split_paths(&path).map(|dir| dir.join("kubectl"));
-    candidates.find(|program| program.is_file() && minor(program).is_some_and(|minor| minor >= OLDEST_MINOR))
+    let mut candidates = paths::find_programs("kubectl").into_iter();
+    candidates.find(|program| minor(program).is_some_and(|minor| minor >= OLDEST_MINOR))
 }
 
 /// Returns the release that matches the API server, from the user's cache directory.

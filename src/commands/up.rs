@@ -120,10 +120,10 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
         "\nGo on with\n  export KUBECONFIG={}",
         paths.admin_kubeconfig().display()
     );
-    let wrapper = if is_in_path("kubectl") {
-        String::new()
-    } else {
+    let wrapper = if crate::paths::find_programs("kubectl").is_empty() {
         paths.command() + " "
+    } else {
+        String::new()
     };
     crate::output::say!(
         "  {wrapper}kubectl get nodes\nStop with\n  {} down",
@@ -156,11 +156,6 @@ fn report_ranges(fixed: &cluster::Fixed, args: &UpArgs, is_new: bool) {
     if let Some(overlap) = fixed.overlap() {
         eprintln!("skiff: warning: {overlap}");
     }
-}
-
-fn is_in_path(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
 }
 
 /// What runs was started with options of its own. Others would be ignored, and whoever gives them must not think that they

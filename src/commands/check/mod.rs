@@ -225,8 +225,7 @@ fn id_ranges() -> Finding {
     }
     let user = login();
     let without = "pods run with a single user id: images that switch users will fail";
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_installed = |name: &&str| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+    let is_installed = |name: &&str| !crate::paths::find_programs(name).is_empty();
     let (mut problems, mut remedies) = (Vec::new(), Vec::new());
     if !["newuidmap", "newgidmap"].iter().all(is_installed) {
         let distribution = Distribution::detect();
