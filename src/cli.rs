@@ -2,8 +2,10 @@
 
 mod backup;
 mod dashboard;
+mod ingress;
 mod install;
 mod join_token;
+mod kubelet;
 mod oidc;
 mod token;
 
@@ -302,6 +304,16 @@ impl Egress {
     }
 }
 
+/// The data path of Service traffic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum ProxyMode {
+    /// The kernel forwards within the node, and the userspace proxy everything else
+    #[default]
+    Auto,
+    /// The userspace proxy forwards everything
+    Userspace,
+}
+
 impl TlsVersion {
     /// As it is given on the command line.
     pub fn name(self) -> &'static str {
@@ -411,6 +423,13 @@ pub struct NodeArgs {
     /// How pod traffic leaves the cluster
     #[arg(long, value_name = "WAY", default_value = "auto")]
     pub egress: Egress,
+    /// How Service traffic reaches its backends
+    #[arg(long, value_name = "MODE", default_value = "auto")]
+    pub proxy_mode: ProxyMode,
+    #[command(flatten)]
+    pub ingress: ingress::IngressArgs,
+    #[command(flatten)]
+    pub kubelet: kubelet::KubeletArgs,
     /// Unsafe sysctls that pods may set, separated by commas; may end in a wildcard (kernel.msg*)
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = sysctls)]
     pub allowed_unsafe_sysctls: Vec<String>,

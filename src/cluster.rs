@@ -273,6 +273,9 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &Fixed) -> skiff_node
         max_pods: node.max_pods,
         forwarder_port: node.forwarder_port,
         egress: node.egress.way(),
+        userspace_proxy: node.proxy_mode == crate::cli::ProxyMode::Userspace,
+        ingress: node.ingress.config(),
+        kubelet: node.kubelet.config(),
         allowed_unsafe_sysctls: node.allowed_unsafe_sysctls.clone(),
         eviction: skiff_node_agent::EvictionConfig {
             hard: node.eviction_hard.clone().unwrap_or_default(),

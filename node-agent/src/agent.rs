@@ -31,7 +31,7 @@ use crate::{
     enter::Entered,
     env::field::Facts,
     events::Recorder,
-    eviction, images, node, peers,
+    eviction, images, ingress, kubelet, node, peers,
     pod::{allocation::Allocations, manager::Manager, saved::Saved},
     policy,
     relay::Ways,
@@ -54,6 +54,8 @@ pub(crate) struct Agent {
     pub images: ImageStore,
     pub events: Recorder,
     pub services: services::Table,
+    pub ingress: ingress::State,
+    pub kubelet: kubelet::State,
     /// Who makes rules of network policies.
     pub policies: mpsc::UnboundedSender<policy::News>,
     pub cgroups: cgroup::Support,
@@ -239,6 +241,8 @@ pub(crate) async fn run(
         pressure: watch::Sender::default(),
         is_shutting_down: watch::Sender::new(false),
         services: services::Table::default(),
+        ingress: ingress::State::default(),
+        kubelet: kubelet::State::default(),
         policies,
         volume_stats: local::stats::Stats::default(),
         tokens: Mutex::default(),
@@ -268,12 +272,14 @@ pub(crate) async fn run(
     let announcing = services::start(Arc::clone(&agent), proxy_up, stop.clone());
     let (state, node_state) = watch::channel(node::State::default());
     node::start(Arc::clone(&agent), node_state, stop.clone());
-    let network = tokio::spawn(bring_up(Arc::clone(&agent), state, proxy, handover));
+    let network = tokio::spawn(bring_up(Arc::clone(&agent), state, proxy, handover, stop.clone()));
     let tls = identity.tls();
     tokio::spawn(identity.run(api, authorities, stop.clone()));
+    let streams = Arc::new(stream::Streams::new(Arc::clone(&agent), manager.clone()));
+    kubelet::start(Arc::clone(&agent), Arc::clone(&streams), stop.clone());
     tokio::spawn(stream::tunnel(
         (forwarder, tls),
-        Arc::new(stream::Streams::new(Arc::clone(&agent), manager.clone())),
+        streams,
         agent.config.node_name.clone(),
         stop.clone(),
     ));
@@ -306,11 +312,12 @@ async fn bring_up(
     state: watch::Sender<node::State>,
     proxy_up: watch::Sender<Option<services::Outputs>>,
     mut handover: Handover,
+    stop: CancellationToken,
 ) {
     let mut pause = Duration::from_millis(200);
     loop {
         match try_bring_up(&agent, &state, &mut handover).await {
-            Ok((outputs, peers)) => {
+            Ok((outputs, ways, peers)) => {
                 let mut egress = agent.network().await.egress_status();
                 state.send_modify(|state| {
                     state.network = Ok(());
@@ -320,6 +327,7 @@ async fn bring_up(
                 // Clients that have waited for the next listener may want backends of other nodes.
                 let _ = tokio::time::timeout(LONGEST_WAIT_FOR_PEERS, peers).await;
                 let _ = proxy_up.send(Some(outputs));
+                ingress::start(Arc::clone(&agent), ways, stop);
                 while egress.changed().await.is_ok() {
                     state.send_modify(|state| state.egress = Some(egress.borrow_and_update().clone()));
                 }
@@ -340,7 +348,7 @@ async fn try_bring_up(
     agent: &Arc<Agent>,
     state: &watch::Sender<node::State>,
     handover: &mut Handover,
-) -> anyhow::Result<(services::Outputs, oneshot::Receiver<()>)> {
+) -> anyhow::Result<(services::Outputs, Arc<Ways>, oneshot::Receiver<()>)> {
     let wanted = node::network(agent).await?;
     let network = match agent.network_now() {
         Some(network) => network,
@@ -371,6 +379,7 @@ async fn try_bring_up(
                 dialer: Arc::clone(&ways) as Arc<dyn skiff_netns_proxy::Dialer>,
                 translator: network
                     .translation()
+                    .filter(|_| !agent.config.userspace_proxy)
                     .map(|translation| translation as Arc<dyn skiff_netns_proxy::Translator>),
                 handover: std::mem::take(handover),
             })
@@ -394,7 +403,7 @@ async fn try_bring_up(
     tokio::spawn(peers::follow(
         Arc::clone(agent),
         network,
-        ways,
+        Arc::clone(&ways),
         state.clone(),
         tried,
     ));
@@ -402,7 +411,7 @@ async fn try_bring_up(
         proxy: Arc::clone(proxy),
         dns: Arc::new(dns),
     };
-    Ok((outputs, peers))
+    Ok((outputs, ways, peers))
 }
 
 /// `host:port` of a URL.

@@ -25,6 +25,8 @@ mod env;
 mod events;
 mod eviction;
 mod images;
+mod ingress;
+mod kubelet;
 mod node;
 mod peers;
 mod pod;
@@ -36,6 +38,7 @@ mod runtime_class;
 mod servers;
 mod services;
 mod shutdown;
+mod stats;
 mod stream;
 pub mod tls;
 mod volume;
@@ -50,6 +53,8 @@ pub use enter::{
     trial::{check_namespaces, check_nftables},
 };
 pub use eviction::{EvictionConfig, ThresholdError, Thresholds};
+pub use ingress::IngressConfig;
+pub use kubelet::KubeletConfig;
 pub use node::{
     Taint,
     overlay::{OverlayError, check_overlay},
@@ -101,6 +106,12 @@ pub struct Config {
     pub forwarder_port: Option<u16>,
     /// How pods reach the world; `None`: the best way there is.
     pub egress: Option<EgressWay>,
+    /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
+    pub userspace_proxy: bool,
+    /// Where the built-in Ingress listens.
+    pub ingress: IngressConfig,
+    /// Where the kubelet endpoint listens.
+    pub kubelet: KubeletConfig,
     /// Sysctls that pods may set beside the safe ones; a `*` at the end stands for any more.
     pub allowed_unsafe_sysctls: Vec<String>,
     /// When pods are evicted to protect the node.

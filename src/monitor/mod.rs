@@ -439,6 +439,11 @@ fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
         .map(|period| period.as_millis());
     out.extend(transition.map(|millis| format!("--eviction-pressure-transition-period={millis}ms")));
     out.push(format!("--egress={}", node.egress.name()));
+    if node.proxy_mode == crate::cli::ProxyMode::Userspace {
+        out.push("--proxy-mode=userspace".to_owned());
+    }
+    out.extend(node.ingress.arguments());
+    out.extend(node.kubelet.arguments());
     out.extend(node.node_name.iter().map(|n| format!("--node-name={n}")));
     out.extend(
         node.volume_dir

@@ -12,6 +12,7 @@ use crate::{
     dialer::Dialer,
     discovery::Discovery,
     filters::authn::TokenCache,
+    flow::FlowControl,
     listener::{shards::Shards, timeouts::Timeouts},
     members::Certificate,
     oidc::Oidc,
@@ -25,6 +26,8 @@ use crate::{
 pub(crate) struct App {
     pub(crate) registry: Registry,
     pub(crate) tokens: TokenCache,
+    pub(crate) flow: Arc<FlowControl>,
+    pub(crate) disabled: Vec<crate::Component>,
     pub(crate) oidc: Option<Arc<Oidc>>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) aggregator: Arc<Aggregator>,

@@ -20,6 +20,7 @@ mod conversion;
 mod dialer;
 mod discovery;
 mod filters;
+mod flow;
 mod front_proxy;
 mod handlers;
 mod listener;

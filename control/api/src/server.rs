@@ -97,6 +97,8 @@ impl Server {
         let app = Arc::new(App {
             registry: registry.clone(),
             tokens: TokenCache::default(),
+            flow: Arc::default(),
+            disabled: config.disabled.clone(),
             oidc: oidc.clone(),
             dialer: dialer.clone(),
             aggregator: aggregator.clone(),
@@ -136,7 +138,7 @@ impl Server {
             let follow = async move { oidc.follow(&dialer, &registry).await };
             tasks.spawn(stop.clone().run_until_cancelled_owned(follow));
         }
-        let background = registry.clone();
+        let (background, disabled) = (registry.clone(), config.disabled.clone());
         let ending = stop.clone();
         let advertise = config.advertise;
         tasks.spawn(async move {
@@ -147,14 +149,14 @@ impl Server {
                 }
                 background.load_definitions();
                 Box::pin(aggregation::publish::once(&background, join.as_deref())).await;
-                Box::pin(registry::built_in::create_missing(&background)).await;
+                Box::pin(registry::built_in::create_missing(&background, &disabled)).await;
                 is_ready.send_replace(true);
                 tokio::join!(
                     background.follow_policy(),
                     background.follow_definitions(),
                     aggregation::monitor(aggregator, background.clone(), dialer.clone()),
                     Box::pin(aggregation::publish::keep(&background, join.as_deref())),
-                    Box::pin(registry::built_in::keep(&background)),
+                    Box::pin(registry::built_in::keep(&background, &disabled)),
                     dialer.reap()
                 );
             };

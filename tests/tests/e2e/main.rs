@@ -1,14 +1,18 @@
 //! What a user of skiff relies on, end to end.
 
+mod autoscaling;
 mod clients;
 mod faults;
+mod ingress;
 mod kubectl;
 mod lifecycle;
 mod machines;
 mod members;
+mod monitoring;
 mod nodes;
 mod operators;
 mod pods;
+mod scale;
 mod storage;
 mod upgrade;
 mod workloads;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skiff_resources::{Part, kinds::flow_control, value::list};
 
 use super::{Registry, Target, bootstrap, meta};
-use crate::{DualRange, status::Status};
+use crate::{Component, DualRange, status::Status};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Bounds the wait for an admission webhook or a quorum.
@@ -19,17 +19,17 @@ const DEFAULT_RANGE: &str = "kubernetes";
 const DNS_OFFSET: u32 = 10;
 
 /// Creates the objects again after their deletion, while this server is the leader, until the future is dropped.
-pub(crate) async fn keep(registry: &Registry) {
+pub(crate) async fn keep(registry: &Registry, disabled: &[Component]) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         if registry.store().leadership().borrow().is_leader {
-            create_missing(registry).await;
+            create_missing(registry, disabled).await;
         }
     }
 }
 
 /// Creates the objects that do not exist, and logs failures.
-pub(crate) async fn create_missing(registry: &Registry) {
+pub(crate) async fn create_missing(registry: &Registry, _disabled: &[Component]) {
     let ranges = registry.ranges.service_cidr;
     let mut objects = flow_control::built_in();
     objects.extend([service_cidr(ranges), dns_service(ranges)]);

@@ -13,6 +13,7 @@ mod follow;
 mod key;
 pub(crate) mod meta;
 mod parsed;
+mod pod_index;
 mod read;
 mod seal;
 pub(crate) mod unreadable;

@@ -1,0 +1,1 @@
+//! CPU and memory usage of the node, its pods and their containers.
