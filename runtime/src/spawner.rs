@@ -208,7 +208,7 @@ fn spawn(sandbox: &Sandbox, spare: &mut Option<Supervisor>) -> io::Result<(Hello
         .recursive(true)
         .mode(0o700)
         .create(&sandbox.dir)
-        .context(|| format!("make {:?}", sandbox.dir))?;
+        .context(|| format!("create {:?}", sandbox.dir))?;
     // Those that a user namespace is to own, the supervisor makes with it.
     let wanted = sandbox.users.map_or_else(|| namespaces(sandbox), |_| 0);
     let fits = spare.take_if(|spare| wanted == USUAL && is_alive(&spare.child));

@@ -246,7 +246,7 @@ impl Tokens {
         let header = jsonwebtoken::decode_header(token).map_err(|e| TokenError::Invalid(e.to_string()))?;
         let keys = self.keys.load();
         let key = keys.iter().find(|key| header.kid.as_ref() == Some(&key.id));
-        let key = key.ok_or_else(|| invalid("it is of a key that is not ours"))?;
+        let key = key.ok_or_else(|| invalid("it was signed by an unknown key"))?;
         let claims = jsonwebtoken::decode::<Claims>(token, &key.verifying, &validation)
             .map_err(|e| match e.kind() {
                 ErrorKind::ExpiredSignature => TokenError::Expired,

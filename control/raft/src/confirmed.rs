@@ -33,7 +33,10 @@ impl Confirmed {
         let mut bytes = [0; LENGTH];
         let records = match file.read_exact_at(&mut bytes, 0) {
             Ok(()) => decode(bytes).unwrap_or_else(|| {
-                tracing::warn!(?path, "what the log should hold is unreadable, and not checked");
+                tracing::warn!(
+                    ?path,
+                    "cannot read the count of synced log records; skipping the truncation check"
+                );
                 0
             }),
             // Written by a version that had none, or a first start that was cut short.

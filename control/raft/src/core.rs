@@ -300,10 +300,10 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             }
             Report::Full(full) => {
                 if full {
-                    tracing::error!("no space left on the disk of the log; writes are refused");
+                    tracing::error!("no space left for the Raft log; rejecting writes");
                     self.give_up_on_a_full_disk();
                 } else {
-                    tracing::info!("the disk of the log has space again");
+                    tracing::info!("the Raft log has disk space again");
                 }
                 self.shared.full.store(full, Ordering::Relaxed);
             }

@@ -19,7 +19,7 @@ pub enum LogError {
     #[error("write to the log")]
     Write(#[source] raft_engine::Error),
     /// The disk is full, or there is no descriptor for the next file; nothing was written, and the write may be tried again.
-    #[error("no space left for the log")]
+    #[error("no space left for the Raft log")]
     NoSpace,
     /// An fsync failed: nothing may be acknowledged from here on.
     #[error("fsync of the log: {0}")]
@@ -28,18 +28,18 @@ pub enum LogError {
     #[error("read the log")]
     Read(#[source] raft_engine::Error),
     /// What is on disk contradicts itself.
-    #[error("the log is damaged: {0}")]
+    #[error("the Raft log is corrupt: {0}")]
     Damaged(String),
     /// Records that were fsynced are gone: not what a crash leaves.
     #[error(
-        "its last {records} records, which were on disk and may have been acknowledged, are damaged or missing"
+        "its last {records} records, which were on disk and may have been acknowledged, are corrupt or missing"
     )]
     Lost {
         /// How many.
         records: u64,
     },
     /// A snapshot of another member could not be made durable.
-    #[error("take in a snapshot")]
+    #[error("install a snapshot")]
     Snapshot(#[source] std::io::Error),
 }
 

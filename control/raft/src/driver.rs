@@ -233,7 +233,7 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
                 ("the store was closed".to_owned(), Some((checkpoint, answer)))
             }
             End::Failed(reason) => {
-                tracing::error!(reason, "this member has failed; no more writes are taken");
+                tracing::error!(reason, "this member has failed; rejecting all writes");
                 (reason, None)
             }
             End::Gone => ("the store was dropped".to_owned(), None),

@@ -157,7 +157,7 @@ impl Drop for Cut {
         if !self.bytes.is_empty()
             && let Err(error) = self.file.write_all_at(&self.bytes, self.at)
         {
-            tracing::error!(%error, "what was cut off the log could not be put back");
+            tracing::error!(%error, "failed to restore the truncated tail of the log");
         }
     }
 }
@@ -189,7 +189,7 @@ impl FileSystem for LogFiles {
             if !is_shortage(&error) {
                 return error;
             }
-            tracing::error!(%error, "the log can't begin its next file");
+            tracing::error!(%error, "failed to start a new log segment");
             self.full()
         })?;
         Ok(LogFile {

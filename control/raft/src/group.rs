@@ -98,7 +98,7 @@ impl Config {
 }
 
 /// The reason of what a full disk refuses.
-pub const NO_SPACE: &str = "no space left on the disk of the log";
+pub const NO_SPACE: &str = "no space left for the Raft log";
 
 /// Why a call failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -491,7 +491,7 @@ impl<O: Send + 'static> Group<O> {
         let gone = || {
             self.shared
                 .closed()
-                .unwrap_or_else(|| Error::Closed("the group has ended".into()))
+                .unwrap_or_else(|| Error::Closed("the Raft group has stopped".into()))
         };
         self.requests
             .0
@@ -507,7 +507,7 @@ impl<O: Send + 'static> Group<O> {
                 let reason = if self.shared.full.load(Ordering::Relaxed) {
                     NO_SPACE.to_owned()
                 } else {
-                    format!("no answer of a majority within {:?}", self.answer_wait)
+                    format!("no response from a quorum within {:?}", self.answer_wait)
                 };
                 Err(Error::Unavailable(reason))
             })

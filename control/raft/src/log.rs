@@ -174,11 +174,8 @@ impl Log {
     fn outcome<T>(&self, write: impl FnOnce() -> raft_engine::Result<T>) -> Result<(), LogError> {
         let result = catch_unwind(AssertUnwindSafe(write));
         self.check()?;
-        let panicked = |_| {
-            LogError::Write(raft_engine::Error::Other(
-                "it panicked; see the log of the server".into(),
-            ))
-        };
+        let panicked =
+            |_| LogError::Write(raft_engine::Error::Other("panicked; see the server's log".into()));
         match result.map_err(panicked)? {
             Ok(_) => Ok(()),
             Err(_) if self.health.take_no_space() => Err(LogError::NoSpace),
@@ -304,7 +301,7 @@ fn remove_unbegun(dir: &Path) -> std::io::Result<()> {
         if let [.., _, last] = files.as_slice()
             && std::fs::metadata(last)?.len() < LEAST
         {
-            tracing::info!(file = ?last, "a file of the log that was never begun is removed");
+            tracing::info!(file = ?last, "removing an uninitialized log segment");
             std::fs::remove_file(last)?;
         }
     }

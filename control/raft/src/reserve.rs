@@ -71,7 +71,7 @@ impl Reserve {
                 break;
             }
             if !self.in_use.swap(true, Ordering::Relaxed) {
-                tracing::warn!("the disk of the log is full; only deletions are accepted");
+                tracing::warn!("the Raft log's disk is full; only deletions are accepted");
             }
             match write() {
                 Ok(()) => return Ok(()),
@@ -87,7 +87,7 @@ impl Reserve {
             && let Some(file) = self.file.try_lock()
             && rustix::fs::fallocate(&*file, FallocateFlags::empty(), 0, self.bytes).is_ok()
         {
-            tracing::info!("the disk of the log has space again");
+            tracing::info!("the Raft log has disk space again");
             self.in_use.store(false, Ordering::Relaxed);
         }
         self.in_use.load(Ordering::Relaxed)

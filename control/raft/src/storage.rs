@@ -283,7 +283,7 @@ pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Resu
     // A new group begins after an entry 1 that never was, and needs none; what else is gone from the log is in a checkpoint.
     if checkpoint.is_none() && base.index > 1 {
         return Err(LogError::Damaged(format!(
-            "it begins after entry {}, and there is no checkpoint of what was before",
+            "it begins after entry {}, and no checkpoint covers the earlier entries",
             base.index
         )));
     }
@@ -306,7 +306,7 @@ pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Resu
         tracing::warn!(
             last,
             checkpoint = applied.index,
-            "the log does not lead to the checkpoint; it begins anew"
+            "the log does not match the checkpoint; resetting the log"
         );
         log.reset(&applied, &hard)?;
         return Ok(Some(Start {

@@ -40,6 +40,9 @@ pub struct Alone;
 
 impl Transport for Alone {
     fn send(&mut self, message: Message) {
-        tracing::warn!(to = message.to, "message to another member without a transport");
+        tracing::warn!(
+            to = message.to,
+            "dropped a message to another member: no transport is configured"
+        );
     }
 }

@@ -50,7 +50,7 @@ impl Membership {
                 if members != identity.members {
                     identity.members = members;
                     if let Err(error) = identity.save(&data) {
-                        tracing::error!(%error, "writing down who the members are failed");
+                        tracing::error!(%error, "failed to save the member list");
                     }
                 }
             }
@@ -147,7 +147,7 @@ impl Membership {
             if let Some(step) = step
                 && let Err(error) = self.take(&step, &records).await
             {
-                tracing::warn!(?step, %error, "changing the members failed, trying again");
+                tracing::warn!(?step, %error, "membership change failed; retrying");
             }
             match version::reconcile(&self.store, |id| self.peers.version(id)).await {
                 Ok(()) | Err(Error::Conflict { .. }) => {}
@@ -186,10 +186,10 @@ impl Membership {
             && let Err(why) = self.may_go(id).await
         {
             // Nor later, when nobody expects it any more.
-            tracing::warn!(id, why, "a member that was to be removed stays");
+            tracing::warn!(id, why, "cancelled the removal of a member");
             return record::mark(&self.store, id, false).await;
         }
-        tracing::info!(?step, "changing the members");
+        tracing::info!(?step, "changing the membership");
         let (kind, id) = match *step {
             Step::AddLearner(id) => (ConfChangeType::AddLearnerNode, id),
             Step::Promote(id) => (ConfChangeType::AddNode, id),
@@ -225,7 +225,7 @@ impl Membership {
         let Some(best) = progress.iter().max_by_key(|p| p.matched) else {
             return false;
         };
-        tracing::info!(to = best.member, "handing over leadership");
+        tracing::info!(to = best.member, "transferring leadership");
         self.store.transfer_leadership(best.member);
         let handed = leadership.wait_for(|l| !l.is_leader && l.leader.is_some());
         tokio::time::timeout(Duration::from_secs(2), handed).await.is_ok()
@@ -257,7 +257,7 @@ impl Membership {
         match registry.publish_servers(&servers, &pins).await {
             Ok(()) => *published = Some((servers, pins, now)),
             Err(error) => {
-                tracing::warn!(%error, "publishing where the servers are failed, trying again");
+                tracing::warn!(%error, "failed to publish the server addresses; retrying");
                 return false;
             }
         }

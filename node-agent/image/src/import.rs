@@ -50,12 +50,12 @@ fn import_dir(
             "this is neither an OCI layout (no index.json) nor an archive of `docker save` (no manifest.json)"
         );
     };
-    ensure!(!found.is_empty(), "it holds no image");
+    ensure!(!found.is_empty(), "it contains no image");
     if let Some(name) = name {
         let images = found.iter().map(|image| &image.id).collect::<BTreeSet<_>>().len();
         ensure!(
             images == 1,
-            "it holds {images} images: they can't all have one name"
+            "it contains {images} images, and --name applies to only one"
         );
         found.truncate(1);
         found[0].names = vec![name.clone()];
@@ -68,7 +68,7 @@ fn import_dir(
         .collect();
     ensure!(
         found.iter().all(|image| named.contains(&image.id)),
-        "the image carries no name: give one with --name"
+        "the image has no name; pass --name"
     );
     let mut images = Vec::<Image>::new();
     for image in found {
@@ -106,7 +106,7 @@ fn add(store: &ImageStore, found: &Found, progress: &Progress) -> Result<Image> 
         ..Record::default()
     };
     let image = store.add(&found.id, record, &Names::new(&found.names, &found.digests))?;
-    image.context("a layer has been removed meanwhile: import it again")
+    image.context("a layer was removed during the import; import the image again")
 }
 
 #[derive(Deserialize)]
@@ -224,7 +224,7 @@ fn inside(path: &str) -> Result<PathBuf> {
     ensure!(
         path.components()
             .all(|c| matches!(c, Component::Normal(_) | Component::CurDir)),
-        "{path:?} leads outside"
+        "{path:?} is outside the image directory"
     );
     Ok(path.to_owned())
 }
@@ -263,20 +263,20 @@ fn extract(archive: &Path, to: &Path, progress: &Progress) -> Result<()> {
                     std::fs::create_dir_all(parent)?;
                 }
                 let mut file =
-                    File::create_new(&target).with_context(|| format!("{path:?} is there twice"))?;
+                    File::create_new(&target).with_context(|| format!("duplicate entry {path:?}"))?;
                 io::copy(&mut entry, &mut file)?;
             }
             tar::EntryType::Symlink => {
-                let link = entry.link_name()?.context("a link to nothing")?.into_owned();
+                let link = entry.link_name()?.context("a link has no target")?.into_owned();
                 let source = path.parent().unwrap_or(Path::new("")).join(link);
                 // `<id>/layer.tar -> ../<other id>/layer.tar`
                 let mut flat = PathBuf::new();
                 for component in source.components() {
                     match component {
                         Component::Normal(name) => flat.push(name),
-                        Component::ParentDir => ensure!(flat.pop(), "{path:?} links outside"),
+                        Component::ParentDir => ensure!(flat.pop(), "{path:?} links outside the archive"),
                         Component::CurDir => {}
-                        _ => bail!("{path:?} links outside"),
+                        _ => bail!("{path:?} links outside the archive"),
                     }
                 }
                 if let Some(parent) = target.parent() {

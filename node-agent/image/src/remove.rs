@@ -68,7 +68,7 @@ impl ImageStore {
             }
             match self.remove_image(lock, index, &id) {
                 Ok(more) => {
-                    tracing::info!(id, bytes = more, "an unused image is removed to free the disk");
+                    tracing::info!(id, bytes = more, "removed an unused image to free disk space");
                     freed += more;
                 }
                 Err(Error::InUse { .. }) => {}
@@ -101,10 +101,7 @@ impl ImageStore {
         drop(lock);
         let bytes = delete(gone)?;
         if bytes > 0 {
-            tracing::info!(
-                bytes,
-                "layers of pulls that did not end are removed to free the disk"
-            );
+            tracing::info!(bytes, "removed layers of incomplete pulls to free disk space");
         }
         Ok(bytes)
     }

@@ -42,6 +42,6 @@ impl Drop for Scratch {
 /// Removes a temporary tree. A failure is only logged: the next sweep of the store tries again.
 pub fn discard(path: &Path) {
     if let Err(error) = skiff_sys::tree::remove(path) {
-        tracing::warn!(%error, "remove temporary files of the image store");
+        tracing::warn!(%error, "failed to remove temporary files of the image store");
     }
 }

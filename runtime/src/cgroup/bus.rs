@@ -66,7 +66,7 @@ impl Manager {
     /// # Errors
     /// Of the last attempt.
     pub fn connect(system: bool) -> io::Result<Self> {
-        let mut failed = invalid("XDG_RUNTIME_DIR does not say where the user's systemd is");
+        let mut failed = invalid("cannot find the systemd user instance: XDG_RUNTIME_DIR is not set");
         for (path, is_bus) in sockets(system) {
             let manager = UnixStream::connect(&path).and_then(|stream| Self::handshake(stream, is_bus));
             match manager.context(|| format!("connect to {path:?}")) {
@@ -88,7 +88,10 @@ impl Manager {
             answer = line(&mut stream)?;
         }
         if !answer.starts_with("OK") {
-            return Err(io::Error::other(format!("not let in: {}", answer.trim_end())));
+            return Err(io::Error::other(format!(
+                "D-Bus authentication failed: {}",
+                answer.trim_end()
+            )));
         }
         let mut manager = Manager {
             stream,
@@ -297,7 +300,7 @@ fn line(stream: &mut UnixStream) -> io::Result<String> {
 }
 
 fn garbled() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "garbled D-Bus message")
+    io::Error::new(io::ErrorKind::InvalidData, "malformed D-Bus message")
 }
 
 // Kinds of messages, and codes of their header's fields.

@@ -21,7 +21,7 @@ impl Cgroup {
             match std::os::unix::fs::chown(&path, Some(uid), None) {
                 // Of a controller that is not here.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => (),
-                done => done.context(|| format!("give {path:?} to user {uid}"))?,
+                done => done.context(|| format!("chown {path:?} to user {uid}"))?,
             }
         }
         Ok(())

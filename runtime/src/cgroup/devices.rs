@@ -92,7 +92,9 @@ impl Cgroup {
             Err(e) if matches!(e.raw_os_error(), Some(libc::EPERM | libc::ENOSYS)) => {
                 // In other user namespaces no device node can be made: a filter would add nothing.
                 return Ok(in_first_namespace().then(|| {
-                    format!("access to devices is not limited: the kernel refuses the filter ({e})")
+                    format!(
+                        "device access is not restricted: the kernel rejected the eBPF device filter ({e})"
+                    )
                 }));
             }
             done => done.context(|| "load the device filter".into())?,

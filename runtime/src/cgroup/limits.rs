@@ -83,7 +83,7 @@ fn refuse_leaf_weights(resources: &LinuxResources) -> io::Result<()> {
         .chain([io.leaf_weight()]);
     if weights.any(|weight| weight.is_some_and(|weight| weight > 0)) {
         return Err(io::Error::other(
-            "leaf weights of block devices are not available: no kernel since 5.0 has them",
+            "block I/O leaf weights are not available: Linux 5.0 removed them",
         ));
     }
     Ok(())

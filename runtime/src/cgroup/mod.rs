@@ -298,7 +298,7 @@ fn enable(group: &Path) -> io::Result<String> {
 fn make(dir: &Path) -> io::Result<bool> {
     match files::make_directory(dir) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(false),
-        done => done.context(|| format!("make cgroup {dir:?}")).map(|()| true),
+        done => done.context(|| format!("create cgroup {dir:?}")).map(|()| true),
     }
 }
 
@@ -380,7 +380,7 @@ impl Cgroup {
                 .any(|c| !matches!(c, std::path::Component::Normal(_)))
         {
             return Err(invalid(format!(
-                "invalid cgroup path {relative:?}: it must lead to a cgroup below the top, without \"..\""
+                "invalid cgroup path {relative:?}: it must be below the root cgroup, without \"..\""
             )));
         }
         if from_top && let Some(cgroup) = Self::delegated(relative)? {
@@ -593,7 +593,7 @@ impl Cgroup {
     /// handed controllers down has left it, and nobody can be in it any more.
     pub fn attach_beside(&self, pid: u32, first: u32) -> io::Result<()> {
         let membership = read(format!("/proc/{first}/cgroup"))
-            .context(|| format!("look at the cgroup of process {first}"))?;
+            .context(|| format!("read the cgroup of process {first}"))?;
         let path = membership.lines().find_map(|line| line.strip_prefix("0::/"));
         let dir = match (path, self.directories.first()) {
             (Some(path), Some((_, own))) if self.version == Version::V2 => self.mount_of(own).join(path),
@@ -720,10 +720,7 @@ mod tests {
     fn a_path_that_leads_to_no_cgroup_of_its_own_is_refused_with_the_reason() {
         for path in ["/", "a/../..", "/.."] {
             let refused = Cgroup::at(path).unwrap_err().to_string();
-            assert!(
-                refused.contains("must lead to a cgroup below the top"),
-                "{refused}"
-            );
+            assert!(refused.contains("must be below the root cgroup"), "{refused}");
         }
     }
 

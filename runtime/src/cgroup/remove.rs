@@ -99,8 +99,12 @@ impl Cgroup {
                 PROMPT
             };
             if begin.elapsed() > patience {
-                return Err(error)
-                    .context(|| format!("remove cgroup {dir:?}, processes {:?} stay", self.pids()));
+                return Err(error).context(|| {
+                    format!(
+                        "remove cgroup {dir:?}, which still has processes {:?}",
+                        self.pids()
+                    )
+                });
             }
             if kill {
                 self.kill();

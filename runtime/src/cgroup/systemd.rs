@@ -76,7 +76,7 @@ impl Cgroup {
         } else {
             Manager::connect(system)
                 .and_then(|mut manager| manager.control_group())
-                .context(|| "ask the user's systemd for its cgroup".into())?
+                .context(|| "query the cgroup of the systemd user instance".into())?
         };
         let name = format!("{prefix}-{name}.scope");
         let relative = Path::new(above.trim_start_matches('/'))
@@ -141,7 +141,7 @@ fn asked(annotations: Option<&HashMap<String, String>>) -> io::Result<Vec<(Strin
             read.filter(|_| name.len() > 2 && name.bytes().all(|b| b.is_ascii_alphabetic()))
                 .ok_or_else(|| {
                     invalid(format!(
-                        "annotation org.systemd.property.{name}={text} can't be read"
+                        "annotation org.systemd.property.{name}={text} cannot be parsed"
                     ))
                 })
         })
@@ -240,7 +240,7 @@ impl Unit {
             properties.extend(self.asked.iter().map(|(name, value)| (&**name, value.clone())));
             manager.start(&self.name, &properties)
         });
-        done.context(|| format!("let systemd put process {pid} into {}", self.name))
+        done.context(|| format!("start a systemd unit for process {pid}: {}", self.name))
     }
 
     /// Tells systemd which limits the cgroup in `dir` has that it had not `before`: it writes all that it knows of a controller
@@ -263,7 +263,7 @@ impl Unit {
             // It writes after its answer, and before it listens again.
             manager.control_group()
         });
-        told.context(|| format!("tell systemd the limits of {}", self.name))?;
+        told.context(|| format!("set the limits of systemd unit {}", self.name))?;
         // Written with the others, and systemd has no word for it that it takes now.
         if read(&group).is_ok_and(|now| now != kills_all) {
             std::fs::write(&group, &kills_all).context(|| format!("write {kills_all:?} to {group:?}"))?;

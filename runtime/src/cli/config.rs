@@ -264,7 +264,7 @@ pub(super) fn process(process: Option<&Process>) -> io::Result<()> {
     let mut seen: Vec<PosixRlimitType> = Vec::new();
     for limit in process.rlimits().iter().flatten() {
         if seen.contains(&limit.typ()) {
-            return Err(invalid(format!("rlimits: {} is there twice", limit.typ())));
+            return Err(invalid(format!("rlimits: duplicate type {}", limit.typ())));
         }
         seen.push(limit.typ());
     }

@@ -29,8 +29,8 @@ use crate::{
 };
 
 /// Warning for a container whose processes cannot all be found.
-const UNTRACKED: &str = "the container has no cgroup and no private pid namespace, so kill and delete reach only its first \
-                         process; add a pid namespace to config.json, or run in a delegated cgroup";
+const UNTRACKED: &str = "the container has no cgroup and no private pid namespace, so kill and delete reach only its \
+                     init process; add a pid namespace to config.json, or run in a delegated cgroup";
 
 /// A container that waits for its start.
 struct Made {
@@ -566,7 +566,7 @@ fn open_namespace(kind: LinuxNamespaceType, path: &Path) -> io::Result<OwnedFd> 
     // A bind mount of a namespace has a path of its own and no such name.
     let other = name.contains(":[") && !name.starts_with(&format!("{wanted}:["));
     if magic != NSFS_MAGIC || other {
-        return Err(invalid(format!("{path:?} is no {kind} namespace")));
+        return Err(invalid(format!("{path:?} is not a {kind} namespace")));
     }
     Ok(fd)
 }

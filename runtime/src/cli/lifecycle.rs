@@ -237,7 +237,7 @@ fn end(saved: &Saved, pidfd: &OwnedFd) -> io::Result<()> {
     if ended_within(pidfd, PATIENCE)? {
         return Ok(());
     }
-    let text = format!("process {} is killed and does not end", saved.pid);
+    let text = format!("process {} did not exit after SIGKILL", saved.pid);
     Err(io::Error::new(io::ErrorKind::TimedOut, text))
 }
 

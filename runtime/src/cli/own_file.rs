@@ -39,11 +39,11 @@ pub(super) fn put_out_of_reach() -> io::Result<()> {
     let program = read_only_mount(Path::new(OWN))
         .or_else(|_| rootless_mount())
         .or_else(|_| sealed_copy())
-        .context(|| "put our own program file out of reach".into())?;
+        .context(|| "create a read-only copy of the runtime binary".into())?;
     let mut args = std::env::args_os();
     let mut command = Command::new(format!("/proc/self/fd/{}", program.as_raw_fd()));
     command.arg0(args.next().unwrap_or_default()).args(args);
-    Err(command.exec()).context(|| "start our own program out of reach".into())
+    Err(command.exec()).context(|| "re-execute the read-only copy of the runtime binary".into())
 }
 
 /// A container of ours could write the program file.

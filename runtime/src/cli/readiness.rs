@@ -52,7 +52,7 @@ impl Readiness {
 
     /// Makes the directory and shows it to the container.
     pub fn prepare(&self, spec: &mut Spec) -> io::Result<()> {
-        fs::create_dir(&self.dir).context(|| format!("make {:?}", self.dir))?;
+        fs::create_dir(&self.dir).context(|| format!("create {:?}", self.dir))?;
         fs::set_permissions(&self.dir, fs::Permissions::from_mode(0o755))?;
         // An abstract name has no place in a file system.
         let place = if self.manager.is_absolute() {
@@ -129,7 +129,7 @@ impl Relay {
         let out = datagram()?;
         for message in ["READY=1".to_owned(), format!("MAINPID={}", self.pid)] {
             rustix::net::sendto(&out, message.as_bytes(), SendFlags::NOSIGNAL, &address)
-                .context(|| format!("tell {:?} that the service is ready", self.manager))?;
+                .context(|| format!("send the readiness notification to {:?}", self.manager))?;
         }
         Ok(true)
     }

@@ -68,6 +68,6 @@ pub(super) fn take_down(rootfs: &Path, mount: Option<u64>) -> io::Result<()> {
 /// The mount that is on top at a path. Source: statx(2), Linux 5.8.
 fn mount_at(path: &Path) -> io::Result<u64> {
     let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::MNT_ID)
-        .context(|| format!("look at the mount of {path:?}"))?;
+        .context(|| format!("inspect the mount of {path:?}"))?;
     Ok(found.stx_mnt_id)
 }

@@ -150,7 +150,7 @@ impl Store {
         builder
             .recursive(true)
             .create(&self.root)
-            .context(|| format!("make {:?}", self.root))?;
+            .context(|| format!("create {:?}", self.root))?;
         // Below /tmp somebody else may have made it first.
         let owner = rustix::fs::lstat(&self.root)?.st_uid;
         if owner != rustix::process::geteuid().as_raw() {
@@ -163,7 +163,7 @@ impl Store {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {
                 Err(io::Error::new(e.kind(), "container with given ID already exists"))
             }
-            done => done.context(|| format!("make {:?}", entry.dir)).map(|()| entry),
+            done => done.context(|| format!("create {:?}", entry.dir)).map(|()| entry),
         }
     }
 

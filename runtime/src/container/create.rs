@@ -240,7 +240,7 @@ fn ready(
     loop {
         let (message, fds) = wire::receive::<FromChild>(socket).map_err(|e| match e.kind() {
             io::ErrorKind::UnexpectedEof => {
-                io::Error::other("the container's first process died while it was set up")
+                io::Error::other("the container's init process died during setup")
             }
             io::ErrorKind::WouldBlock => io::Error::new(
                 io::ErrorKind::TimedOut,
@@ -262,7 +262,9 @@ fn ready(
             }
             FromChild::NeedMount(at) => {
                 let tree = rootfs::prepared::late(&plan.spec, &plan.bundle, at, child.pid)?;
-                let answer = fds.first().ok_or_else(|| io::Error::other("nowhere to answer"))?;
+                let answer = fds
+                    .first()
+                    .ok_or_else(|| io::Error::other("the mount request has no reply socket"))?;
                 wire::send(answer, &(), &[tree.as_fd()])?;
             }
             FromChild::Console => console = fds.into_iter().next(),

@@ -123,7 +123,7 @@ fn foreign(request: &Request) -> io::Result<Vec<(&'static str, Ns)>> {
             (Ok(own), Ok(theirs)) if own != theirs => foreign.push((kind, flag)),
             (Ok(_), Err(e)) => {
                 return Err(e)
-                    .context(|| format!("look at the {kind} namespace of process {}", request.target));
+                    .context(|| format!("inspect the {kind} namespace of process {}", request.target));
             }
             _ => (),
         }
@@ -245,7 +245,7 @@ fn run(request: &Request, target: &OwnedFd, foreign: &[(&'static str, Ns)], sock
     let error = match done {
         Ok(Err(e)) => e,
         Ok(Ok(never)) => match never {},
-        Err(_) => io::Error::other("panic while a process was set up"),
+        Err(_) => io::Error::other("the exec process panicked during setup"),
     };
     let _ = wire::send(socket, &FromChild::Failed(Failure::from(error)), &[]);
     skiff_sys::process::exit(1)
@@ -344,7 +344,7 @@ fn become_process(
 
 /// Start time of a process in clock ticks since boot: with the id it names the process for good.
 pub(crate) fn start_time(pid: u32) -> io::Result<u64> {
-    let life = skiff_sys::process::life(pid).context(|| format!("look at process {pid}"))?;
+    let life = skiff_sys::process::life(pid).context(|| format!("inspect process {pid}"))?;
     Ok(life.started)
 }
 

@@ -26,7 +26,7 @@ use crate::{
 /// rights in its user namespace: only who may trace every process of the host. Its own files in `/proc` are the host's root's then.
 /// Source: proc(5), "/proc/pid"; ptrace(2), "Ptrace access mode checking".
 pub(super) fn hide() -> io::Result<()> {
-    set_dumpable_behavior(DumpableBehavior::NotDumpable).context(|| "hide from other processes".into())
+    set_dumpable_behavior(DumpableBehavior::NotDumpable).context(|| "make the process non-dumpable".into())
 }
 
 /// The id maps of a new user namespace can be written though its process is hidden.
@@ -127,6 +127,6 @@ pub(crate) fn fork_after(
     let pidfd = fds
         .into_iter()
         .next()
-        .ok_or_else(|| io::Error::other("no pidfd came with the child"))?;
+        .ok_or_else(|| io::Error::other("received no pidfd for the child process"))?;
     Ok(Forked::Parent(Child { pid, pidfd }))
 }

@@ -35,7 +35,7 @@ pub(super) struct Birth {
 pub(super) fn run(plan: &Plan, birth: Birth, socket: OwnedFd) -> ! {
     let guarded = std::panic::AssertUnwindSafe(|| set_up(plan, birth, &socket));
     let error = match std::panic::catch_unwind(guarded) {
-        Err(_) => io::Error::other("the container's first process panicked while it was set up"),
+        Err(_) => io::Error::other("the container's init process panicked during setup"),
         Ok(Err(e)) => e,
         Ok(Ok(program)) => {
             // From here on the one to tell is who starts us.
@@ -355,7 +355,7 @@ fn ask_for_mount(creator: &OwnedFd, at: usize) -> io::Result<OwnedFd> {
     let ((), fds) = wire::receive(&ours)?;
     fds.into_iter()
         .next()
-        .ok_or_else(|| io::Error::other("no mount came"))
+        .ok_or_else(|| io::Error::other("received no mount file descriptor"))
 }
 
 /// Who mounts where everybody sees it may not go on once its creator has been killed: what it mounts then, nobody would find.

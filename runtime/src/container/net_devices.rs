@@ -125,7 +125,7 @@ impl Place {
         if !template && to.index(wanted)?.is_some() {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
-                "a network device of that name exists there already",
+                "the container already has a network device of that name",
             ));
         }
         let addresses = self.addresses(index)?;
@@ -148,7 +148,7 @@ impl Place {
                     link.1 == wanted
                 }
             })
-            .ok_or_else(|| io::Error::other("it has vanished on the way"))?;
+            .ok_or_else(|| io::Error::other("the device disappeared during the move"))?;
         if let Err(e) = to.settle(index, addresses) {
             let back = vec![
                 LinkAttribute::NetNsFd(self.namespace.as_fd().as_raw_fd()),
@@ -168,9 +168,10 @@ impl Place {
                 RouteNetlinkMessage::NewAddress(address),
                 NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE,
             )
-            .context(|| "keep its addresses".into())?;
+            .context(|| "restore its addresses".into())?;
         }
-        self.set(index, Vec::new(), true).context(|| "set it up".into())
+        self.set(index, Vec::new(), true)
+            .context(|| "bring the device up".into())
     }
 
     fn set(&self, index: u32, attributes: Vec<LinkAttribute>, up: bool) -> io::Result<()> {
@@ -257,7 +258,7 @@ impl Place {
             let mut rest = &bytes[..];
             while !rest.is_empty() {
                 let message = NetlinkMessage::<RouteNetlinkMessage>::deserialize(rest)
-                    .map_err(|e| invalid(format!("an answer of rtnetlink: {e}")))?;
+                    .map_err(|e| invalid(format!("invalid rtnetlink response: {e}")))?;
                 // Each is padded to four bytes.
                 let length = (message.header.length as usize).max(1).next_multiple_of(4);
                 rest = rest.get(length..).unwrap_or_default();
@@ -292,7 +293,7 @@ fn own_namespace() -> io::Result<OwnedFd> {
 }
 
 fn socket() -> io::Result<Socket> {
-    let mut socket = Socket::new(NETLINK_ROUTE).context(|| "make a netlink socket".into())?;
+    let mut socket = Socket::new(NETLINK_ROUTE).context(|| "create a netlink socket".into())?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
     Ok(socket)

@@ -22,7 +22,7 @@ pub(super) struct Home(OwnedFd);
 /// The calling thread's network namespace is to be a new one, which some other process will be in; with its loopback device up
 /// if asked.
 fn make(with_loopback: bool) -> io::Result<()> {
-    nix::sched::unshare(CloneFlags::CLONE_NEWNET).context(|| "make a network namespace".into())?;
+    nix::sched::unshare(CloneFlags::CLONE_NEWNET).context(|| "create a network namespace".into())?;
     if with_loopback {
         loopback_up()?;
     }
@@ -49,7 +49,7 @@ impl Home {
     pub fn make(&self, with_loopback: bool) -> io::Result<OwnedFd> {
         let made = make(with_loopback).and_then(|()| current());
         self.enter()
-            .context(|| "come back into the own network namespace".into())?;
+            .context(|| "return to the original network namespace".into())?;
         made
     }
 

@@ -46,7 +46,7 @@ pub(super) fn early(process: &Process, notes: &mut Vec<String>) -> io::Result<()
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
             let score = process.oom_score_adj().unwrap_or_default();
             notes.push(format!(
-                "oom_score_adj {score} is not permitted and stays as it is"
+                "oom_score_adj {score} is not permitted; keeping the current value"
             ));
         }
         done => done.context(|| "set oom_score_adj".into())?,
@@ -96,11 +96,11 @@ pub(super) fn streams(stdio: &Stdio, console: Option<&OwnedFd>, uid: u32, has_nu
             stderr,
         } => [stdin, stdout, stderr].map(|fd| fd.as_ref().map(AsFd::as_fd)),
         Stdio::Inherit => skiff_sys::file::standard_streams().map(Some),
-        Stdio::Terminal { .. } => return Err(invalid("no terminal was made")),
+        Stdio::Terminal { .. } => return Err(invalid("no terminal was allocated")),
     };
     for fd in &mut fds {
         let Some(open) = *fd else { continue };
-        let found = rustix::fs::fstat(open).context(|| "look at the standard streams".into())?;
+        let found = rustix::fs::fstat(open).context(|| "inspect the standard streams".into())?;
         if has_null && rootfs::is_null(&found) {
             // The host's, whose mode and owner root in a container could change.
             *fd = None;
@@ -341,7 +341,7 @@ pub(super) fn terminal(
     )
     .context(|| "open /dev/pts/ptmx in the container".into())?;
     if rustix::fs::fstatfs(&ours)?.f_type as i64 != DEVPTS_SUPER_MAGIC {
-        return Err(invalid("/dev/pts of the container is no devpts"));
+        return Err(invalid("/dev/pts in the container is not a devpts mount"));
     }
     let theirs = skiff_sys::pty::open_peer(ours.as_fd()).context(|| "open the terminal".into())?;
     if let Some((columns, rows)) = size {

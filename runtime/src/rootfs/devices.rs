@@ -77,7 +77,12 @@ impl Root<'_> {
                 LinuxDeviceType::B => FileType::BlockDevice,
                 LinuxDeviceType::C | LinuxDeviceType::U => FileType::CharacterDevice,
                 LinuxDeviceType::P => FileType::Fifo,
-                LinuxDeviceType::A => return Err(invalid(format!("device {:?}: type a", device.path()))),
+                LinuxDeviceType::A => {
+                    return Err(invalid(format!(
+                        "device {:?}: type \"a\" is valid only in cgroup device rules",
+                        device.path()
+                    )));
+                }
             };
             let device = Device {
                 path: device.path(),
@@ -99,7 +104,7 @@ impl Root<'_> {
             }
             match done {
                 Ok(()) | Err(rustix::io::Errno::EXIST | rustix::io::Errno::ROFS) => (),
-                Err(e) => return Err(e).context(|| format!("make the link /dev/{name}")),
+                Err(e) => return Err(e).context(|| format!("create the symlink /dev/{name}")),
             }
         }
         Ok(())
@@ -120,12 +125,12 @@ impl Root<'_> {
 
     fn device(&mut self, device: &Device<'_>, parent: &mut Option<(PathBuf, OwnedFd)>) -> io::Result<()> {
         self.make_device(device, parent)
-            .context(|| format!("make the device {:?}", device.path))
+            .context(|| format!("create the device {:?}", device.path))
     }
 
     fn make_device(&mut self, device: &Device<'_>, known: &mut Option<(PathBuf, OwnedFd)>) -> io::Result<()> {
         let (Some(directory), Some(name)) = (device.path.parent(), device.path.file_name()) else {
-            return Err(invalid("not a path of a file"));
+            return Err(invalid("the path has no file name"));
         };
         // Most devices are neighbours.
         let parent = match known {
@@ -176,7 +181,7 @@ impl Root<'_> {
                     (Some(found), Some(kind))
                         if device.owner.is_some() && (kind != FileType::RegularFile || found.st_size > 0) =>
                     {
-                        return Err(invalid("there is another file at its path already"));
+                        return Err(invalid("a different file already exists at that path"));
                     }
                     _ => (),
                 }

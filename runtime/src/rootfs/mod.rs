@@ -215,7 +215,7 @@ impl<'a> Root<'a> {
         if let Ok(found) = skiff_sys::path::open_in_root(self.fd.as_fd(), destination, flags, Mode::empty())
             && FileType::from_raw_mode(rustix::fs::fstat(&found)?.st_mode).is_symlink()
         {
-            return Err(crate::error::invalid("/dev/console is a link"));
+            return Err(crate::error::invalid("/dev/console is a symlink"));
         }
         let options = options::Options {
             bind: true,
@@ -229,7 +229,7 @@ impl<'a> Root<'a> {
     fn put_away_kernel_mounts(&self) -> io::Result<()> {
         let root = std::fs::read_link(fd_path(&self.fd))?;
         let mounts =
-            std::fs::read_to_string("/proc/self/mountinfo").context(|| "look at the mounts".into())?;
+            std::fs::read_to_string("/proc/self/mountinfo").context(|| "read the mount table".into())?;
         // Those below others first. Source: proc_pid_mountinfo(5).
         for line in mounts.lines().rev() {
             let kind = line.split(" - ").nth(1).and_then(|rest| rest.split(' ').next());
@@ -253,7 +253,7 @@ impl<'a> Root<'a> {
                 Err(rustix::io::Errno::INVAL | rustix::io::Errno::PERM) => {
                     let none = None::<&std::ffi::CStr>;
                     rustix::mount::mount("tmpfs", &at, "tmpfs", MountFlags::empty(), none)
-                        .context(|| format!("cover {at:?}"))?;
+                        .context(|| format!("mask {at:?} with a tmpfs"))?;
                 }
                 Err(e) => return Err(e).context(|| format!("unmount {at:?}")),
             }

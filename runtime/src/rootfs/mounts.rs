@@ -227,7 +227,7 @@ impl Root<'_> {
         let kind = if directory { Kind::Directory } else { Kind::File };
         let target = self
             .target(destination, kind)
-            .context(|| format!("make {destination:?} in the root file system"))?;
+            .context(|| format!("create {destination:?} in the root file system"))?;
         self.check_target(&target, || is_procfs(tree))?;
         attach(tree, &target.fd)
     }

@@ -94,7 +94,7 @@ pub(crate) fn root(rootfs: &RootFs, at: &Path, users: &OwnedFd, owner: u32) -> i
     rustix::fs::chown(upper, Some(Uid::from_raw(owner)), Some(Gid::from_raw(owner)))
         .context(|| format!("change the owner of {upper:?}"))?;
     elsewhere(|| {
-        nix::sched::unshare(CloneFlags::CLONE_NEWNS).context(|| "make a mount namespace".into())?;
+        nix::sched::unshare(CloneFlags::CLONE_NEWNS).context(|| "create a mount namespace".into())?;
         let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
         rustix::mount::mount_change("/", slave).context(|| "set the propagation of /".into())?;
         // In the places of the layers, by whose names others see what is in use.
@@ -125,7 +125,7 @@ pub(crate) fn elsewhere(make: impl FnOnce() -> io::Result<OwnedFd>) -> io::Resul
     made?;
     fds.into_iter()
         .next()
-        .ok_or_else(|| io::Error::other("no mount came"))
+        .ok_or_else(|| io::Error::other("received no mount file descriptor"))
 }
 
 /// The creator has to make it.

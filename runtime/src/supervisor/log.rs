@@ -29,7 +29,7 @@ impl Log {
     /// Opens `path` for appending, made with its directory when missing. `max_bytes` 0: never rotated.
     pub fn open(path: &Path, max_bytes: u64, files: u32) -> io::Result<Self> {
         if let Some(dir) = path.parent() {
-            fs::create_dir_all(dir).context(|| format!("make {dir:?}"))?;
+            fs::create_dir_all(dir).context(|| format!("create {dir:?}"))?;
         }
         let file = append(path)?;
         let size = file.metadata()?.len();

@@ -319,7 +319,7 @@ fn ask(socket: impl AsFd, request: &Request) -> io::Result<(Reply, Vec<OwnedFd>)
 fn surprise() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        "the supervisor gave an answer that does not fit",
+        "unexpected response from the pod's supervisor",
     )
 }
 

@@ -121,14 +121,16 @@ pub(super) fn set_up(sandbox: &Sandbox) -> io::Result<()> {
 /// Sets up the pod's namespaces, which are ours already unless its users have one, and listens.
 fn prepare(sandbox: &Sandbox) -> io::Result<(Option<OwnedFd>, OwnedFd)> {
     let users = match sandbox.users {
-        Some(first) => Some(users::enter(sandbox, first).context(|| "make the pod's user namespace".into())?),
+        Some(first) => {
+            Some(users::enter(sandbox, first).context(|| "create the pod's user namespace".into())?)
+        }
         None => {
             set_up(sandbox)?;
             None
         }
     };
     let mountpoint = sandbox.dir.join(MOUNTPOINT);
-    fs::create_dir_all(&mountpoint).context(|| format!("make {mountpoint:?}"))?;
+    fs::create_dir_all(&mountpoint).context(|| format!("create {mountpoint:?}"))?;
     let (_open, address) = socket_address(&sandbox.dir)?;
     let listener = rustix::net::socket_with(
         rustix::net::AddressFamily::UNIX,

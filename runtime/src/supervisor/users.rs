@@ -36,7 +36,7 @@ pub(super) fn enter(sandbox: &Sandbox, first: u32) -> io::Result<OwnedFd> {
     user_namespace((&ids, &ids), namespaces(sandbox), work, |users, child| {
         let others = Ns::NETWORK | Ns::INTER_PROCESS_COMMUNICATION | Ns::HOST_NAME_AND_NIS_DOMAIN_NAME;
         move_into_thread_name_spaces(child.pidfd.as_fd(), others)
-            .context(|| "enter its other namespaces".into())?;
+            .context(|| "join the pod's network, IPC and UTS namespaces".into())?;
         Ok(users)
     })
 }

@@ -239,11 +239,11 @@ fn devices(world: &World) -> Outcome {
     let text = refused(world, |v| {
         v["linux"]["devices"] = json!([{"path": "/etc/passwd", "type": "c", "major": 1, "minor": 3}]);
     })?;
-    ensure!(text.contains("another file"), "{text}");
+    ensure!(text.contains("a different file"), "{text}");
     let text = refused(world, |v| {
         v["linux"]["devices"] = json!([{"path": "/dev/x", "type": "a", "major": 1, "minor": 3}]);
     })?;
-    ensure!(text.contains("type a"), "{text}");
+    ensure!(text.contains("is valid only in cgroup device rules"), "{text}");
     Ok(None)
 }
 
@@ -343,7 +343,7 @@ fn network_devices(world: &World) -> Outcome {
     // Its name inside is taken: it stays where it is, with its address.
     let give = |name: &str| json!({pair.0.clone(): {"name": name}});
     let text = refused(world, |v| v["linux"]["netDevices"] = give("lo"))?;
-    ensure!(text.contains("exists there already"), "{text}");
+    ensure!(text.contains("already has a network device"), "{text}");
     ensure!(pair.address()?.contains("169.254.77.1/32"));
     // Nor does it go with a container that is not made for another reason.
     refused(world, |v| {

@@ -191,7 +191,7 @@ fn each_limit(world: &World) -> Outcome {
     refused(
         world,
         &["run", "--bundle", &path, "a"],
-        "leaf weights of block devices are not available",
+        "block I/O leaf weights are not available",
     )?;
     // Weights, where the kernel has them; else they are refused.
     let path = bundle(world, &["sleep", "1000"], |v| {
@@ -212,10 +212,7 @@ fn each_limit(world: &World) -> Outcome {
         detached(&mut world.oci(&["delete", "--force", "a"]))?;
     } else {
         let words = fs::read_to_string(&log)?;
-        ensure!(
-            words.contains("weights of block devices are not available"),
-            "{words}"
-        );
+        ensure!(words.contains("block I/O weights are not available"), "{words}");
     }
     Ok(None)
 }

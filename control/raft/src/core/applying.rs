@@ -75,7 +75,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     pub(super) fn give_up_lost(&mut self) {
         let term = self.applied.term;
         let reason =
-            || Error::Unavailable("the leader changed meanwhile; it may or may not have happened".into());
+            || Error::Unavailable("the leader changed; the request may or may not have been applied".into());
         for (_, lost) in self.proposed.extract_if(.., |_, proposed| proposed.term < term) {
             lost.answer.send(Err(reason())).ok();
         }
@@ -104,7 +104,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 self.tell_members();
             }
             // Every member refuses it alike: the change has no effect.
-            Err(error) => tracing::warn!(%error, "change of the members refused"),
+            Err(error) => tracing::warn!(%error, "membership change rejected"),
         }
         Ok(())
     }
@@ -130,7 +130,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                     term = now.term,
                     leader = now.leader,
                     is_leader = now.is_leader,
-                    "leadership"
+                    "leadership changed"
                 );
                 *last = now.clone();
             }

@@ -36,7 +36,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             members: encode_members(&members),
         };
         let bytes = snapshot.data.len();
-        tracing::info!(index = at.index, bytes, "taking in a snapshot");
+        tracing::info!(index = at.index, bytes, "installing a snapshot");
         let job = self.machine.receive(at.clone(), snapshot.data.clone());
         self.raw.mut_store().reset(at.clone(), members);
         self.in_flight.push_back((last, now));
@@ -95,7 +95,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             return;
         };
         if let Err(error) = result {
-            tracing::error!(%error, "checkpoint failed; the log is kept and it is tried again");
+            tracing::error!(%error, "checkpoint failed; keeping the log and retrying");
             self.checkpoint_after = now + CHECKPOINT_PAUSE;
             return;
         }
@@ -159,7 +159,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         *self.raw.store().snapshot.borrow_mut() = match made {
             Ok(snapshot) => SnapshotSlot::Ready(snapshot),
             Err(error) => {
-                tracing::error!(error, "making a snapshot failed");
+                tracing::error!(error, "failed to create a snapshot");
                 SnapshotSlot::Empty
             }
         };

@@ -13,7 +13,11 @@ use crate::{
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
     /// Who proposed hears it now, not when its patience ends: nobody knows when there will be space.
     pub(super) fn give_up_on_a_full_disk(&mut self) {
-        let reason = || Error::Unavailable(format!("{NO_SPACE}; the write may happen when there is"));
+        let reason = || {
+            Error::Unavailable(format!(
+                "{NO_SPACE}; the write may still be applied once space is freed"
+            ))
+        };
         for (_, proposed) in std::mem::take(&mut self.proposed) {
             proposed.answer.send(Err(reason())).ok();
         }
@@ -37,7 +41,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             **id != self.member && progress.matched >= committed && voters.contains(id)
         });
         if let Some(to) = has_space.map(|(id, _)| *id).min() {
-            tracing::info!(to, "handing over leadership: this member's disk is full");
+            tracing::info!(to, "transferring leadership: this member's disk is full");
             self.raw.transfer_leader(to);
         }
     }

@@ -129,7 +129,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         if ticks.is_multiple_of(TAKE_OVER)
             && let Some((_, heir)) = heirs.get(turn)
         {
-            tracing::info!(heir, "nobody answers: handing over leadership");
+            tracing::info!(heir, "transferring leadership: no follower responds");
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgTimeoutNow);
             (message.from, message.to, message.term) = (self.member, *heir, raft.term);
@@ -142,7 +142,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         if !self.hearing.lost {
             return;
         }
-        let refused = || Error::Unavailable("no leader hears this member, or no majority".into());
+        let refused = || {
+            Error::Unavailable("no leader is reachable from this member, or the cluster has no quorum".into())
+        };
         for entry in std::mem::take(&mut self.unproposed) {
             if let Some(proposed) = self
                 .own_id(&entry.context)

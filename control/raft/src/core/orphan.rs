@@ -36,7 +36,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             return;
         }
         let term = raft.term;
-        tracing::info!(member, term, "the leader's process has ended");
+        tracing::info!(member, term, "the leader's process has exited");
         raft.become_follower(term, INVALID_ID);
         self.campaign_soon();
     }

@@ -104,7 +104,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         if now - since <= self.leader_wait {
             return;
         }
-        let refused = || Error::Unavailable("the group has no leader".into());
+        let refused = || Error::Unavailable("the cluster has no leader".into());
         self.unproposed.clear();
         for (_, proposed) in std::mem::take(&mut self.proposed) {
             proposed.answer.send(Err(refused())).ok();
@@ -119,7 +119,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         if self.raw.raft.has_pending_conf() {
             answer
                 .send(Err(Error::Unavailable(
-                    "another change of the members is under way".into(),
+                    "another membership change is in progress".into(),
                 )))
                 .ok();
             return;

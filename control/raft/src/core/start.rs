@@ -127,7 +127,7 @@ fn first_start<D: LogDisk>(config: &Config, log: &D) -> Result<Start, LogError> 
             (hard.term, hard.commit) = (1, 1);
         }
         FirstStart::Join => {}
-        FirstStart::Past => return Err(LogError::Damaged("everything that was in it is gone".into())),
+        FirstStart::Past => return Err(LogError::Damaged("all of its data is gone".into())),
     }
     base.members = encode_members(&members);
     log.reset(&base, &hard)?;

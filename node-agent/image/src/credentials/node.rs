@@ -97,7 +97,7 @@ async fn ask_helper(helper: &str, server: &str) -> Result<Option<Credentials>> {
         let _ = input.write_all(server.as_bytes()).await;
     }
     let Ok(output) = tokio::time::timeout(HELPER_TIMEOUT, child.wait_with_output()).await else {
-        bail!("no answer within {HELPER_TIMEOUT:?}");
+        bail!("timed out after {HELPER_TIMEOUT:?}");
     };
     let output = output?;
     if !output.status.success() {
@@ -110,7 +110,7 @@ async fn ask_helper(helper: &str, server: &str) -> Result<Option<Credentials>> {
         );
         return Ok(None);
     }
-    let answer = parse_json(&output.stdout).context("read its answer")?;
+    let answer = parse_json(&output.stdout).context("parse its output")?;
     let secret = text_field(&answer, "Secret").map(str::to_owned);
     Ok(secret.map(|secret| match text_field(&answer, "Username") {
         Some("<token>") => Credentials::IdentityToken(secret),

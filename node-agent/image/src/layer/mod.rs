@@ -194,7 +194,7 @@ impl Unpacker<'_> {
             return self.make_opaque(parent, OsStr::new("."));
         }
         if hidden.is_empty() || hidden == "." || hidden == ".." {
-            return Err(invalid("a whiteout of nothing"));
+            return Err(invalid("a whiteout without a file name"));
         }
         // A whiteout applies to lower layers only: what this layer has under the name stays.
         match existing(parent, hidden)? {

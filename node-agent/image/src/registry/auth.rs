@@ -103,9 +103,7 @@ impl TokenRequest {
             .into_iter()
             .filter_map(|name| body[name].as_str());
         let token = tokens.find(|token| !token.is_empty());
-        Ok(token
-            .context("the token service answered without a token")?
-            .to_owned())
+        Ok(token.context("the token service returned no token")?.to_owned())
     }
 
     async fn get(&self, http: &Http, credentials: &Credentials) -> Result<Response, RequestError> {

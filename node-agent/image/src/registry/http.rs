@@ -27,7 +27,7 @@ pub enum RequestError {
     /// No response, or an incomplete one.
     #[error("{0}")]
     Transport(String),
-    #[error("{server} answered {status}{reason}")]
+    #[error("{server} returned {status}{reason}")]
     Status {
         server: String,
         status: StatusCode,

@@ -37,7 +37,7 @@ impl Settings {
         for pages in resources.hugepage_limits().iter().flatten() {
             let size = pages.page_size();
             if !size.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-                return Err(invalid(format!("{size:?} is no size of huge pages")));
+                return Err(invalid(format!("{size:?} is not a huge page size")));
             }
             for counted in ["", ".rsvd"] {
                 let file = format!("hugetlb.{size}{counted}.limit_in_bytes");
@@ -111,7 +111,7 @@ impl Settings {
             .collect();
         if all.is_some() || !each.is_empty() {
             let file = weight.ok_or_else(|| {
-                io::Error::other("weights of block devices are not available: no scheduler has them")
+                io::Error::other("block I/O weights are not available: no I/O scheduler supports them")
             })?;
             self.add(file, all);
             for line in each {
@@ -154,7 +154,7 @@ impl Cgroup {
         let dir = self.directory(controller);
         let path = dir.map(|dir| dir.join(file)).ok_or_else(|| {
             io::Error::other(format!(
-                "the controller {controller} is not available, which {file} needs"
+                "cannot set {file}: the {controller} controller is not available"
             ))
         })?;
         // A kernel that does not count swap, or huge pages when they are reserved, has no file for it.

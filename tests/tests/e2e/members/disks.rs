@@ -40,7 +40,7 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
         })?;
         let (code, checks) = readiness(&members, full)?;
         ensure!(code == 500, "{code}: {checks}");
-        has(&checks, &["[-]disk failed: no space left on the disk of the log"])?;
+        has(&checks, &["[-]disk failed: no space left for the Raft log"])?;
         let gap = writers.gap(begun)?;
         println!("a full disk (leads: {leads}): writes again after {gap:?}");
         ensure!(gap < LONGEST_GAP, "writes again after {gap:?}");

@@ -123,7 +123,7 @@ fn a_leader_that_ends_hands_over() -> Result<()> {
     ensure!(members.ended(leader)?, "{}", members.log_of(leader));
     writers.more(20)?;
     let log = members.log_of(leader);
-    ensure!(log.contains("handing over leadership"), "{log}");
+    ensure!(log.contains("transferring leadership"), "{log}");
     ensure!(!log.contains("no other member could take over"), "{log}");
     writers.finish(&others)?;
     Ok(())

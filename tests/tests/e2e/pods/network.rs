@@ -158,7 +158,7 @@ fn a_local_service_tells_balancers_whether_this_node_has_endpoints(cluster: &Clu
     let sctp = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "sctp"},
         "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "protocol": "SCTP"}]}});
     let warned = ns.kubectl_with_input("apply -f -", sctp.to_string());
-    has(&warned.stderr, &["Warning:", "SCTP is not served"])?;
+    has(&warned.stderr, &["Warning:", "SCTP is not supported"])?;
     warned.ok().map(drop)
 }
 

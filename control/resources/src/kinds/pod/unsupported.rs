@@ -83,7 +83,7 @@ fn container(found: &mut Vec<String>, path: &Path<'_>, container: &Value) {
                 at,
                 port,
                 &["hostPort"],
-                "SCTP is not served: the proxy carries TCP and UDP",
+                "SCTP is not supported: skiff proxies only TCP and UDP",
             );
         }
     });

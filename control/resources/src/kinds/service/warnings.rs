@@ -15,7 +15,7 @@ pub(super) fn service(object: &Value) -> Vec<String> {
     for (i, port) in list(object, "spec.ports").iter().enumerate() {
         if text(port, "protocol") == "SCTP" {
             found.push(format!(
-                "spec.ports[{i}].protocol: SCTP is not served: the proxy carries TCP and UDP"
+                "spec.ports[{i}].protocol: SCTP is not supported: skiff proxies only TCP and UDP"
             ));
         }
     }
