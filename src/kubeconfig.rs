@@ -149,21 +149,33 @@ impl Admin {
         let mut ca_pem = String::new();
         let mut servers = Vec::new();
         for named in &parsed.clusters {
-            let cluster = named.cluster.as_ref().context("a cluster without anything")?;
-            let ca = cluster.certificate_authority_data.as_deref().context("no CA")?;
+            let cluster = named
+                .cluster
+                .as_ref()
+                .context("the kubeconfig has an empty cluster entry")?;
+            let ca = cluster
+                .certificate_authority_data
+                .as_deref()
+                .context("the kubeconfig has no CA certificate")?;
             ca_pem = decode(ca)?;
             servers.push(Place {
                 name: named.name.clone(),
-                url: cluster.server.clone().context("no server")?,
+                url: cluster.server.clone().context("the kubeconfig has no server")?,
             });
         }
-        let user = parsed.auth_infos.first().context("no user")?;
-        let keys = user.auth_info.as_ref().context("no keys")?;
+        let user = parsed.auth_infos.first().context("the kubeconfig has no user")?;
+        let keys = user
+            .auth_info
+            .as_ref()
+            .context("the kubeconfig has no credentials")?;
         let certificate = keys
             .client_certificate_data
             .as_deref()
-            .context("no certificate")?;
-        let key = keys.client_key_data.as_ref().context("no key")?;
+            .context("the kubeconfig has no client certificate")?;
+        let key = keys
+            .client_key_data
+            .as_ref()
+            .context("the kubeconfig has no client key")?;
         Ok(Self {
             ca_pem,
             user: user.name.clone(),
@@ -205,7 +217,7 @@ impl Admin {
         match answers {
             Some(name) => self.current = name,
             None => {
-                eprintln!("skiff: none of the servers answers");
+                eprintln!("skiff: no server is reachable");
                 self.current = self.servers[0].name.clone();
             }
         }

@@ -108,7 +108,7 @@ pub fn confirm(question: &str) -> Result<bool> {
 pub fn regular_file(file: &Path, hint: &str) -> Result<PathBuf> {
     match file.metadata() {
         Ok(known) if !known.is_file() => {
-            bail!("{file:?} is no regular file: {hint}")
+            bail!("{file:?} is not a regular file: {hint}")
         }
         Err(error) if error.kind() == ErrorKind::NotFound && !file.is_symlink() => Ok(file.to_owned()),
         _ => file.canonicalize().with_context(|| format!("write {file:?}")),

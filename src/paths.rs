@@ -101,7 +101,7 @@ impl Paths {
                 .create(dir)
                 .with_context(|| format!("create {dir:?}"))?;
             let owner = std::fs::metadata(dir)
-                .with_context(|| format!("look at {dir:?}"))?
+                .with_context(|| format!("inspect {dir:?}"))?
                 .uid();
             let uid = nix::unistd::getuid().as_raw();
             ensure!(

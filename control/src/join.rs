@@ -31,8 +31,8 @@ impl Signer {
         self.pki.sign_node(node, csr_pem).map_err(|error| match error {
             PkiError::Request(reason) => JoinError::Refused(reason),
             other => {
-                tracing::error!(node, error = %other, "signing failed");
-                JoinError::Refused("the certificate could not be made".into())
+                tracing::error!(node, error = %other, "failed to sign a node certificate");
+                JoinError::Refused("cannot issue the certificate".into())
             }
         })
     }

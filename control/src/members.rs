@@ -98,7 +98,7 @@ impl Members for Membership {
             return Some(format!("the certificate is refused: its owner {REMOVED}"));
         }
         let is_past = self.pki.has_dropped(issuer);
-        is_past.then(|| "the certificate is refused: the keys of the cluster were made anew".to_owned())
+        is_past.then(|| "the certificate is refused: the cluster's keys were rotated".to_owned())
     }
 
     fn revocations(&self) -> watch::Receiver<u64> {

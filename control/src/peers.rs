@@ -237,7 +237,7 @@ impl Peers {
             .and_then(|text| text.parse::<SocketAddr>().ok())
             && *peer.address.borrow() != address
         {
-            tracing::info!(member, %address, "a member announces another address");
+            tracing::info!(member, %address, "a member's address changed");
             peer.address.send_replace(address);
         }
         let stop = peer.stop.clone();

@@ -75,7 +75,7 @@ pub enum PkiError {
     #[error(transparent)]
     Format(#[from] crate::versioned::FormatError),
     /// A certificate could not be made.
-    #[error("make a certificate for {subject:?}")]
+    #[error("issue a certificate for {subject:?}")]
     Certificate {
         /// For whom.
         subject: String,

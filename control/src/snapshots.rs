@@ -24,7 +24,7 @@ pub(crate) async fn take(store: Store, dir: PathBuf) {
         let (store, dir) = (store.clone(), dir.clone());
         let saved = tokio::task::spawn_blocking(move || save(&store, &dir)).await;
         if let Ok(Err(error)) = saved {
-            tracing::warn!(%error, "the snapshot of this member could not be saved");
+            tracing::warn!(%error, "failed to save a snapshot");
         }
         // Not at once again, whatever the clock says.
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -57,7 +57,7 @@ fn save(store: &Store, dir: &Path) -> std::io::Result<()> {
 /// The store is on the same disk: a snapshot must leave it the space for its next checkpoint, and for as much log.
 fn save_into(dir: &Path, store: &Store, free: u64) -> std::io::Result<()> {
     if free < 3 * store.stats().live_bytes as u64 + LOG {
-        let reason = format!("the {free} bytes that are free on its disk are left to the store");
+        let reason = format!("only {free} bytes are free on its disk, and the store needs them");
         return Err(std::io::Error::new(ErrorKind::StorageFull, reason));
     }
     // Revisions only grow, so names in their order are names in the order of time.

@@ -27,8 +27,9 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
     let mut first = None;
     for (dir, alive) in enter::supervisors(&config.run_dir) {
         if let Err(error) = stop(&dir, alive) {
-            warn!(?dir, %error, "end a pod");
-            first.get_or_insert_with(|| anyhow::Error::new(error).context(format!("end the pod in {dir:?}")));
+            warn!(?dir, %error, "failed to stop a pod");
+            first
+                .get_or_insert_with(|| anyhow::Error::new(error).context(format!("stop the pod in {dir:?}")));
         }
     }
     destroy_network(config, entered)?;

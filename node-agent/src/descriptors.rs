@@ -20,11 +20,11 @@ pub(crate) fn raise() {
         Ok(limit) if limit < FEW => {
             warn!(
                 limit,
-                "few descriptors: connections beyond half as many are refused (ulimit -Hn)"
+                "the open file limit is low, and connections are limited to half of it; raise `ulimit -Hn`"
             );
         }
-        Ok(limit) => info!(limit, "descriptors"),
-        Err(error) => warn!(%error, "the limit of descriptors stays as it is"),
+        Ok(limit) => info!(limit, "open file limit"),
+        Err(error) => warn!(%error, "failed to raise the open file limit"),
     }
 }
 

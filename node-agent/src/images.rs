@@ -54,7 +54,7 @@ async fn collect(agent: &Agent, pods: &[Arc<Pod>], goal: fn(u64, u64) -> u64) {
     let (store, dir) = (agent.images.clone(), agent.config.data_dir.join("images"));
     let look = tokio::task::spawn_blocking(move || look(&store, &dir, &names, goal));
     if let Ok(Err((reason, message))) = look.await {
-        warn!(reason, message, "make room on the disk of the images");
+        warn!(reason, message, "image garbage collection failed");
         if let Some(node) = &*agent.node.borrow() {
             agent.events.node(node, true, reason, message);
         }
@@ -96,7 +96,7 @@ fn look(
         .collect();
     // A full disk takes no notes, and needs room all the more.
     if let Err(error) = store.note_used(&used) {
-        warn!(error = chain(&error), "note which images are in use");
+        warn!(error = chain(&error), "failed to record which images are in use");
     }
     let failed = |message| ("ImageGCFailed", message);
     let disk = nix::sys::statvfs::statvfs(dir).map_err(|error| failed(format!("{dir:?}: {error}")))?;
@@ -109,8 +109,8 @@ fn look(
         return Ok(());
     }
     let message = format!(
-        "the disk of the images is more than {HIGH}% full, and removing unused images has freed {freed} bytes: \
-         the rest is images in use, logs, volumes or other data"
+        "the image filesystem is more than {HIGH}% full, and removing unused images has freed {freed} \
+         bytes: the rest is images in use, logs, volumes or other data"
     );
     Err(("FreeDiskSpaceFailed", message))
 }

@@ -41,7 +41,9 @@ pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
         // A node that is one goes on without that server, and with a token that is not valid any more.
         match asked {
             Err(error) if join::Joined::load(paths).is_ok_and(|joined| joined.is_some()) => {
-                eprintln!("skiff agent: joining again failed, going on as the node it is: {error:#}");
+                eprintln!(
+                    "skiff agent: failed to rejoin; continuing with the existing credentials: {error:#}"
+                );
             }
             other => other?,
         }
@@ -64,7 +66,7 @@ pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
             if !process::has_monitor(&paths.run)
                 && let Err(error) = notify::ready()
             {
-                tracing::warn!(%error, "tell that we are ready");
+                tracing::warn!(%error, "failed to send the readiness notification");
             }
             Ok(())
         }

@@ -28,9 +28,7 @@ pub fn run(paths: &Paths, args: &DashboardArgs) -> Result<()> {
             .await
             .with_context(|| format!("listen on 127.0.0.1:{port}"))?;
         say!("{}", dashboard.url());
-        eprintln!(
-            "This URL carries your access to the cluster: keep it private. Ctrl-C stops the dashboard."
-        );
+        eprintln!("This URL grants your access to the cluster: keep it private. Ctrl-C stops the dashboard.");
         if !args.no_browser {
             let url = dashboard.launch_url();
             std::thread::spawn(move || {

@@ -47,7 +47,7 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
     let fixed = Fixed::read(&paths.data).ok().flatten().unwrap_or_default();
     let config = cluster::agent_config(paths, &Default::default(), &fixed);
     // Single-threaded still: this enters the agent's namespaces, where files of other ids can be removed.
-    skiff_node_agent::clean(&config).context("remove what pods left")?;
+    skiff_node_agent::clean(&config).context("clean up after the pods")?;
     remove(&paths.run, IN_RUN)?;
     if args.purge {
         volume::store(paths)
@@ -94,9 +94,7 @@ fn is_ours(dir: &Path, names: &[&str]) -> Result<()> {
     let mut found = names.iter().map(|name| dir.join(name));
     match found.find(|path| path.exists() && !is_empty(path)) {
         Some(path) if !MARKS.iter().any(|mark| dir.join(mark).exists()) => {
-            bail!(
-                "{dir:?} is no directory of skiff's: {path:?} would be removed, and nothing there says that skiff made it"
-            )
+            bail!("{dir:?} is not a skiff directory; refusing to remove {path:?}")
         }
         _ => Ok(()),
     }
@@ -110,7 +108,7 @@ fn alone(paths: &Paths, patience: Duration) -> Result<Vec<File>> {
         let lock = process::lock(file, patience).with_context(|| format!("lock {path:?}"))?;
         ensure!(
             lock.is_some(),
-            "a server or an agent works on {}, and it was not started with the run directory {}: give the --run-dir that it has",
+            "{} is in use by a server or agent whose run directory is not {}: pass the --run-dir that it was started with",
             paths.data.display(),
             paths.run.display()
         );

@@ -31,7 +31,8 @@ pub fn join(
     token: &str,
     advertise: SocketAddr,
 ) -> Result<Identity> {
-    let pin = pin(token, 'S').context("`skiff token --server` on a member prints the token of servers")?;
+    let pin =
+        pin(token, 'S').context("a server token is required (run `skiff token --server` on a server)")?;
     let unfinished = paths.data.join("pki.joining");
     let request = JoinRequest {
         token: token.to_owned(),
@@ -51,8 +52,8 @@ pub fn join(
     let (_, answer) = server::runtime()?
         .block_on(post(&authority(url)?, pin, &format!("{PATH}/join"), |_| body))
         .with_context(|| format!("join {url}"))?;
-    let answer: JoinAnswer = serde_json::from_value(answer).context("the answer of the member")?;
-    let fixed: Fixed = serde_json::from_value(answer.fixed).context("the settings of the cluster")?;
+    let answer: JoinAnswer = serde_json::from_value(answer).context("parse the server's response")?;
+    let fixed: Fixed = serde_json::from_value(answer.fixed).context("parse the cluster's settings")?;
     fixed.record(&paths.data)?;
     let identity = Identity {
         stored: false,
@@ -69,7 +70,7 @@ pub fn join(
     std::fs::rename(&unfinished, &keys).with_context(|| format!("rename {unfinished:?}"))?;
     tracing::info!(
         member = identity.id,
-        "the cluster knows this server; waiting to be taken in"
+        "registered with the cluster; waiting to be added as a member"
     );
     Ok(identity)
 }
@@ -77,7 +78,7 @@ pub fn join(
 /// What the members say of themselves, in `members`.
 pub async fn ask(client: &Client) -> Result<Value> {
     let request = Request::get(PATH).body(Vec::new())?;
-    client.request(request).await.context("ask for the members")
+    client.request(request).await.context("list the members")
 }
 
 /// Prints a line per member.
@@ -94,14 +95,14 @@ pub fn print(members: &Value) {
         let text = |field: &str| member[field].as_str().unwrap_or_default().to_owned();
         let mut state = vec![
             if member["alive"] == true {
-                "there"
+                "online"
             } else {
-                "not heard"
+                "unreachable"
             }
             .to_owned(),
         ];
         if member["leader"] == true {
-            state.push("leads".into());
+            state.push("leader".into());
         }
         if let Some(lag) = member["lag"].as_u64().filter(|lag| *lag > 0) {
             state.push(format!("{lag} entries behind"));
@@ -135,7 +136,7 @@ pub fn list(paths: &Paths, args: &FormatArgs) -> Result<()> {
 /// `skiff server remove`.
 pub fn remove(paths: &Paths, id: u64) -> Result<()> {
     send(paths, Request::delete(format!("{PATH}/{id}")).body(Vec::new())?)?;
-    crate::output::say!("member {id} is removed");
+    crate::output::say!("removed member {id}");
     Ok(())
 }
 
@@ -143,7 +144,7 @@ pub fn remove(paths: &Paths, id: u64) -> Result<()> {
 pub fn revoke_node(paths: &Paths, node: &str) -> Result<()> {
     let body = serde_json::to_vec(&json!({ "node": node }))?;
     send(paths, Request::post(format!("{PATH}/revoke")).body(body)?)?;
-    crate::output::say!("the certificate of node {node} is refused from now on");
+    crate::output::say!("revoked the certificate of node {node}");
     Ok(())
 }
 
@@ -151,7 +152,7 @@ pub fn revoke_node(paths: &Paths, node: &str) -> Result<()> {
 pub fn rotate_secrets_key(paths: &Paths) -> Result<()> {
     let request = Request::post(format!("{PATH}/rotate-secrets-key")).body(Vec::new())?;
     let answer = send(paths, request)?;
-    crate::output::say!("{} secrets are sealed with a new key", answer["secrets"]);
+    crate::output::say!("re-encrypted {} Secrets with a new key", answer["secrets"]);
     Ok(())
 }
 
@@ -165,11 +166,12 @@ pub fn rotate_keys(paths: &Paths, finish: bool, force: bool) -> Result<()> {
     let body = serde_json::to_vec(&body)?;
     send(paths, Request::post(format!("{PATH}/{path}")).body(body)?)?;
     if finish {
-        crate::output::say!("only the present keys are valid from now on");
+        crate::output::say!("key rotation finished; the previous keys are no longer valid");
     } else {
         crate::output::say!(
-            "the cluster has new keys; those before stay valid until `skiff server rotate-keys --finish`.\nUntil then take \
-             over the new kubeconfig (`skiff kubeconfig`) and the new tokens (`skiff token`) wherever copies of them are"
+            "the cluster has new keys; the previous ones stay valid until `skiff server rotate-keys \
+             --finish`.\nBefore that, replace every copy of the kubeconfig (`skiff kubeconfig`) and of the \
+             join tokens (`skiff token`)"
         );
     }
     Ok(())

@@ -10,15 +10,15 @@ pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
     let dir = paths.data.join("store");
     if !dir.exists() {
         bail!(
-            "{dir:?} does not exist: there is nothing to go on with (`skiff snapshot restore` makes a store)"
+            "{dir:?} does not exist: there is nothing to recover (`skiff snapshot restore` creates a store)"
         );
     }
-    let offline = Offline::open(&dir, member).context("look at what is there")?;
+    let offline = Offline::open(&dir, member).context("inspect the store")?;
     say!("This server is member {member}. It keeps:");
     snapshot::print(&offline.summary());
     let undecided = offline.undecided();
     if undecided > 0 {
-        say!("  of it, {undecided} log entries it does not know to be decided: they are kept");
+        say!("  including {undecided} log entries that are not known to be committed");
     }
     let others: Vec<String> = offline
         .members()
@@ -28,13 +28,13 @@ pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
         .collect();
     let lost = offline.lost();
     if others.is_empty() && lost == 0 {
-        say!("It is the only member already: nothing is to be recovered.");
+        say!("It is already the only member: there is nothing to recover.");
         return Ok(());
     }
     say!("It drops:");
     if lost > 0 {
         say!(
-            "  the last {lost} records of its log, which are damaged or gone: writes in them may have been acknowledged"
+            "  the last {lost} records of its log, which are corrupt or missing: writes in them may have been acknowledged"
         );
     }
     if !others.is_empty() {
@@ -42,7 +42,7 @@ pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
         say!("  writes that they acknowledged and that never reached this server");
         say!("Remove the data of the dropped members before they start again.");
     }
-    if !yes && !crate::output::confirm("Go on?")? {
+    if !yes && !crate::output::confirm("Continue?")? {
         bail!("nothing was changed");
     }
     offline.go_on_alone()?;

@@ -31,7 +31,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     command.token.mask();
     start_logging();
     if let Err(error) = skiff_sys::process::raise_descriptors() {
-        tracing::warn!(%error, "raise the limit of descriptors");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
     paths.create()?;
     let args = &command.server;
@@ -112,7 +112,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         tracing::info!(member = id, %address, %advertise, "serving");
         // Reading the log leaves as much free memory behind as it has bytes, in pieces that are not given back.
         skiff_sys::process::trim_heap();
-        notify::ready().context("tell that we are ready")?;
+        notify::ready().context("send the readiness notification")?;
         tokio::spawn(kubeconfig.run(member.members()));
         let ended = tokio::select! {
             () = signalled() => Ok(()),
@@ -142,7 +142,7 @@ pub fn lock(paths: &Paths) -> Result<File> {
     let held = process::lock(file, Duration::from_secs(5)).with_context(|| format!("lock {path:?}"))?;
     held.with_context(|| {
         format!(
-            "another server works on {:?}: give this one another --data-dir",
+            "{:?} is in use by another server: give this one another --data-dir",
             paths.data
         )
     })

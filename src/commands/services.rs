@@ -91,7 +91,7 @@ async fn all(client: &Client) -> Result<BTreeMap<Key, Port>> {
         let report: Report = client
             .request(request)
             .await
-            .with_context(|| format!("ask node {name}"))?;
+            .with_context(|| format!("query node {name}"))?;
         asked += 1;
         for port in report.ports {
             let key = (port.service.clone(), port.port, port.protocol.clone());

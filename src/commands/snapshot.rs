@@ -40,7 +40,7 @@ pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
             // It knows the members of its time; they are not this one's.
             identity.alone().save(&paths.data)?;
             say!(
-                "restored; secrets in it need the keys of the cluster, {}",
+                "restored; decrypting its Secrets needs the cluster's keys, {}",
                 paths.pki().display()
             );
             if settings.is_none() {
@@ -82,11 +82,14 @@ pub fn print(summary: &Summary) {
 
 /// Has a snapshot written, which is in `file` when it is whole, and before that nowhere: what is there stays until then.
 fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summary> {
-    let target = crate::output::regular_file(file, "a snapshot is read back before it is called one")?;
+    let target = crate::output::regular_file(
+        file,
+        "a snapshot is verified by reading it back, so give the path of a regular file",
+    )?;
     crate::output::save(&target, |unfinished| {
         write(unfinished.as_file_mut())?;
         // What can't be read back is no snapshot.
-        snapshot::inspect(unfinished.path()).context("the snapshot did not arrive whole")
+        snapshot::inspect(unfinished.path()).context("the snapshot is incomplete")
     })
 }
 
@@ -101,7 +104,7 @@ fn stopped(paths: &Paths) -> Result<Option<Offline>> {
     };
     if offline.lost() > 0 {
         say!(
-            "the last {} records of the log are damaged or gone: writes in them may have been acknowledged, and are not saved",
+            "the last {} records of the log are corrupt or missing: writes in them may have been acknowledged, and are not saved",
             offline.lost()
         );
     }
@@ -112,14 +115,14 @@ fn stopped(paths: &Paths) -> Result<Option<Offline>> {
 async fn save_running(paths: &Paths, file: &Path, out: &mut File) -> Result<()> {
     let client = kubeconfig::client(paths).await?;
     let request = Request::get("/skiff/v1/snapshot").body(kube::client::Body::empty())?;
-    let response = client.send(request).await.context("ask the server")?;
+    let response = client.send(request).await.context("request the snapshot")?;
     let code = response.status();
     let mut body = response.into_body();
     if !code.is_success() {
-        let answer = body.collect().await.context("read the answer")?.to_bytes();
+        let answer = body.collect().await.context("read the response")?.to_bytes();
         let status: Value = serde_json::from_slice(&answer).unwrap_or_default();
         bail!(
-            "the server answers {code}: {}",
+            "the server returned {code}: {}",
             status["message"].as_str().unwrap_or_default()
         );
     }
@@ -164,7 +167,7 @@ mod tests {
         let link = dir.path().join("stdout");
         symlink("/dev/null", &link).unwrap();
         let error = save(&link, |_| panic!("nothing is written")).unwrap_err();
-        assert!(error.to_string().contains("no regular file"), "{error:#}");
+        assert!(error.to_string().contains("not a regular file"), "{error:#}");
         assert!(link.is_symlink());
     }
 }

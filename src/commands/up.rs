@@ -82,15 +82,15 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     match monitor {
         Some(monitor) if monitor.is_outdated() => {
             replace(paths, monitor, &options)?;
-            crate::output::say!("what ran is replaced by this program; pods go on");
+            crate::output::say!("restarted the server and agent with this binary; pods keep running");
         }
         Some(monitor) => {
-            crate::output::say!("skiff runs already (process {})", monitor.pid());
+            crate::output::say!("skiff is already running (process {})", monitor.pid());
             if !monitor.has_our_program()
                 && let Some(program) = monitor.program()
             {
                 crate::output::say!(
-                    "It is another program than this one, {}: to change to this one, put it there, or run `skiff down` first",
+                    "It runs a different binary, {}: to switch, copy this binary to that path, or run `skiff down` first",
                     program.display()
                 );
             }
@@ -110,14 +110,14 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     });
     if let Err(error) = waited {
         bail!(
-            "node {node} is not ready: {error:#}\nThe agent's last words: {}\nLogs: {}",
+            "node {node} is not ready: {error:#}\nEnd of the agent's log: {}\nLogs: {}",
             monitor::last_line(paths, "agent"),
             paths.logs().display()
         );
     }
     crate::output::say!("node {node} ready after {:.2} s", begin.elapsed().as_secs_f64());
     crate::output::say!(
-        "\nGo on with\n  export KUBECONFIG={}",
+        "\nNext steps:\n  export KUBECONFIG={}",
         paths.admin_kubeconfig().display()
     );
     let wrapper = if crate::paths::find_programs("kubectl").is_empty() {
@@ -168,7 +168,7 @@ fn is_heeded(running: &[String], args: &UpArgs) -> Result<()> {
     );
     ensure!(
         unheeded.is_empty(),
-        "skiff runs already, started without {}: run `skiff down` first, objects and images are kept",
+        "skiff is already running, started without {}: run `skiff down` first, objects and images are kept",
         unheeded.join(" ")
     );
     Ok(())
@@ -195,18 +195,19 @@ pub fn require_free_port(address: IpAddr, port: u16, option: &str) -> Result<()>
         .map(drop)
         .with_context(|| {
             format!(
-                "port {port} is taken on {address}: stop what listens there, or choose another with {option}"
+                "port {port} is in use on {address}: stop the process that listens on it, or choose another with {option}"
             )
         })
 }
 
 /// Has this program go on where the version before runs now, with the same options. Nothing ends when it does not know them.
 fn replace(paths: &Paths, monitor: Process, options: &[String]) -> Result<()> {
-    UpArgs::of(options).context("what runs has options that this version does not know, and goes on")?;
+    UpArgs::of(options)
+        .context("the running cluster has options that this version does not support; it was left running")?;
     monitor.end(monitor::LONGEST_END);
     start_monitor(paths, options).with_context(|| {
         format!(
-            "what ran has ended, and this version did not start; it was `{} up {}`",
+            "the previous version has stopped and this version failed to start; the previous command was `{} up {}`",
             paths.command(),
             options.join(" ")
         )
@@ -238,7 +239,7 @@ fn start_monitor(paths: &Paths, options: &[String]) -> Result<()> {
         .current_dir("/")
         .spawn()
         .context("start the monitor")?;
-    let output = child.stdout.take().context("the monitor's output")?;
+    let output = child.stdout.take().context("read the monitor's output")?;
     for line in BufReader::new(output).lines() {
         let line = line?;
         if line == "server ready" {
@@ -248,7 +249,7 @@ fn start_monitor(paths: &Paths, options: &[String]) -> Result<()> {
             bail!("the server did not start: {reason}");
         }
     }
-    bail!("the monitor ended: {}", monitor::last_line(paths, "monitor"))
+    bail!("the monitor exited: {}", monitor::last_line(paths, "monitor"))
 }
 
 #[cfg(test)]

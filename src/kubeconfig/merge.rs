@@ -28,7 +28,7 @@ type Entry = (&'static str, Value);
 
 /// Merges `own`, a kubeconfig with one user, as the context `name`.
 pub fn run(paths: &Paths, own: &str, name: &str) -> Result<()> {
-    let target = output::regular_file(&target(paths)?, "a kubeconfig is a file")?;
+    let target = output::regular_file(&target(paths)?, "the kubeconfig must be a regular file")?;
     let dir = target.parent().unwrap_or(Path::new("."));
     std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
     let _lock = Lock::take(&target)?;

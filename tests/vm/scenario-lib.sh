@@ -124,7 +124,7 @@ are_ready() {
 }
 
 has_voters() {
-    [ "$(skiff 1 server list | grep -c 'voter *there')" -eq "$1" ]
+    [ "$(skiff 1 server list | grep -c 'voter *online')" -eq "$1" ]
 }
 
 # Prints the name, node and start time of the example's ready pods that are not being deleted.

@@ -41,7 +41,7 @@ impl From<Ipv4Net> for DualRange {
 
 /// What is wrong with the text of a [`DualRange`].
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is no IPv4 range, or an IPv4 and an IPv6 range with a comma between them")]
+#[error("{0:?} is not an IPv4 CIDR, or an IPv4 and an IPv6 CIDR separated by a comma")]
 pub struct ParseRangeError(String);
 
 impl FromStr for DualRange {

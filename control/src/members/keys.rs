@@ -41,7 +41,7 @@ impl Membership {
                 self.say_keys().await.map_err(|error| error.to_string())
             };
             if let Err(error) = followed.await {
-                tracing::warn!(error, "taking over the keys of the cluster failed, trying again");
+                tracing::warn!(error, "failed to load the cluster's keys; retrying");
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
@@ -67,7 +67,7 @@ impl Membership {
         let plain = registry.open_for_members(RECORD.as_bytes(), &entry.value);
         let keys: Option<Keys> = plain.and_then(|plain| serde_json::from_slice(&plain).ok());
         let keys = keys.ok_or_else(|| {
-            Status::internal("the keys in the store can't be opened with pki/secrets.key of this member")
+            Status::internal("cannot decrypt the keys in the store with this member's pki/secrets.key")
         })?;
         let adopted = self.pki.adopt(&keys).map_err(Status::internal)?;
         if adopted {
@@ -76,7 +76,7 @@ impl Membership {
                 .map_err(Status::internal)?;
             // Only now: Secrets with tokens are written anew then, and are to get those of the new key.
             self.pki.announce();
-            tracing::info!(stage = %self.pki.stage(), "the keys of the cluster were taken over");
+            tracing::info!(stage = %self.pki.stage(), "loaded the cluster's keys");
             // Certificates of a CA that is not believed any more are refused; the leader tells the nodes.
             self.revocations.send_modify(|count| *count += 1);
             self.changed.notify_one();
@@ -111,7 +111,7 @@ impl Membership {
             return Err(Status::new(
                 409,
                 "Conflict",
-                "the keys from before the last rotation are still valid: `skiff server rotate-keys --finish` first",
+                "the keys from before the last rotation are still valid: run `skiff server rotate-keys --finish` first",
             ));
         }
         let keys = self.pki.renewed(SystemTime::now()).map_err(Status::internal)?;
@@ -119,7 +119,7 @@ impl Membership {
         let answer = self.write_keys(&keys, registry.new_file_key()?).await?;
         // It is made sure of again when the rotation is finished.
         if let Err(status) = registry.seal_by_present_file().await {
-            tracing::warn!(%status, "sealing all secrets with a new key");
+            tracing::warn!(%status, "failed to re-encrypt Secrets with a new key");
         }
         Ok(answer)
     }
@@ -132,7 +132,7 @@ impl Membership {
             return Err(Status::new(
                 409,
                 "Conflict",
-                "there is nothing to finish: only the present keys are valid",
+                "there is nothing to finish: no key rotation is in progress",
             ));
         }
         let registry = self.registry().await?;
@@ -142,8 +142,7 @@ impl Membership {
                 409,
                 "Conflict",
                 format!(
-                    "not everybody has the new keys yet: {}; try again later, or remove what is gone for good, or give \
-                     --force, after which they are refused",
+                    "still using the previous keys: {}; try again later, remove those that are permanently gone, or pass --force to lock them out",
                     missing.join(", ")
                 ),
             ));

@@ -101,9 +101,7 @@ pub fn may_remove(members: &Members, is_alive: &dyn Fn(u64) -> bool, id: u64) ->
         .filter(|voter| *voter != id)
         .collect();
     if left.is_empty() {
-        return Err(format!(
-            "member {id} is the only one that votes: without it there is no cluster"
-        ));
+        return Err(format!("cannot remove member {id}: it is the only voter"));
     }
     let alive = left.iter().filter(|voter| is_alive(**voter)).count();
     if alive < majority(left.len()) {
@@ -113,8 +111,7 @@ pub fn may_remove(members: &Members, is_alive: &dyn Fn(u64) -> bool, id: u64) ->
             .map(u64::to_string)
             .collect();
         return Err(format!(
-            "without member {id} only {alive} of {} members would be there, which is no majority: start member {} \
-             again, or remove it first",
+            "without member {id} only {alive} of {} members would be online, which is not a quorum: start member {} again, or remove it first",
             left.len(),
             dead.join(" and ")
         ));

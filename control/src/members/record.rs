@@ -100,9 +100,7 @@ pub(super) fn unchanged(store: &Store, key: &'static str) -> Compare {
 
 fn stored(entry: &Entry) -> Option<Stored> {
     let record = serde_json::from_slice(&entry.value)
-        .inspect_err(
-            |error| tracing::error!(key = ?entry.key, %error, "the record of a member does not parse"),
-        )
+        .inspect_err(|error| tracing::error!(key = ?entry.key, %error, "cannot parse a member record"))
         .ok()?;
     Some(Stored {
         record,
@@ -236,7 +234,7 @@ pub async fn forget_others(store: &Store, id: u64) -> Result<(), Error> {
         tracing::warn!(
             member = stored.record.id,
             name = stored.record.name,
-            "a member that was given up is forgotten"
+            "deleting the record of a member dropped by recovery"
         );
         forget(store, &stored.record).await?;
     }

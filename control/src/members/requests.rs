@@ -87,7 +87,7 @@ impl Membership {
             (&Method::DELETE, id) => {
                 let id = id
                     .parse()
-                    .map_err(|_| Status::bad_request(format!("{id:?} is not the id of a member")))?;
+                    .map_err(|_| Status::bad_request(format!("{id:?} is not a member ID")))?;
                 self.remove(id).await
             }
             _ => Err(Status::no_such_path()),
@@ -97,11 +97,11 @@ impl Membership {
     async fn join(&self, body: &[u8]) -> Result<Value, Status> {
         let request: JoinRequest = parse_json(body)
             .and_then(serde_json::from_value)
-            .map_err(|error| Status::bad_request(format!("the request does not parse: {error}")))?;
+            .map_err(|error| Status::bad_request(format!("invalid request: {error}")))?;
         if !self.admits(&request.token, Role::Server).await? {
             let mut status = Status::unauthorized();
             status.message = if self.admits(&request.token, Role::Agent).await? {
-                "this is the token of nodes; servers need the one that `skiff token --server` prints".into()
+                "this is a node token; servers need the one that `skiff token --server` prints".into()
             } else {
                 "the token is not valid, has expired or was revoked".into()
             };
@@ -127,7 +127,7 @@ impl Membership {
             })?;
         // Only now: a rotation is not finished before whoever has a record has the new keys.
         let keys = self.pki.keys().map_err(Status::internal)?;
-        tracing::info!(id = record.id, name = record.name, address = %record.address, "a server joins");
+        tracing::info!(id = record.id, name = record.name, address = %record.address, "a server is joining");
         self.changed.notify_one();
         let mut members: Vec<record::Record> =
             record::all(&self.store).into_iter().map(|s| s.record).collect();
@@ -184,7 +184,7 @@ impl Membership {
     /// The API server answers a moment before it is there.
     pub(super) async fn registry(&self) -> Result<&Registry, Status> {
         let registry = tokio::time::timeout(START, self.registry.wait()).await;
-        registry.map_err(|_| Status::unavailable("the server starts"))
+        registry.map_err(|_| Status::unavailable("the server is starting"))
     }
 
     /// Refuses the key of a node from now on. Its Node stays, for whoever wants to look at it, or delete it.
@@ -204,11 +204,11 @@ impl Membership {
             Status::new(
                 409,
                 "Conflict",
-                format!("node {node} has not said which key it has; delete it instead"),
+                format!("node {node} has not reported its key; delete it with `kubectl delete node` instead"),
             )
         })?;
         record::refuse(&self.store, key, &json!({ "node": node })).await?;
-        tracing::info!(node, key, "a node's certificate is refused from now on");
+        tracing::info!(node, key, "revoked a node's certificate");
         Ok(json!({ "revoked": node }))
     }
 
@@ -258,7 +258,7 @@ impl Membership {
             tokio::time::sleep(POLL).await;
         }
         Err(Status::unavailable(format!(
-            "member {id} is not out yet; it goes on in the background"
+            "member {id} has not been removed yet; the removal continues in the background"
         )))
     }
 }

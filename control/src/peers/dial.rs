@@ -38,17 +38,17 @@ pub enum DialError {
     },
     /// Its certificate is out of its time. Whose clock is wrong, is for people to find out.
     #[error(
-        "the certificate of the server at {address} has ended or not begun by the clock of this one: one of the two clocks is wrong"
+        "the certificate of the server at {address} has expired or is not yet valid by this server's clock: synchronize the two clocks"
     )]
     Clock {
         /// Where to.
         address: SocketAddr,
     },
     /// HTTP broke down.
-    #[error("ask a member")]
+    #[error("send a request to a member")]
     Http(#[from] hyper::Error),
     /// A request that can't be made.
-    #[error("make a request")]
+    #[error("build a request")]
     Request(#[from] http::Error),
     /// It does not want to.
     #[error("{message} ({code})")]
@@ -59,7 +59,7 @@ pub enum DialError {
         message: String,
     },
     /// It took too long.
-    #[error("no answer in time")]
+    #[error("timed out")]
     Timeout,
 }
 

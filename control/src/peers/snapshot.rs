@@ -112,7 +112,7 @@ impl Partials {
             0 => tracing::debug!(member, left, "taking a snapshot in from the beginning"),
             there => tracing::debug!(member, there, left, "going on with a snapshot"),
         }
-        let superseded = || io::Error::other("another connection goes on with the snapshot");
+        let superseded = || io::Error::other("another connection has resumed the snapshot transfer");
         let rest = async move {
             stream.write_u64(there as u64).await?;
             stream.flush().await?;

@@ -37,7 +37,7 @@ pub(super) async fn send(
         match peers.open(id, at, StreamKind::Raft).await {
             Ok(stream) => {
                 if complaint.ends() {
-                    tracing::info!(member = id, address = %at, "connected to a member again");
+                    tracing::info!(member = id, address = %at, "reconnected to a member");
                 } else {
                     tracing::debug!(member = id, address = %at, "connected to a member");
                 }
@@ -56,7 +56,7 @@ pub(super) async fn send(
                 }
                 let reason = skiff_raft::chain(&error);
                 if complaint.is_due(begun, Instant::now(), &reason) {
-                    tracing::warn!(member = id, address = %at, reason, "can't connect to a member, trying on");
+                    tracing::warn!(member = id, address = %at, reason, "cannot connect to a member; retrying");
                 } else {
                     tracing::debug!(member = id, address = %at, reason, "can't connect to a member");
                 }
@@ -156,7 +156,7 @@ pub(super) async fn read_frame(
 ) -> io::Result<Bytes> {
     let length = stream.read_u32().await? as usize;
     if length > longest {
-        return Err(io::Error::other(format!("a frame of {length} bytes")));
+        return Err(io::Error::other(format!("invalid frame length: {length} bytes")));
     }
     let mut frame = vec![0; length];
     stream.read_exact(&mut frame).await?;

@@ -79,7 +79,7 @@ impl Held {
         let mut trusted = parse(&text).map_err(|reason| unusable(&path, reason))?;
         let own = key_name(&key);
         let signs = trusted.iter().position(|ca| ca.key == own);
-        let signs = signs.ok_or_else(|| unusable(&path, "it has no certificate of ca.key"))?;
+        let signs = signs.ok_or_else(|| unusable(&path, "it has no certificate that matches ca.key"))?;
         trusted[..=signs].rotate_right(1);
         let issuer =
             Issuer::from_ca_cert_pem(&trusted[0].pem, key).map_err(|error| unusable(&path, error))?;

@@ -197,7 +197,7 @@ fn bundle(path: PathBuf) -> Result<Source, Missing> {
         message,
     };
     if !path.is_absolute() {
-        return Err(bad(format!("{BUNDLE} wants an absolute path, not {path:?}")));
+        return Err(bad(format!("{BUNDLE} needs an absolute path, not {path:?}")));
     }
     let file = path.join("config.json");
     let spec = skiff_runtime::cli::read_config(&file).map_err(|error| Missing {

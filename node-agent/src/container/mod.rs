@@ -280,8 +280,8 @@ fn build(
     if agent.entered.single_id {
         if (user.uid, user.gid) != (0, 0) {
             return Err(config(format!(
-                "container can't run as user {} and group {}: whoever runs this node has no range in /etc/subuid and /etc/subgid, \
-                 so its pods have no user and group but 0",
+                "container can't run as user {} and group {}: the user who runs this node has no range in \
+                 /etc/subuid and /etc/subgid, so pods can only use user and group 0",
                 user.uid, user.gid
             )));
         }
@@ -467,7 +467,7 @@ fn seccomp_file(path: &Path) -> Result<serde_json::Value, String> {
         .components()
         .any(|part| matches!(part, std::path::Component::ParentDir))
     {
-        return Err("the path leads out of the folder".into());
+        return Err("the path is outside the seccomp profile directory".into());
     }
     let text = fs::read(path).map_err(|error| error.to_string())?;
     let profile: oci_spec::runtime::LinuxSeccomp =

@@ -39,8 +39,9 @@ pub(crate) struct Entered {
 pub(crate) enum Error {
     /// The kernel refused new namespaces.
     #[error(
-        "create {what}; if the system forbids user namespaces to ordinary users, see \
-         `sysctl kernel.unprivileged_userns_clone user.max_user_namespaces kernel.apparmor_restrict_unprivileged_userns`"
+        "create {what}; if the system forbids unprivileged user namespaces, see `sysctl \
+         kernel.unprivileged_userns_clone user.max_user_namespaces \
+         kernel.apparmor_restrict_unprivileged_userns`"
     )]
     Unshare { what: &'static str, source: nix::Error },
     /// The namespaces of running pods could not be joined.

@@ -49,7 +49,7 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     let cluster = Fixed::read(&paths.data)?.filter(|_| paths.ca_key().exists());
     let cluster =
         cluster.with_context(|| format!("{:?} holds no server; run this on a server", paths.data))?;
-    let target = output::regular_file(&args.file, "a backup is written to a file")?;
+    let target = output::regular_file(&args.file, "give the path of a regular file for the backup")?;
     // The unencrypted snapshot stays in the data directory, which holds the same data.
     let scratch = scratch(paths)?;
     let snapshot = scratch.path().join(SNAPSHOT);
@@ -75,7 +75,7 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     snapshots::print(&summary);
     say!("saved {}", args.file.display());
     if !is_encrypted {
-        say!("It is not encrypted: whoever reads it has the cluster's keys and Secrets.");
+        say!("It is not encrypted and contains the cluster's keys and Secrets: keep it private.");
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         Ok((manifest, Pki::open(&keys)?.pins()))
     });
     let (manifest, pins) =
-        verified.with_context(|| format!("{:?} is damaged, or is not a backup", args.file))?;
+        verified.with_context(|| format!("{:?} is corrupt, or is not a backup", args.file))?;
     let has_keys = paths.ca_key().exists();
     ensure!(
         !paths.is_node_only() && (!has_keys || Pki::open(&paths.pki())?.pins() == pins),

@@ -101,7 +101,7 @@ pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
     }
     ensure!(
         findings.iter().all(|f| f.level != Level::Missing),
-        "skiff can't run here without what is missing"
+        "skiff cannot run here until the missing requirements are met"
     );
     Ok(())
 }
@@ -242,7 +242,7 @@ fn id_ranges() -> Finding {
         ));
     }
     if problems.is_empty() {
-        return Finding::ok(what, format!("{user} has one"));
+        return Finding::ok(what, format!("{user} has a subordinate ID range"));
     }
     Finding::less(
         what,
@@ -294,11 +294,11 @@ fn cgroups() -> Finding {
     let controllers = Path::new("/sys/fs/cgroup/cgroup.controllers");
     if !controllers.exists() {
         if getuid().is_root() {
-            return Finding::ok(what, "version 1 (limits work through it)");
+            return Finding::ok(what, "version 1 (resource limits are enforced)");
         }
         return Finding::less(
             what,
-            "version 1: ordinary users can't set limits with it; pods run without",
+            "version 1: rootless resource limits need version 2; pods run without limits",
             Distribution::detect().add_kernel_parameter("systemd.unified_cgroup_hierarchy=1"),
         );
     }
@@ -308,7 +308,7 @@ fn cgroups() -> Finding {
     let Some(manager) = scope::manager() else {
         return Finding::less(
             what,
-            "version 2, but no systemd of yours runs that could delegate a part of it to you: pods run without limits",
+            "version 2, but no systemd user instance is running to delegate a cgroup: pods run without limits",
             format!("loginctl enable-linger {}", login()),
         );
     };
@@ -324,7 +324,7 @@ fn cgroups() -> Finding {
         }
         return Finding::less(
             what,
-            "version 2, delegated to you while you are logged in: pods with limits end with your last session",
+            "version 2, delegated to you while you are logged in: pods with limits are killed when you log out",
             format!("loginctl enable-linger {login}"),
         );
     }
@@ -350,9 +350,9 @@ fn tun() -> Finding {
         .write(true)
         .open("/dev/net/tun")
     {
-        Ok(_) => Finding::ok("/dev/net/tun", "open to you"),
+        Ok(_) => Finding::ok("/dev/net/tun", "accessible"),
         // One node needs none; several use another way.
-        Err(error) => Finding::ok("/dev/net/tun", format!("not open to you ({error}); not needed")),
+        Err(error) => Finding::ok("/dev/net/tun", format!("not accessible ({error}); not needed")),
     }
 }
 
@@ -363,7 +363,7 @@ fn port(port: u16) -> Finding {
             level: Level::Less,
             what: "port",
             text: format!(
-                "{port}: {error} (a cluster that runs already is fine; else choose another with --port)"
+                "{port}: {error} (fine if skiff is already running; otherwise choose another with --port)"
             ),
             remedy: None,
         },
@@ -381,7 +381,7 @@ fn disk(paths: &Paths) -> Finding {
             let free = stat.blocks_available() * stat.fragment_size() / (1 << 20);
             if free < 1024 {
                 let text = format!("{free} MiB free under {}: images need more", paths.data.display());
-                return Finding::less("disk", text, "make room, or choose another --data-dir");
+                return Finding::less("disk", text, "free disk space, or choose another --data-dir");
             }
             Finding::ok("disk", format!("{free} MiB free under {}", paths.data.display()))
         }

@@ -30,7 +30,7 @@ fn remedy(is_root: bool, program: &Path, sysctl: impl Fn(&str) -> Option<String>
     let is = |name: &str, value: &str| sysctl(name).is_some_and(|text| text.trim() == value);
     let persist = |setting: &str| format!("echo {setting} >>/etc/sysctl.d/60-skiff.conf && sysctl --system");
     if is_root {
-        "# start the container around skiff with --privileged, or with CAP_SYS_ADMIN and without the filters that forbid mounts".into()
+        "# run the outer container with --privileged, or with CAP_SYS_ADMIN and seccomp and AppArmor profiles that allow mounts".into()
     } else if is("kernel.unprivileged_userns_clone", "0") {
         persist("kernel.unprivileged_userns_clone=1")
     } else if is("user.max_user_namespaces", "0") {
@@ -40,8 +40,7 @@ fn remedy(is_root: bool, program: &Path, sysctl: impl Fn(&str) -> Option<String>
         let program = shell_word(&program.to_string_lossy());
         format!("{program} check --apparmor-profile >{file} && apparmor_parser -r {file}")
     } else {
-        "# allow user namespaces for ordinary users: a container engine or a security module forbids them"
-            .into()
+        "# allow unprivileged user namespaces: a container engine or a security module forbids them".into()
     }
 }
 

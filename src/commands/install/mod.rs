@@ -120,7 +120,7 @@ pub fn install(paths: &Paths, command: &InstallCommand, invocation: &Invocation)
     }
     if plan.server.is_some() {
         let skiff = paths.command();
-        say!("\nGo on with\n  {skiff} kubectl get nodes\n  {skiff} token create --print-join-command");
+        say!("\nNext steps:\n  {skiff} kubectl get nodes\n  {skiff} token create --print-join-command");
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ fn up_starts_a_ready_node_and_down_leaves_nothing(user: User) -> Result<()> {
         let found = cluster.processes_with(role);
         ensure!(found.len() == 1, "{role:?}: {:?}", cluster.processes());
     }
-    has(&cluster.up("").ok()?, &["skiff runs already"])?;
+    has(&cluster.up("").ok()?, &["skiff is already running"])?;
     has(
         &cluster.up("--max-pods 7").fails(1)?,
         &["without --max-pods=7", "skiff down"],
@@ -249,13 +249,13 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
             .env("SKIFF_RUN_DIR", cluster.run_dir());
         run(&mut up)?.ok()
     };
-    has(&up()?, &["runs already", "another program"])?;
+    has(&up()?, &["is already running", "a different binary"])?;
     monitor.kill();
     up()?;
     let new = program.with_extension("new");
     fs::copy(&program, &new)?;
     fs::rename(&new, &program)?;
-    has(&up()?, &["is replaced by this program"])?;
+    has(&up()?, &["restarted the server and agent with this binary"])?;
     let [monitor] = &cluster.processes_with(Role::Monitor)[..] else {
         anyhow::bail!("{:?}", cluster.processes());
     };
@@ -300,7 +300,7 @@ fn a_monitor_that_is_being_killed_is_followed_by_another(user: User) -> Result<(
         let server = cluster.processes_with(Role::Server);
         monitor.kill();
         let said = cluster.up("").ok()?;
-        ensure!(!said.contains("runs already"), "{said}");
+        ensure!(!said.contains("is already running"), "{said}");
         same(cluster.processes_with(Role::Monitor).len(), 1)?;
         same(cluster.processes_with(Role::Server), server)?;
     }
@@ -344,7 +344,7 @@ fn what_can_not_work_is_refused_with_the_reason(user: User) -> Result<()> {
     let refused = cluster.up("").fails(1)?;
     has(
         &refused,
-        &[&format!("port {} is taken", cluster.port()), "--port"],
+        &[&format!("port {} is in use", cluster.port()), "--port"],
     )?;
     drop(taken);
     // A node of another cluster, whose agent does not run.

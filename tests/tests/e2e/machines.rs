@@ -110,7 +110,7 @@ fn a_backup_rebuilds_the_cluster_with_its_secrets_and_ranges(user: User) -> Resu
     let bytes = fs::read(&plain)?;
     fs::write(file("cut"), &bytes[..bytes.len() / 2])?;
     for (arguments, words) in [
-        (file("cut"), "is damaged"),
+        (file("cut"), "is corrupt"),
         (file("key"), "is not a backup"),
         (encrypted.clone(), "give --identity"),
     ] {

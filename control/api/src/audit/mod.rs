@@ -102,7 +102,7 @@ impl Audit {
             annotations: AuditAnnotations::collecting(),
             end: Some(json!({
                 "metadata": {}, "status": "Failure",
-                "message": "the client has gone before the answer; what it asked for may have been done",
+                "message": "the client disconnected before the response; the request may have been applied",
             })),
         }
     }

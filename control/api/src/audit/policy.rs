@@ -30,10 +30,10 @@ impl Level {
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
     /// Its file.
-    #[error("read it")]
+    #[error("read the file")]
     Read(#[source] std::io::Error),
     /// It is not YAML of that form.
-    #[error("it does not parse: {0}")]
+    #[error("invalid policy: {0}")]
     Syntax(String),
     /// It is something else.
     #[error("it is {0:?}, not audit.k8s.io/v1 Policy")]
@@ -171,15 +171,17 @@ impl Policy {
                 reason,
             };
             if let Some(stage) = unknown(&rule.omit_stages) {
-                return Err(wrong(format!("{stage:?} is no stage")));
+                return Err(wrong(format!("{stage:?} is not a stage")));
             }
             let of_objects = !rule.resources.is_empty() || !rule.namespaces.is_empty();
             if of_objects && !rule.non_resource_urls.is_empty() {
-                return Err(wrong("it is for resources and for other URLs".into()));
+                return Err(wrong(
+                    "a rule cannot apply to both resources and non-resource URLs".into(),
+                ));
             }
         }
         if let Some(stage) = unknown(&policy.omit_stages) {
-            return Err(PolicyError::Syntax(format!("{stage:?} is no stage")));
+            return Err(PolicyError::Syntax(format!("{stage:?} is not a stage")));
         }
         Ok(policy)
     }
@@ -401,7 +403,7 @@ rules:
     #[test]
     fn what_is_no_policy_is_refused_with_the_reason() {
         for (text, part) in [
-            ("rules: [", "does not parse"),
+            ("rules: [", "invalid policy"),
             ("{apiVersion: v1, kind: Pod}", "not audit.k8s.io/v1"),
             ("{apiVersion: audit.k8s.io/v1, kind: Policy}", "no rules"),
             (

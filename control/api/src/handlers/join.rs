@@ -47,12 +47,12 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     let join = app
         .join
         .clone()
-        .ok_or_else(|| Status::unavailable("joining is off on this server"))?;
+        .ok_or_else(|| Status::unavailable("joining is disabled on this server"))?;
     let renewal = is_renewal(&call.info);
     let (node, key) = (call.user.node().map(str::to_owned), call.certificate.key);
     let (head, incoming) = call.request.into_parts();
     let bytes = body::read(incoming).await?;
-    let broken = |e: serde_json::Error| Status::bad_request(format!("the request does not parse: {e}"));
+    let broken = |e: serde_json::Error| Status::bad_request(format!("invalid request: {e}"));
     let refused = |error: JoinError| match error {
         JoinError::Token => {
             let mut status = Status::unauthorized();
@@ -67,7 +67,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
         // Another one would outlive the revocation of this.
         if join.key(&request.csr).map_err(refused)? != key {
             return Err(Status::bad_request(
-                "a certificate is renewed with the key that it has",
+                "a certificate must be renewed with its current key",
             ));
         }
         join.renew_node(&node, &request.csr).await
@@ -101,8 +101,8 @@ fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str) -> Option<Strin
     let known_key = own.and_then(|node| node["metadata"]["annotations"][NODE_KEY].as_str());
     if known_key.is_some_and(|known| known != key) {
         return Some(format!(
-            "the name {0} is taken by a node with another key: choose another one with --node-name, or, if that node \
-             is gone for good, delete it first (kubectl delete node {0})",
+            "the name {0} is taken by a node with another key: choose another one with --node-name, or, if \
+             that node is permanently gone, delete it first (kubectl delete node {0})",
             request.node
         ));
     }

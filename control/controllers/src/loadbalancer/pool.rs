@@ -30,7 +30,9 @@ impl FromStr for Pool {
                 address.is_unspecified() || address.is_loopback() || address.octets()[0] >= 224
             };
             if [range.start(), range.end()].into_iter().any(unusable) {
-                return Err(format!("{part:?} has addresses that no machine can be given"));
+                return Err(format!(
+                    "{part:?} contains addresses that cannot be assigned to a host"
+                ));
             }
             let meets = |known: &&RangeInclusive<Ipv4Addr>| {
                 known.start() <= range.end() && range.start() <= known.end()
@@ -55,7 +57,7 @@ fn range(part: &str) -> Result<RangeInclusive<Ipv4Addr>, String> {
     let address = |text: &str| {
         let text = text.trim();
         text.parse::<Ipv4Addr>()
-            .map_err(|_| format!("{text:?} in {part:?} is no IPv4 address"))
+            .map_err(|_| format!("{text:?} in {part:?} is not an IPv4 address"))
     };
     if let Some((first, length)) = part.split_once('/') {
         let base = u32::from(address(first)?);
@@ -63,12 +65,12 @@ fn range(part: &str) -> Result<RangeInclusive<Ipv4Addr>, String> {
             .parse()
             .ok()
             .filter(|length| *length <= 32)
-            .ok_or_else(|| format!("{length:?} in {part:?} is no prefix length"))?;
+            .ok_or_else(|| format!("{length:?} in {part:?} is not a prefix length"))?;
         let rest = u32::MAX.checked_shr(length.into()).unwrap_or(0);
         if base & rest != 0 {
             let network = Ipv4Addr::from(base & !rest);
             return Err(format!(
-                "{part:?} has bits behind its prefix: {network}/{length} is meant, or a range"
+                "{part:?} has host bits set: use {network}/{length} or a range"
             ));
         }
         let own = u32::from(length < POINT_TO_POINT);
@@ -155,13 +157,13 @@ pub enum Refusal {
     #[error("no address of the pool {0} is free")]
     Exhausted(Pool),
     /// The one asked for is another service's.
-    #[error("address {0}, which spec.loadBalancerIP asks for, is that of service {1}")]
+    #[error("address {0}, which spec.loadBalancerIP asks for, is already assigned to service {1}")]
     Taken(Ipv4Addr, Key),
     /// The one asked for can't be given.
     #[error("address {0}, which spec.loadBalancerIP asks for, is not in the pool {1}")]
     NotInPool(Ipv4Addr, Pool),
     /// What is asked for is no IPv4 address.
-    #[error("spec.loadBalancerIP {0:?} is no IPv4 address")]
+    #[error("spec.loadBalancerIP {0:?} is not an IPv4 address")]
     NoAddress(String),
     /// All nodes are rootless, and the port needs privilege.
     #[error(
@@ -225,13 +227,16 @@ mod tests {
     #[test]
     fn what_is_no_pool_is_refused_with_the_reason() {
         for (text, reason) in [
-            ("", "\"\" in \"\" is no IPv4 address"),
+            ("", "\"\" in \"\" is not an IPv4 address"),
             ("192.0.2.9-192.0.2.1", "ends before it begins"),
-            ("192.0.2.1/28", "192.0.2.0/28 is meant, or a range"),
-            ("192.0.2.0/33", "\"33\" in \"192.0.2.0/33\" is no prefix length"),
-            ("2001:db8::/64", "is no IPv4 address"),
-            ("127.0.0.1-127.0.0.9", "no machine can be given"),
-            ("0.0.0.0/0", "no machine can be given"),
+            ("192.0.2.1/28", "use 192.0.2.0/28 or a range"),
+            (
+                "192.0.2.0/33",
+                "\"33\" in \"192.0.2.0/33\" is not a prefix length",
+            ),
+            ("2001:db8::/64", "is not an IPv4 address"),
+            ("127.0.0.1-127.0.0.9", "cannot be assigned to a host"),
+            ("0.0.0.0/0", "cannot be assigned to a host"),
             ("192.0.2.0/28,192.0.2.14", "overlaps with 192.0.2.1-192.0.2.14"),
         ] {
             let error = text.parse::<Pool>().unwrap_err();

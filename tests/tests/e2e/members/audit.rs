@@ -119,7 +119,7 @@ fn secrets_are_sealed_with_a_new_key_on_all_members() -> Result<()> {
     for round in ["first", "second"] {
         has(
             &members.skiff(1, "server rotate-secrets-key").ok()?,
-            &["secrets are sealed"],
+            &["re-encrypted"],
         )?;
         write(1, round)?;
     }

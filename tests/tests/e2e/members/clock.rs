@@ -17,7 +17,7 @@ skiff_tests::cases! {
 }
 
 const TWO_YEARS: u32 = 730;
-const WRONG: &str = "one of the two clocks is wrong";
+const WRONG: &str = "synchronize the two clocks";
 
 fn a_clock_that_is_years_ahead_costs_the_others_nothing() -> Result<()> {
     let members = Members::start_with_clocks(3)?;
@@ -68,7 +68,7 @@ fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Res
     server.serve("")?;
     node.join(&server, "")?;
     // Somebody who lives by the same clock asks: the server must have a certificate that is good now, and so must he.
-    let answers = || has(&server.skiff("server list").ok()?, &["leads"]);
+    let answers = || has(&server.skiff("server list").ok()?, &["leader"]);
     let said = |what: &str| -> Result<usize> {
         let log = std::fs::read_to_string(node.home().join("agent.log"))?;
         Ok(log.matches(what).count())

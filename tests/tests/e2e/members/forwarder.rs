@@ -80,7 +80,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
 
     // The first one leads: what dies is a server that others can do without.
     let leader = first.skiff("server list").ok()?;
-    let leads = leader.lines().find(|line| line.contains("leads"));
+    let leads = leader.lines().find(|line| line.contains("leader"));
     ensure!(
         leads.is_some_and(|line| !line.contains(&second.address().to_string())),
         "{leader}"
@@ -150,5 +150,5 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
     second.end("server", Signal::KILL)?;
     let (_, url) = current(&second)?;
     ensure!([first.url(), third.url()].contains(&url), "{url}");
-    has(&second.skiff("server list").ok()?, &["leads"])
+    has(&second.skiff("server list").ok()?, &["leader"])
 }

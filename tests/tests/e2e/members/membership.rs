@@ -41,7 +41,7 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
     let refusal = members
         .skiff(0, ["server", "remove", &needed].as_slice())
         .fails(1)?;
-    has(&refusal, &["only 1 of 2", "no majority"])?;
+    has(&refusal, &["only 1 of 2", "not a quorum"])?;
     members
         .skiff(1, ["server", "remove", &id.to_string()].as_slice())
         .ok()?;
@@ -68,7 +68,7 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
     writers.more(10)?;
     writers.finish(&[0, new])?;
     let table = members.skiff(0, "server list").ok()?;
-    has(&table, &["ID", "ROLE", "voter", "leads"])
+    has(&table, &["ID", "ROLE", "voter", "leader"])
 }
 
 fn a_member_is_not_removed_when_another_has_just_died() -> Result<()> {
@@ -80,7 +80,7 @@ fn a_member_is_not_removed_when_another_has_just_died() -> Result<()> {
     let refusal = members
         .skiff(leader, ["server", "remove", &needed].as_slice())
         .fails(1)?;
-    has(&refusal, &["only 1 of 2", "no majority"])?;
+    has(&refusal, &["only 1 of 2", "not a quorum"])?;
     let list = members.list(leader)?;
     ensure!(list.iter().all(|member| member["removing"] == false), "{list:?}");
     Ok(())
@@ -97,7 +97,7 @@ fn members_that_are_removed_while_they_run_end() -> Result<()> {
         left.retain(|number| *number != gone);
         let id = members.id(gone, leader)?.to_string();
         let said = members.skiff(leader, ["server", "remove", &id].as_slice()).ok()?;
-        has(&said, &["is removed"])?;
+        has(&said, &["removed member"])?;
         ensure!(!members.ended(gone)?, "a removed member must not end well");
         has(&members.log_of(gone), &["was removed from the cluster"])?;
     }
