@@ -305,7 +305,7 @@ fn make(dir: &Path) -> io::Result<bool> {
 /// One cgroup of ours, in every hierarchy that is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cgroup {
-    version: Version,
+    pub version: Version,
     /// Controller (`""` for v2) and directory.
     directories: Vec<(String, PathBuf)>,
     /// From the mount of each hierarchy.
@@ -603,7 +603,7 @@ impl Cgroup {
     }
 
     /// The directory for one controller.
-    fn directory(&self, controller: &str) -> Option<&Path> {
+    pub fn directory(&self, controller: &str) -> Option<&Path> {
         // Several may share a hierarchy, which is named after all of them: `cpu,cpuacct`.
         let serves = |dir: &Path| {
             let below = dir.strip_prefix(hierarchy::TOP).ok();

@@ -13,6 +13,7 @@
 
 #[cfg(test)]
 mod compatibility_tests;
+mod inspect;
 mod log;
 mod output;
 mod pod;
@@ -24,6 +25,7 @@ mod tasks;
 mod users;
 
 pub use self::{
+    inspect::{CgroupDirs, InspectedContainer, Inspection, inspect},
     pod::{Pod, clean, is_listening, users},
     saved::check,
 };
