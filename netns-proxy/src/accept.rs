@@ -120,6 +120,8 @@ pub async fn accept_all(
                     LastResort::Nobody => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
             }
+            // Another holder of the socket has shut it down.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => std::future::pending().await,
             // A client that left before it was accepted, and the network errors that accept(2) passes on.
             Err(error) => {
                 debug!(%error, "accept failed");

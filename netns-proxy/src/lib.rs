@@ -13,6 +13,7 @@ mod balance;
 pub mod dns;
 mod handover;
 mod kernel;
+mod lease;
 mod metrics;
 pub mod netns;
 pub mod parking;
@@ -39,6 +40,7 @@ pub use handover::Handover;
 use handover::Listeners;
 use kernel::Carrier;
 pub use kernel::{Counts, Failure, Front, Translator, Trouble, Turns};
+pub use lease::{Lease, SharedBalancer};
 pub use metrics::{BackendReport, PortReport};
 use parking_lot::RwLock;
 use port::{Environment, RunningPort, Shared};
@@ -249,6 +251,16 @@ impl Proxy {
             return Ok(());
         }
         host.try_bind(protocol, address).await
+    }
+
+    /// Listens on an address of the host for another server in this process. Like a node port, the socket survives an
+    /// agent restart.
+    ///
+    /// # Errors
+    /// As bind(2): `AddrInUse`, `PermissionDenied`.
+    pub async fn host_listener(&self, address: SocketAddr) -> io::Result<std::net::TcpListener> {
+        let Environment { listeners, host, .. } = &*self.environment;
+        listeners.listener(host, address, false).await
     }
 
     /// Removes a service and its listeners. Established TCP connections stay.

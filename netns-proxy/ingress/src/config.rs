@@ -1,0 +1,75 @@
+//! Settings that are fixed for the life of a proxy.
+
+use std::{io, net::SocketAddr, time::Duration};
+
+use ipnet::IpNet;
+use skiff_netns_proxy::remote::Connection;
+
+/// Limit on the header section of a request or response, with its first line.
+pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
+
+const MAX_DEFAULT_THREADS: usize = 8;
+
+/// Opens connections to backends.
+#[async_trait::async_trait]
+pub trait Connector: Send + Sync + 'static {
+    /// Connects to `backend`. The connection is pooled and carries the requests of many clients.
+    ///
+    /// Runs on a proxy thread, whose runtime and tasks end with the [`Server`](crate::Server). Cancelled on timeout.
+    ///
+    /// # Errors
+    /// Any error ejects the backend for a while, and the request goes to another one.
+    async fn connect(&self, backend: SocketAddr) -> io::Result<Connection>;
+}
+
+/// Proxy settings.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Peers whose `Forwarded` and `X-Forwarded-*` headers are kept. Default: none.
+    pub trusted_proxies: Vec<IpNet>,
+    /// Worker threads. Default: one per core, up to eight.
+    pub threads: usize,
+    /// Timeouts.
+    pub timeouts: Timeouts,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            trusted_proxies: Vec::new(),
+            threads: cores.min(MAX_DEFAULT_THREADS),
+            timeouts: Timeouts::default(),
+        }
+    }
+}
+
+/// Timeouts. None limits a response body or an upgraded connection that is merely quiet.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// For a client's TLS handshake. Default: 10 s.
+    pub tls_handshake: Duration,
+    /// For a request's headers, from their first byte or from the start of the connection. Default: 30 s.
+    pub request_header: Duration,
+    /// For a client that has no request open, or does not read its response. Default: 75 s.
+    pub idle: Duration,
+    /// For one attempt to connect to a backend. Default: 3 s.
+    pub connect: Duration,
+    /// For a response's headers, from the last progress of the request body. Default: 60 s.
+    pub response_header: Duration,
+    /// For an unused pooled connection. Default: 30 s.
+    pub backend_idle: Duration,
+}
+
+impl Default for Timeouts {
+    fn default() -> Self {
+        Self {
+            tls_handshake: Duration::from_secs(10),
+            request_header: Duration::from_secs(30),
+            idle: Duration::from_secs(75),
+            connect: Duration::from_secs(3),
+            response_header: Duration::from_secs(60),
+            backend_idle: Duration::from_secs(30),
+        }
+    }
+}

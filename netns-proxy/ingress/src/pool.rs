@@ -1,0 +1,220 @@
+//! One thread's keep-alive connections to backends.
+
+use std::{
+    collections::HashMap,
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use http::{Request, Response};
+use hyper::{
+    body::Incoming,
+    client::conn::{TrySendError, http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use skiff_netns_proxy::remote::Connection;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::Notify,
+};
+use tokio_util::either::Either;
+
+use crate::{Connector, body::RequestBody, config::MAX_HEADER_BYTES, group::Group};
+
+/// Idle HTTP/1.1 connections kept per backend.
+const MAX_IDLE: usize = 512;
+
+/// Streams per HTTP/2 connection: the lowest limit that RFC 9113 recommends to servers.
+const MAX_STREAMS: usize = 100;
+
+/// The connection's window is the sum of its streams' windows, so that slow clients cannot stall the others.
+const STREAM_WINDOW: u32 = 256 * 1024;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The right to send one request on a backend connection.
+pub(crate) enum Sender {
+    Http1(http1::SendRequest<RequestBody>),
+    /// The pool holds one reference, and each open stream another.
+    Http2(Arc<http2::SendRequest<RequestBody>>),
+}
+
+pub(crate) type Outcome = Result<Response<Incoming>, TrySendError<Request<RequestBody>>>;
+
+impl Sender {
+    /// Sends `request`. An error returns it if none of it was written.
+    pub fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = Outcome> {
+        match self {
+            Self::Http1(sender) => Either::Left(sender.try_send_request(request)),
+            Self::Http2(shared) => {
+                let mut sender = http2::SendRequest::clone(shared);
+                Either::Right(Box::pin(async move { sender.try_send_request(request).await }))
+            }
+        }
+    }
+}
+
+/// The connections to one backend of one group.
+struct Connections {
+    group: Arc<Group>,
+    /// With the time of release; the newest is last.
+    idle: Vec<(http1::SendRequest<RequestBody>, Instant)>,
+    /// With the time of last use.
+    multiplexed: Vec<(Arc<http2::SendRequest<RequestBody>>, Instant)>,
+}
+
+impl Connections {
+    fn take_stream(&mut self, now: Instant) -> Option<Sender> {
+        let mut all = self.multiplexed.iter_mut();
+        let (sender, used) =
+            all.find(|(sender, _)| sender.is_ready() && Arc::strong_count(sender) <= MAX_STREAMS)?;
+        *used = now;
+        Some(Sender::Http2(Arc::clone(sender)))
+    }
+}
+
+/// A group's address in memory, which its [`Connections`] keep unique, and a backend.
+type Key = (usize, SocketAddr);
+
+fn key(group: &Arc<Group>, backend: SocketAddr) -> Key {
+    (Arc::as_ptr(group).addr(), backend)
+}
+
+/// Only one thread uses a pool, so its lock is never contended.
+#[derive(Default)]
+pub(crate) struct Pool {
+    backends: Mutex<HashMap<Key, Connections>>,
+    filled: Notify,
+}
+
+impl Pool {
+    /// Takes an open connection, the most recently used for HTTP/1.1.
+    pub fn take(&self, group: &Arc<Group>, backend: SocketAddr, http2: bool, now: Instant) -> Option<Sender> {
+        let mut backends = self.backends.lock();
+        let connections = backends.get_mut(&key(group, backend))?;
+        if http2 {
+            return connections.take_stream(now);
+        }
+        let mut newest_first = std::iter::from_fn(|| connections.idle.pop());
+        let (sender, _) = newest_first.find(|(sender, _)| sender.is_ready())?;
+        Some(Sender::Http1(sender))
+    }
+
+    /// Keeps an HTTP/1.1 connection if its exchange is complete and the backend left it open.
+    pub fn release(&self, group: &Arc<Group>, backend: SocketAddr, sender: Sender) {
+        if let Sender::Http1(sender) = sender
+            && sender.is_ready()
+        {
+            self.with_entry(group, backend, |connections| {
+                if connections.idle.len() < MAX_IDLE {
+                    connections.idle.push((sender, Instant::now()));
+                }
+            });
+        }
+    }
+
+    /// Opens a connection, which a task on this thread then drives.
+    pub async fn connect(
+        &self,
+        connector: &dyn Connector,
+        group: &Arc<Group>,
+        backend: SocketAddr,
+        http2: bool,
+    ) -> io::Result<Sender> {
+        let sender = match connector.connect(backend).await? {
+            Connection::Socket(socket) => {
+                crate::socket::configure(&socket)?;
+                handshake(socket, http2).await
+            }
+            Connection::Stream(stream) => handshake(stream, http2).await,
+        };
+        let sender = sender.map_err(io::Error::other)?;
+        let Sender::Http2(new) = &sender else {
+            return Ok(sender);
+        };
+        // Concurrent first requests each connect. All but one of their connections are closed here.
+        let now = Instant::now();
+        let existing = self.with_entry(group, backend, |connections| {
+            let existing = connections.take_stream(now);
+            if existing.is_none() {
+                connections.multiplexed.push((Arc::clone(new), now));
+            }
+            existing
+        });
+        Ok(existing.unwrap_or(sender))
+    }
+
+    /// Forgets the connections to a backend after one turned out to be stale. Open streams continue.
+    pub fn evict(&self, group: &Arc<Group>, backend: SocketAddr) {
+        self.backends.lock().remove(&key(group, backend));
+    }
+
+    fn with_entry<T>(
+        &self,
+        group: &Arc<Group>,
+        backend: SocketAddr,
+        work: impl FnOnce(&mut Connections) -> T,
+    ) -> T {
+        let mut backends = self.backends.lock();
+        work(backends.entry(key(group, backend)).or_insert_with(|| {
+            self.filled.notify_one();
+            Connections {
+                group: Arc::clone(group),
+                idle: Vec::new(),
+                multiplexed: Vec::new(),
+            }
+        }))
+    }
+
+    /// Closes unused connections that are old or whose backend is leaving. Has no timer while the pool is empty.
+    pub async fn sweep(&self, max_idle: Duration) -> ! {
+        loop {
+            if self.backends.lock().is_empty() {
+                self.filled.notified().await;
+            }
+            tokio::time::sleep(SWEEP_INTERVAL.min(max_idle)).await;
+            let now = Instant::now();
+            self.backends.lock().retain(|(_, backend), connections| {
+                let Connections {
+                    group,
+                    idle,
+                    multiplexed,
+                } = connections;
+                idle.retain(|(sender, since)| sender.is_ready() && now - *since < max_idle);
+                multiplexed.retain(|(sender, used)| {
+                    sender.is_ready() && (Arc::strong_count(sender) > 1 || now - *used < max_idle)
+                });
+                group.is_ready(*backend) && !(idle.is_empty() && multiplexed.is_empty())
+            });
+        }
+    }
+}
+
+/// Connection errors need no handling here: hyper reports them to the requests that they affect.
+async fn handshake<T>(stream: T, http2: bool) -> hyper::Result<Sender>
+where
+    T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let stream = TokioIo::new(stream);
+    if http2 {
+        let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(STREAM_WINDOW * MAX_STREAMS as u32)
+            .max_header_list_size(MAX_HEADER_BYTES as u32)
+            .handshake(stream)
+            .await?;
+        tokio::spawn(connection);
+        Ok(Sender::Http2(Arc::new(sender)))
+    } else {
+        let (sender, connection) = http1::Builder::new()
+            .writev(false)
+            .max_buf_size(MAX_HEADER_BYTES)
+            .handshake(stream)
+            .await?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(Sender::Http1(sender))
+    }
+}

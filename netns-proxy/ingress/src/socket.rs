@@ -1,0 +1,126 @@
+//! A client's TCP socket, below TLS: reports activity for the timeouts, and closes without losing the response.
+
+use std::{
+    io::{self, IoSlice},
+    os::fd::AsFd,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+    time::Sleep,
+};
+
+use crate::client::Client;
+
+/// How long a closing socket discards the rest of a request.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// Disables Nagle's algorithm, and enables the keepalive probes that end quiet streams whose peer has vanished.
+/// Accepted sockets inherit both from their listener.
+pub(crate) fn configure(socket: &impl AsFd) -> io::Result<()> {
+    let socket = SockRef::from(socket);
+    let probes = TcpKeepalive::new()
+        .with_time(Duration::from_secs(60))
+        .with_interval(Duration::from_secs(15));
+    socket.set_tcp_keepalive(&probes)?;
+    socket.set_tcp_nodelay(true)
+}
+
+pub(crate) struct ClientSocket {
+    stream: TcpStream,
+    client: Arc<Client>,
+    is_blocked: bool,
+    linger: Option<Pin<Box<Sleep>>>,
+}
+
+impl ClientSocket {
+    pub fn new(stream: TcpStream, client: Arc<Client>) -> Self {
+        Self {
+            stream,
+            client,
+            is_blocked: false,
+            linger: None,
+        }
+    }
+
+    fn note_write<T>(&mut self, outcome: Poll<T>) -> Poll<T> {
+        if self.is_blocked != outcome.is_pending() {
+            self.is_blocked = outcome.is_pending();
+            self.client.activity.lock().blocked_since = self.is_blocked.then(Instant::now);
+        }
+        outcome
+    }
+}
+
+impl AsyncRead for ClientSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        if buf.filled().len() > before {
+            self.client.activity.lock().received_bytes();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ClientSocket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let outcome = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.note_write(outcome)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        // rustls always writes vectored, mostly one record, and send(2) is cheaper than writev(2).
+        if let [only] = bufs {
+            return self.poll_write(cx, only);
+        }
+        let outcome = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        self.note_write(outcome)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// Closing a socket with unread data resets it, and the client may lose an early response such as 413 or 431.
+    /// So the rest of such a request is read and discarded first (RFC 9112, section 9.6).
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        if this.linger.is_none() {
+            ready!(Pin::new(&mut this.stream).poll_shutdown(cx))?;
+            if !this.client.activity.lock().may_be_sending {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        let linger = this
+            .linger
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
+        let mut scratch = [0; 8192];
+        while linger.as_mut().poll(cx).is_pending() {
+            let mut discarded = ReadBuf::new(&mut scratch);
+            let outcome = ready!(Pin::new(&mut this.stream).poll_read(cx, &mut discarded));
+            if outcome.is_err() || discarded.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,124 @@
+//! Per-route counters and latency histograms.
+
+use std::time::{Duration, Instant};
+
+use http::StatusCode;
+use parking_lot::Mutex;
+
+/// Upper bounds of the latency buckets, in microseconds.
+pub(crate) const BOUNDS: [u64; 18] = [
+    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
+    2_500_000, 5_000_000, 10_000_000, 30_000_000, 60_000_000,
+];
+
+/// Percentiles cover the current window and the one before.
+const WINDOW: Duration = Duration::from_secs(15);
+
+/// A count per bound, and one for slower requests.
+type Buckets = [u64; BOUNDS.len() + 1];
+
+#[derive(Default)]
+pub(crate) struct RouteStats(Mutex<Counters>);
+
+#[derive(Clone, Default)]
+pub(crate) struct Counters {
+    /// Requests whose response or tunnel has not ended.
+    pub in_flight: u64,
+    /// Responses by status class, 1xx to 5xx.
+    pub responses: [u64; 5],
+    /// Requests that the client cancelled before the response headers.
+    pub cancelled: u64,
+    /// 5xx responses, and others whose body the backend broke off.
+    pub errors: u64,
+    pub retries: u64,
+    /// Times to the response headers.
+    pub latency: Buckets,
+    pub latency_sum: Duration,
+    window_start: Option<Instant>,
+    /// The current window, then the previous one.
+    recent: [Buckets; 2],
+}
+
+impl RouteStats {
+    pub fn update(&self, change: impl FnOnce(&mut Counters)) {
+        change(&mut self.0.lock());
+    }
+
+    pub fn snapshot(&self, now: Instant) -> Counters {
+        let mut counters = self.0.lock().clone();
+        counters.rotate(now);
+        counters
+    }
+}
+
+impl Counters {
+    pub fn record_response(&mut self, status: StatusCode, started: Instant, now: Instant) {
+        let class = usize::from(status.as_u16() / 100).min(5);
+        self.responses[class - 1] += 1;
+        self.errors += u64::from(status.is_server_error());
+        let latency = now - started;
+        let bucket = BOUNDS.partition_point(|bound| u128::from(*bound) < latency.as_micros());
+        self.latency[bucket] += 1;
+        self.latency_sum += latency;
+        self.rotate(now);
+        self.recent[0][bucket] += 1;
+    }
+
+    fn rotate(&mut self, now: Instant) {
+        let start = self.window_start.get_or_insert(now);
+        let age = now.saturating_duration_since(*start);
+        if age >= 2 * WINDOW {
+            (*start, self.recent) = (now, Default::default());
+        } else if age >= WINDOW {
+            (*start, self.recent) = (*start + WINDOW, [Buckets::default(), self.recent[0]]);
+        }
+    }
+
+    pub fn requests(&self) -> u64 {
+        self.responses.iter().sum::<u64>() + self.cancelled
+    }
+
+    /// Returns a percentile of recent latencies in microseconds, interpolated within its bucket.
+    pub fn percentile(&self, percent: u64) -> Option<u64> {
+        let counts = || {
+            self.recent[0]
+                .iter()
+                .zip(&self.recent[1])
+                .map(|(new, old)| new + old)
+        };
+        let mut rank = (counts().sum::<u64>() * percent).div_ceil(100).max(1);
+        let mut low = 0;
+        for (bucket, count) in counts().enumerate() {
+            let high = BOUNDS.get(bucket).copied().unwrap_or(low);
+            if rank <= count {
+                return Some(low + (high - low) * rank / count);
+            }
+            (rank, low) = (rank - count, high);
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn percentiles_forget_old_requests_and_totals_do_not() {
+        let (stats, start) = (RouteStats::default(), Instant::now());
+        let record = |at: Instant, millis| {
+            let started = at - Duration::from_millis(millis);
+            stats.update(|counters| counters.record_response(StatusCode::OK, started, at));
+        };
+        assert_eq!(stats.snapshot(start).percentile(50), None);
+        record(start, 900);
+        (0..9).for_each(|_| record(start + WINDOW, 2));
+
+        let both = stats.snapshot(start + WINDOW);
+        assert!((1_000..=2_500).contains(&both.percentile(50).unwrap()));
+        assert_eq!(both.percentile(99), Some(1_000_000));
+        assert_eq!(stats.snapshot(start + 2 * WINDOW).percentile(99), Some(2_500));
+        let quiet = stats.snapshot(start + 3 * WINDOW);
+        assert_eq!((quiet.percentile(99), quiet.requests()), (None, 10));
+    }
+}

@@ -1,0 +1,144 @@
+//! The headers that backends and clients see.
+
+use tokio::io::AsyncWriteExt as _;
+
+use crate::{
+    backends::{Backend, Scripted, until_closed},
+    fixture::{Fixture, group, read_head, request},
+};
+
+const CLAIMS: &str = "GET / HTTP/1.1
+Host: app.test
+Forwarded: for=192.0.2.1
+X-Forwarded-For: 192.0.2.1, 192.0.2.2
+X-Forwarded-For: 10.0.0.1
+X-Forwarded-Proto: https
+X-Forwarded-Host: public.test
+X-Forwarded-Port: 443
+X-Forwarded-Prefix: /shop
+X-Real-IP: 192.0.2.3
+X_Forwarded_For: 192.0.2.4
+X_Real_IP: 192.0.2.5";
+
+fn sorted_headers(description: &str) -> Vec<&str> {
+    let mut lines: Vec<&str> = description.lines().skip(1).collect();
+    lines.sort_unstable();
+    lines
+}
+
+#[tokio::test]
+async fn clients_cannot_forge_forwarding_headers_or_pass_hop_by_hop_ones() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::with(&[backend.address], |config| {
+        config.trusted_proxies = vec!["10.0.0.0/8".parse().unwrap()];
+    });
+    let hop_by_hop = "Connection: X-Hop, X-Real-IP, Host\nX-Hop: 1\nKeep-Alive: 5\nProxy-Authorization: a\n\
+                      Proxy-Connection: b\nProxy: c\nUpgrade: d\nTE: gzip, trailers";
+    let (_, seen) = fixture.raw(&format!("{CLAIMS}\n{hop_by_hop}\nX-Kept: 1")).await;
+    let expected = [
+        "cdn-loop: skiff",
+        "forwarded: for=127.0.0.1;proto=http;host=\"app.test\"",
+        "host: app.test",
+        "te: trailers",
+        "x-forwarded-for: 127.0.0.1",
+        "x-forwarded-host: app.test",
+        &format!("x-forwarded-port: {}", fixture.http.port()),
+        "x-forwarded-proto: http",
+        "x-kept: 1",
+        "x-real-ip: 127.0.0.1",
+    ];
+    assert_eq!(sorted_headers(&seen), expected);
+}
+
+#[tokio::test]
+async fn a_trusted_proxy_is_believed_up_to_the_first_untrusted_hop() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::with(&[backend.address], |config| {
+        config.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap(), "10.0.0.0/8".parse().unwrap()];
+    });
+    let expected = [
+        "cdn-loop: skiff",
+        "forwarded: for=192.0.2.1, for=127.0.0.1;proto=http;host=\"app.test\"",
+        "host: app.test",
+        "x-forwarded-for: 192.0.2.1, 192.0.2.2, 10.0.0.1, 127.0.0.1",
+        "x-forwarded-host: public.test",
+        "x-forwarded-port: 443",
+        "x-forwarded-prefix: /shop",
+        "x-forwarded-proto: https",
+        "x-real-ip: 192.0.2.2",
+    ];
+    assert_eq!(sorted_headers(&fixture.raw(CLAIMS).await.1), expected);
+}
+
+#[tokio::test]
+async fn http2_requests_become_valid_http1_requests() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::new(&[backend.address]);
+    let with_cookies = request("GET").header("cookie", "a=1").header("cookie", "b=2");
+    let (_, seen) = fixture.client(true).await.fetch(with_cookies).await;
+    for line in ["web GET / HTTP/1.1", "host: app.test", "cookie: a=1; b=2"] {
+        assert!(seen.lines().any(|seen| seen == line), "{line} in {seen}");
+    }
+}
+
+#[tokio::test]
+async fn each_side_sees_one_framing_and_no_hop_by_hop_headers() {
+    let backend = Scripted::start().await;
+    let fixture = Fixture::new(&[backend.address()]);
+    let head = "GET / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\
+                Trailer: x-sum, x-real-ip\r\n\r\n";
+    let body = "2\r\nhi\r\n0\r\nx-sum: 7\r\nx-real-ip: 192.0.2.1\r\n\r\n";
+    let mut client = fixture.send(&format!("{head}{body}")).await;
+    let (mut upstream, head) = backend.next().await;
+    assert!(
+        head.contains("transfer-encoding: chunked") && !head.contains("content-length"),
+        "{head}"
+    );
+    assert_eq!(read_head(&mut upstream).await, "2\r\nhi\r\n0\r\nx-sum: 7\r\n\r\n");
+
+    let response = "HTTP/1.1 200 OK\r\nConnection: x-hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\nSet-Cookie: a=1\r\n\
+                    Set-Cookie: b=2\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n";
+    upstream.write_all(response.as_bytes()).await.unwrap();
+    let head = read_head(&mut client).await;
+    assert!(head.contains("set-cookie: a=1\r\nset-cookie: b=2"), "{head}");
+    assert!(
+        !["x-hop", "keep-alive", "content-length"]
+            .iter()
+            .any(|name| head.contains(name)),
+        "{head}"
+    );
+    assert_eq!(until_closed(&mut client).await, "2\r\nok\r\n0\r\n\r\n");
+}
+
+#[tokio::test]
+async fn malformed_requests_are_refused_without_a_backend() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::new(&[backend.address]);
+    for (head, status) in [
+        ("GET / HTTP/1.1", 400),
+        ("GET / HTTP/1.1\nHost: a\nHost: b", 400),
+        ("GET / HTTP/1.1\nHost: a\";for=192.0.2.1", 400),
+        ("GET / HTTP/1.1\nHost: a:b", 400),
+        ("GET http://user@a/ HTTP/1.1\nHost: a", 400),
+        ("OPTIONS * HTTP/1.1\nHost: a", 400),
+        (
+            "POST / HTTP/1.1\nHost: a\nContent-Length: 1\nContent-Length: 2",
+            400,
+        ),
+        ("POST / HTTP/1.1\nHost: a\nTransfer-Encoding: gzip, chunked", 501),
+        ("CONNECT app.test:80 HTTP/1.1\nHost: app.test", 501),
+    ] {
+        assert_eq!(fixture.raw(head).await.0, status, "{head}");
+    }
+    assert_eq!(backend.accepted(), 0);
+    let (_, seen) = fixture.raw("GET / HTTP/1.0").await;
+    assert!(seen.contains(&format!("\nhost: {}\n", fixture.http)), "{seen}");
+}
+
+#[tokio::test]
+async fn a_forwarding_loop_ends_with_508() {
+    let fixture = Fixture::new(&[]);
+    fixture.proxy.set_backends("web", group(&[fixture.http], &[]));
+    assert_eq!(fixture.get("app.test", "/").await.0, 508);
+    assert_eq!(fixture.report().requests, 8);
+}

@@ -1,0 +1,120 @@
+//! Timeouts and size limits for clients.
+
+use std::time::Instant;
+
+use http_body::Frame;
+use http_body_util::BodyExt as _;
+use tokio::{io::AsyncWriteExt as _, net::TcpStream};
+
+use crate::{
+    backends::{Backend, Scripted, until_closed},
+    fixture::{Fixture, SHORT, eventually, read_head, request, soon, streamed},
+};
+
+#[tokio::test]
+async fn oversized_headers_get_431() {
+    let backend = Backend::echoing().await;
+    let fixture = Fixture::new(&[backend.address]);
+    let with = |headers: String| format!("GET / HTTP/1.1\nHost: a{headers}");
+    let large = |bytes| with(format!("\nCookie: {}", "x".repeat(bytes)));
+    assert_eq!(fixture.raw(&large(60_000)).await.0, 200);
+    assert_eq!(fixture.raw(&large(1_000_000)).await.0, 431);
+    assert_eq!(fixture.raw(&with("\nA: b".repeat(101))).await.0, 431);
+
+    let mut client = fixture.client(true).await;
+    let large = request("GET").header("cookie", "x".repeat(70_000));
+    assert_eq!(client.fetch(large).await.0, 431);
+}
+
+#[tokio::test]
+async fn slow_handshakes_and_headers_are_cut_off() {
+    let fixture = Fixture::with(&[], |config| {
+        config.timeouts.tls_handshake = SHORT;
+        config.timeouts.request_header = 3 * SHORT;
+    });
+    let mut silent_tls = TcpStream::connect(fixture.https).await.unwrap();
+    let mut silent = fixture.send("").await;
+    let mut dripping = fixture.send("HEAD / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    read_head(&mut dripping).await;
+    let started = Instant::now();
+    soon(async {
+        // Steady progress does not extend the limit.
+        while dripping.write_all(b"G").await.is_ok() {
+            tokio::time::sleep(SHORT / 10).await;
+        }
+    })
+    .await;
+    assert!(started.elapsed() >= 3 * SHORT);
+    assert_eq!(
+        until_closed(&mut silent).await + &until_closed(&mut silent_tls).await,
+        ""
+    );
+}
+
+#[tokio::test]
+async fn idle_connections_are_closed_and_quiet_streams_are_not() {
+    let backend = Backend::echoing().await;
+    let fixture = Fixture::with(&[backend.address], |config| config.timeouts.idle = SHORT);
+    for http2 in [false, true] {
+        let (upload, body) = streamed();
+        let mut quiet = fixture.client(http2).await;
+        let response = quiet.send(request("POST").body(body).unwrap()).await;
+        let mut idle = fixture.client(http2).await;
+        idle.fetch(request("GET")).await;
+        eventually(|| idle.is_closed()).await;
+
+        upload.unbounded_send(Ok(Frame::data("late".into()))).unwrap();
+        drop(upload);
+        assert_eq!(soon(response.collect()).await.unwrap().to_bytes(), "late");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_blocks_its_backend_and_is_dropped() {
+    let backend = Scripted::start().await;
+    let fixture = Fixture::with(&[backend.address()], |config| config.timeouts.idle = SHORT);
+    let _client = fixture.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let (mut upstream, _) = backend.next().await;
+    upstream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+    let (block, mut mebibytes) = (vec![0; 1 << 20], 0);
+    while soon(upstream.write_all(&block)).await.is_ok() {
+        mebibytes += 1;
+        assert!(mebibytes < 128, "more than socket buffers can hold");
+    }
+}
+
+#[tokio::test]
+async fn an_upload_may_outlast_the_response_timeout_while_it_progresses() {
+    let backend = Scripted::start().await;
+    let limit = 5 * SHORT;
+    let fixture = Fixture::with(&[backend.address()], |config| {
+        config.timeouts.response_header = limit
+    });
+    let started = Instant::now();
+    let mut client = fixture
+        .send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\n")
+        .await;
+    while started.elapsed() < limit {
+        tokio::time::sleep(SHORT / 4).await;
+        client.write_all(b"x").await.unwrap();
+    }
+    assert!(read_head(&mut client).await.starts_with("http/1.1 408"));
+    assert!(started.elapsed() >= 2 * limit);
+    assert_eq!(fixture.report().errors, 0);
+}
+
+#[tokio::test]
+async fn an_early_response_reaches_a_client_that_is_still_uploading() {
+    let backend = Scripted::start().await;
+    let fixture = Fixture::new(&[backend.address()]);
+    let mut client = fixture
+        .send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 8000000\r\n\r\n")
+        .await;
+    let (mut upstream, _) = backend.next().await;
+    let refusal = b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+    upstream.write_all(refusal).await.unwrap();
+    eventually(|| fixture.report().requests == 1).await;
+    drop(upstream);
+    soon(client.write_all(&vec![0; 8_000_000])).await.unwrap();
+    assert!(read_head(&mut client).await.starts_with("http/1.1 413"));
+}

@@ -1,0 +1,10 @@
+//! The proxy between real clients and backends on loopback.
+
+mod backends;
+mod failures;
+mod fixture;
+mod headers;
+mod limits;
+mod protocols;
+mod routing;
+mod tls;

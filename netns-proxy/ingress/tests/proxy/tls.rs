@@ -1,0 +1,122 @@
+//! Certificates, SNI and ALPN.
+
+use std::{io, sync::Arc};
+
+use rcgen::{CertifiedKey, KeyPair};
+use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName};
+use skiff_ingress::{Certificate, CertificateError, Host, RouteTable};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, client::TlsStream};
+
+use crate::{
+    backends::Backend,
+    fixture::{Client, Fixture, prefix, request, route, soon},
+};
+
+type Issued = CertifiedKey<KeyPair>;
+
+fn issue(name: &str) -> Issued {
+    rcgen::generate_simple_self_signed([name.to_owned()]).unwrap()
+}
+
+fn load(chain: &Issued, key: &Issued) -> Result<Certificate, CertificateError> {
+    Certificate::from_pem(
+        chain.cert.pem().as_bytes(),
+        key.signing_key.serialize_pem().as_bytes(),
+    )
+}
+
+fn install(fixture: &Fixture, certificates: &[(&str, &Issued)]) {
+    let loaded = certificates
+        .iter()
+        .map(|(host, one)| (Host::parse(host), load(one, one).unwrap()));
+    fixture.proxy.set_table(RouteTable {
+        routes: vec![route("", prefix("/"), "web")],
+        certificates: loaded.collect(),
+    });
+}
+
+/// Succeeds only if the proxy presents `trusted` for `name`.
+async fn connect(
+    fixture: &Fixture,
+    name: &str,
+    trusted: &Issued,
+    alpn: &str,
+) -> io::Result<TlsStream<TcpStream>> {
+    let mut roots = RootCertStore::empty();
+    roots.add(trusted.cert.der().clone()).unwrap();
+    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![alpn.into()];
+    let stream = TcpStream::connect(fixture.https).await?;
+    let name = ServerName::try_from(name.to_owned()).unwrap();
+    soon(TlsConnector::from(Arc::new(config)).connect(name, stream)).await
+}
+
+#[tokio::test]
+async fn certificates_are_chosen_by_sni_and_reloaded_live() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::new(&[backend.address]);
+    let [exact, wildcard, renewed, default] =
+        ["a.shop.test", "*.shop.test", "a.shop.test", "127.0.0.1"].map(issue);
+    install(
+        &fixture,
+        &[
+            ("*.shop.test", &wildcard),
+            ("a.shop.test", &exact),
+            ("a.shop.test", &renewed),
+        ],
+    );
+
+    let mut clients = Vec::new();
+    for (name, trusted, alpn) in [
+        ("a.shop.test", &exact, "h2"),
+        ("b.shop.test", &wildcard, "http/1.1"),
+    ] {
+        let stream = connect(&fixture, name, trusted, alpn).await.unwrap();
+        assert_eq!(stream.get_ref().1.alpn_protocol(), Some(alpn.as_bytes()));
+        clients.push(Client::over(stream, alpn == "h2").await);
+    }
+    // The fallback certificate is presented, so the handshake fails in the client and not in the proxy.
+    let error = connect(&fixture, "x.b.shop.test", &wildcard, "h2")
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("UnknownIssuer"), "{error}");
+
+    install(&fixture, &[("a.shop.test", &renewed), ("", &default)]);
+    connect(&fixture, "a.shop.test", &renewed, "h2").await.unwrap();
+    connect(&fixture, "127.0.0.1", &default, "h2").await.unwrap();
+    for client in &mut clients {
+        let (_, seen) = client.fetch(request("GET")).await;
+        assert!(seen.contains("x-forwarded-proto: https\n"), "{seen}");
+    }
+}
+
+#[test]
+fn unusable_certificates_get_a_specific_error() {
+    let (one, other) = (issue("*.shop.test"), issue("other.test"));
+    let (chain, key) = (one.cert.pem(), one.signing_key.serialize_pem());
+    let garbage = |kind| format!("-----BEGIN {kind}-----\nAAAA\n-----END {kind}-----\n");
+    let error = |chain: &str, key: &str| Certificate::from_pem(chain.as_bytes(), key.as_bytes()).unwrap_err();
+    assert!(matches!(error("", &key), CertificateError::NoCertificate));
+    assert!(matches!(error(&chain, &chain), CertificateError::NoKey));
+    assert!(matches!(
+        error(&chain, &garbage("PRIVATE KEY")),
+        CertificateError::UnsupportedKey
+    ));
+    assert!(matches!(
+        error(&garbage("CERTIFICATE"), &key),
+        CertificateError::Malformed(_)
+    ));
+    assert!(matches!(load(&one, &other), Err(CertificateError::KeyMismatch)));
+
+    let certificate = load(&one, &one).unwrap();
+    let covers = |host| certificate.is_valid_for(&Host::parse(host));
+    assert_eq!(
+        ["a.shop.test", "*.shop.test", "shop.test"].map(covers),
+        [true, true, false]
+    );
+}
