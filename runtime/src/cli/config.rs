@@ -559,7 +559,7 @@ mod tests {
             }),
             ("null", |v| v["process"]["user"]["uid"] = Value::Null),
             ("commandLine", |v| v["process"]["commandLine"] = "dir".into()),
-            ("twice", |v| {
+            ("duplicate", |v| {
                 let limit = json!({"type": "RLIMIT_NOFILE", "soft": 1, "hard": 1});
                 v["process"]["rlimits"] = json!([limit, limit]);
             }),
