@@ -196,6 +196,7 @@ impl Image {
                 live_bytes,
                 revision: self.revision,
                 history,
+                index: None,
                 closed: None,
             },
         )

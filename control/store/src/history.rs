@@ -15,6 +15,8 @@ const EVENT_OVERHEAD: usize = 224;
 #[derive(Default)]
 pub(crate) struct History {
     events: VecDeque<Event>,
+    /// The number of the oldest event. Events are numbered in order, from 0.
+    first: u64,
     bytes: usize,
     /// The oldest revision that can be read or watched from.
     pub floor: Revision,
@@ -33,15 +35,33 @@ impl History {
         self.events.push_back(event);
     }
 
-    /// Forgets whole revisions from the old end until the bounds hold; `forgotten` gets every change that goes.
-    pub fn trim(&mut self, now: Revision, revisions: u64, bytes: usize, mut forgotten: impl FnMut(&Event)) {
+    /// Returns the number that the next event will have.
+    pub fn next_number(&self) -> u64 {
+        self.first + self.events.len() as u64
+    }
+
+    /// Returns the event with this number, if it is retained.
+    pub fn get(&self, number: u64) -> Option<&Event> {
+        self.events
+            .get(usize::try_from(number.checked_sub(self.first)?).ok()?)
+    }
+
+    /// Forgets whole revisions from the old end until the bounds hold; `forgotten` gets every change that goes, with its number.
+    pub fn trim(
+        &mut self,
+        now: Revision,
+        revisions: u64,
+        bytes: usize,
+        mut forgotten: impl FnMut(&Event, u64),
+    ) {
         while let Some(oldest) = self.events.front().map(|event| event.revision) {
             if self.bytes <= bytes && now - self.floor <= revisions {
                 return;
             }
             while let Some(event) = self.events.pop_front_if(|event| event.revision == oldest) {
                 self.bytes -= weight(&event);
-                forgotten(&event);
+                forgotten(&event, self.first);
+                self.first += 1;
             }
             self.floor = oldest;
         }

@@ -8,7 +8,7 @@
 //! Keys are `/registry/<group or "core">/<plural>/<namespace or "">/<name>`, see [`key`].
 //!
 //! The main path, by file: `store.rs` (the calls) → `codec.rs` → the Raft group → `machine.rs` → `state.rs` (apply,
-//! range) over `map.rs` and `history.rs`; `watch.rs` reads the history, `rounds.rs` says when; `checkpoint.rs` and `directory.rs` are the disk.
+//! range) over `map.rs`, `index.rs` and `history.rs`; `watch.rs` reads the history, `topic.rs` and `rounds.rs` say when; `checkpoint.rs` and `directory.rs` are the disk.
 //! The design and its invariants: `docs/internals/store.md`.
 
 mod checkpoint;
@@ -16,6 +16,7 @@ mod codec;
 mod directory;
 pub mod format;
 mod history;
+mod index;
 mod machine;
 mod map;
 mod paced;
@@ -27,9 +28,11 @@ mod simulation;
 pub mod snapshot;
 mod state;
 mod store;
+mod topic;
 mod watch;
 
 pub use directory::OpenError;
+pub use index::IndexDefinition;
 pub use skiff_raft::{FirstStart, Leadership, Members, Progress, Stats as LogStats};
 pub use store::{Store, StoreStats};
 pub use watch::Watch;

@@ -16,9 +16,11 @@ use crate::{
     Committed, Config, Error,
     checkpoint::Image,
     codec::decode_txn,
+    index::Index,
     paced::{Paced, Schedule},
     state::State,
-    watch::{Topic, Watched, wake, wake_all},
+    topic::{Topic, wake, wake_all},
+    watch::Watched,
 };
 
 /// Where a member keeps its checkpoint.
@@ -166,12 +168,14 @@ impl StateMachine for Machine {
 
     fn install(&mut self, at: &Position) {
         let received = self.received.lock().take_if(|(position, _)| position == at);
-        let Some((_, state)) = received else {
+        let Some((_, mut state)) = received else {
             // The job of `receive` has succeeded, or this is not called; and a later one is not installed as this one.
             panic!("the snapshot at {} is not there", at.index);
         };
         let (floor, revision) = (state.history.floor, state.revision);
         let mut current = self.watched.state.write();
+        let index = current.index.take();
+        state.index = index.map(|index| Index::build(index.definition, &state.map));
         *current = state;
         self.changed = self.watched.topics.replaced(floor, revision);
     }

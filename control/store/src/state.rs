@@ -5,15 +5,17 @@ use bytes::{BufMut, Bytes};
 use crate::{
     Committed, Compare, Config, Entry, Error, Event, Op, Page, Range, Revision, Txn, Value,
     history::History,
+    index::{Index, IndexDefinition},
     map::{Map, prefix_end},
 };
 
-/// What happens to the changes of a key.
-pub(crate) enum Note<'a> {
-    /// The key changed at this revision.
-    Changed(&'a Bytes, Revision),
-    /// The change that the key had at this revision has left the history.
-    Forgotten(&'a Bytes, Revision),
+/// A change that enters or leaves the history.
+pub(crate) struct Note<'a> {
+    pub event: &'a Event,
+    /// Its number in the history.
+    pub number: u64,
+    pub is_forgotten: bool,
+    pub index: Option<&'a IndexDefinition>,
 }
 
 pub(crate) struct State {
@@ -22,6 +24,7 @@ pub(crate) struct State {
     pub live_bytes: usize,
     pub revision: Revision,
     pub history: History,
+    pub index: Option<Index>,
     /// Why nothing will change any more.
     pub closed: Option<String>,
 }
@@ -33,6 +36,7 @@ impl Default for State {
             live_bytes: 0,
             revision: 1,
             history: History::new(1),
+            index: None,
             closed: None,
         }
     }
@@ -73,7 +77,15 @@ impl State {
             entries.push(event.as_ref().map(|event| event.entry.clone()));
             if let Some(event) = event {
                 changes = true;
-                note(Note::Changed(&event.entry.key, revision));
+                if let Some(index) = &mut self.index {
+                    index.update(&event);
+                }
+                note(Note {
+                    event: &event,
+                    number: self.history.next_number(),
+                    is_forgotten: false,
+                    index: self.index.as_ref().map(|index| &index.definition),
+                });
                 self.history.push(event);
             }
         }
@@ -83,8 +95,13 @@ impl State {
                 revision,
                 config.history_revisions,
                 config.history_bytes,
-                |event| {
-                    note(Note::Forgotten(&event.entry.key, event.revision));
+                |event, number| {
+                    note(Note {
+                        event,
+                        number,
+                        is_forgotten: true,
+                        index: self.index.as_ref().map(|index| &index.definition),
+                    });
                 },
             );
         }

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use skiff_raft::{Alone, FirstStart, Group, Leadership, NO_SPACE, ReserveConfig, Stats, Transport};
 use tokio::sync::watch;
 
@@ -9,10 +10,12 @@ use crate::{
     Committed, Config, Entry, Error, Op, OpenError, Page, Range, Revision, Txn,
     codec::encode_txn,
     directory::{Directory, check_not_gone, log_failed},
+    index::{Index, IndexDefinition},
     machine::Machine,
     map::prefix_end,
     reserve,
     snapshot::Snapshot,
+    topic::Name,
     watch::{Watch, Watched},
 };
 
@@ -207,6 +210,32 @@ impl Store {
         Ok(crate::state::page(&map.0, range, map.1))
     }
 
+    /// Builds the secondary index and keeps it current. Call it before any indexed read or watch; a store has one index.
+    pub fn set_index(&self, definition: IndexDefinition) {
+        let mut state = self.inner.watched.state.write();
+        state.index = Some(Index::build(definition, &state.map));
+    }
+
+    /// Reads the entries that have this prefix and this term of the index, as applied here.
+    pub fn indexed(&self, prefix: &Bytes, term: &[u8]) -> Page {
+        let state = self.inner.watched.state.read();
+        let keys = state.index.iter().flat_map(|index| index.keys(term, prefix));
+        Page {
+            revision: state.revision,
+            entries: keys.filter_map(|key| state.map.get(key).cloned()).collect(),
+            remaining: 0,
+        }
+    }
+
+    /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes before or after which a key has this term of the index.
+    ///
+    /// # Errors
+    /// As [`watch`](Self::watch).
+    pub fn watch_indexed(&self, prefix: &[u8], term: &[u8], after: Revision) -> Result<Watch, Error> {
+        let topic = Name::Term(Bytes::copy_from_slice(term));
+        Watch::of_topic(&self.inner.watched, topic, prefix, after, true)
+    }
+
     /// Number of keys with this prefix now.
     pub fn count(&self, prefix: &[u8]) -> usize {
         let map = self.inner.watched.state.read().map.clone();
@@ -334,8 +363,6 @@ impl From<skiff_raft::Error> for Error {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use crate::{Value, snapshot::Offline};
 

@@ -3,8 +3,7 @@
 //! A watcher owns no queue. It keeps the revision up to which it has seen everything, and reads on from there in the
 //! one history that all share; so a slow watcher costs nothing, and one that falls off the history gets `Compacted`.
 //!
-//! Watchers are woken by **topic**: the prefix up to its last `/`. A change to `/registry/core/pods/ns/a` wakes the
-//! topics that are a `/`-ending prefix of it, at most six look-ups, and no others.
+//! Watchers are woken by **topic** (`topic.rs`): their index term, or else their prefix up to its last `/`.
 //!
 //! A quiet watcher is not woken by other topics, so its position stays where it was while the history moves on. It is
 //! left behind only if a change *of its topic* was forgotten: `Topic::forgotten > position`.
@@ -18,149 +17,22 @@
 //! 2. A watcher marks the topic's signal as seen *before* it reads the history, and the signal is sent after the
 //!    change is in the history: a change that its reading missed wakes it again.
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::{
     Error, Event, Revision,
-    rounds::Rounds,
-    state::{Note, State},
+    state::State,
+    topic::{Name, Topic, Topics},
 };
 
 /// Most events in one batch, but for the rest of a transaction: a watcher whose client is slow holds on to one.
 const BATCH_EVENTS: usize = 128;
 /// Most bytes of values in one batch, but for the rest of a transaction.
 const BATCH_BYTES: usize = 1 << 20;
-
-/// Those who watch one prefix.
-pub(crate) struct Topic {
-    /// The newest revision that changed a key of the topic.
-    last: AtomicU64,
-    /// The newest revision that changed a key of the topic and has left the history: who has not seen it never will.
-    forgotten: AtomicU64,
-    signal: watch::Sender<()>,
-    rounds: Arc<Rounds>,
-}
-
-impl Topic {
-    fn last(&self) -> Revision {
-        self.last.load(Ordering::Relaxed)
-    }
-}
-
-#[derive(Default)]
-pub(crate) struct Topics {
-    by_prefix: Mutex<HashMap<Bytes, (Arc<Topic>, usize)>>,
-}
-
-impl Topics {
-    fn join(&self, name: Bytes, floor: Revision, now: Revision) -> Arc<Topic> {
-        let mut topics = self.by_prefix.lock();
-        let (topic, watchers) = topics.entry(name).or_insert_with(|| {
-            let (last, forgotten) = (AtomicU64::new(now), AtomicU64::new(floor));
-            (
-                Arc::new(Topic {
-                    last,
-                    forgotten,
-                    signal: watch::Sender::new(()),
-                    rounds: Arc::default(),
-                }),
-                0,
-            )
-        });
-        *watchers += 1;
-        topic.clone()
-    }
-
-    fn leave(&self, name: &Bytes) {
-        let mut topics = self.by_prefix.lock();
-        if let Some((_, watchers)) = topics.get_mut(name) {
-            *watchers -= 1;
-            if *watchers == 0 {
-                topics.remove(name);
-            }
-        }
-    }
-
-    /// Notes what happened to a key, and adds the topics to be woken once the lock on the state is released.
-    pub fn note(&self, note: &Note<'_>, wake: &mut Vec<Arc<Topic>>) {
-        let topics = self.by_prefix.lock();
-        if topics.is_empty() {
-            return;
-        }
-        let (Note::Changed(key, revision) | Note::Forgotten(key, revision)) = note;
-        let ends = key
-            .iter()
-            .enumerate()
-            .filter(|(_, byte)| **byte == b'/')
-            .map(|(at, _)| at + 1);
-        for end in std::iter::once(0).chain(ends) {
-            let Some((topic, _)) = topics.get(&key[..end]) else {
-                continue;
-            };
-            match note {
-                Note::Forgotten(..) => topic.forgotten.store(*revision, Ordering::Relaxed),
-                Note::Changed(..) => {
-                    topic.last.store(*revision, Ordering::Relaxed);
-                    topic.rounds.note();
-                    if !wake.iter().any(|known| Arc::ptr_eq(known, topic)) {
-                        wake.push(topic.clone());
-                    }
-                }
-            }
-        }
-    }
-
-    /// Number of watchers.
-    pub fn watches(&self) -> usize {
-        let topics = self.by_prefix.lock();
-        topics.values().map(|(_, watchers)| watchers).sum()
-    }
-
-    /// Every topic.
-    pub fn all(&self) -> Vec<Arc<Topic>> {
-        self.by_prefix
-            .lock()
-            .values()
-            .map(|(topic, _)| topic.clone())
-            .collect()
-    }
-
-    /// Notes that the whole state was replaced, by one with this history.
-    pub fn replaced(&self, floor: Revision, revision: Revision) -> Vec<Arc<Topic>> {
-        let topics = self.all();
-        for topic in &topics {
-            topic.last.store(revision, Ordering::Relaxed);
-            topic.forgotten.store(floor, Ordering::Relaxed);
-        }
-        topics
-    }
-}
-
-/// Wakes the watchers of topics. Call without the lock on the state.
-pub(crate) fn wake(topics: &mut Vec<Arc<Topic>>) {
-    for topic in topics.drain(..) {
-        topic.signal.send_replace(());
-        topic.rounds.changed(topic.last());
-    }
-}
-
-/// Wakes the watchers of topics at once, also those in rounds: for what comes last.
-pub(crate) fn wake_all(topics: &[Arc<Topic>]) {
-    for topic in topics {
-        topic.signal.send_replace(());
-        topic.rounds.announce(topic.last());
-    }
-}
 
 /// The state with those who watch it.
 #[derive(Default)]
@@ -208,7 +80,7 @@ impl Wake {
 pub struct Watch {
     watched: Arc<Watched>,
     topic: Arc<Topic>,
-    topic_name: Bytes,
+    topic_name: Name,
     wake: Wake,
     prefix: Bytes,
     /// Every change up to here has been returned.
@@ -235,17 +107,27 @@ impl Watch {
             .iter()
             .rposition(|&byte| byte == b'/')
             .map_or(0, |at| at + 1);
+        let topic_name = Name::Prefix(Bytes::copy_from_slice(&prefix[..end]));
+        Self::of_topic(watched, topic_name, prefix, after, in_rounds)
+    }
+
+    /// Begins to watch the keys of a topic that have `prefix`.
+    pub(crate) fn of_topic(
+        watched: &Arc<Watched>,
+        topic_name: Name,
+        prefix: &[u8],
+        after: Revision,
+        in_rounds: bool,
+    ) -> Result<Self, Error> {
         let prefix = Bytes::copy_from_slice(prefix);
-        let topic_name = prefix.slice(..end);
         let state = watched.state.read();
         if let Some(reason) = &state.closed {
             return Err(Error::Closed(reason.clone()));
         }
         state.check(after)?;
-        // `last` and `forgotten` of a new topic begin at the ends of the history: right for everybody who starts within.
         let topic = watched
             .topics
-            .join(topic_name.clone(), state.history.floor, state.revision);
+            .join(&topic_name, state.history.floor, state.revision);
         let wake = if in_rounds {
             Wake::InRounds {
                 announced: topic.rounds.join(),
@@ -328,7 +210,7 @@ impl Watch {
     /// Whether there may be something to read in this state.
     fn may_read(&self, state: &State) -> Result<bool, Error> {
         if !self.nothing_new() {
-            if self.position < self.topic.forgotten.load(Ordering::Relaxed) {
+            if self.position < self.topic.forgotten() {
                 return Err(Error::Compacted {
                     requested: self.position,
                     oldest: state.history.floor,
@@ -365,7 +247,19 @@ impl Watch {
         }
         let mut size = 0;
         let mut seen = state.revision.min(self.wake.bound()).min(last);
-        for event in state.history.after(self.position) {
+        let changes = self.topic.changes.read();
+        let listed = changes.after(self.position);
+        // The history before the topic existed has to be searched.
+        let searched = listed.is_none().then(|| state.history.after(self.position));
+        let searched = searched
+            .into_iter()
+            .flatten()
+            .filter(|event| self.is_in_topic(&state, event));
+        let listed = listed
+            .into_iter()
+            .flatten()
+            .filter_map(|number| state.history.get(number));
+        for event in listed.chain(searched) {
             if event.revision > seen {
                 break;
             }
@@ -383,6 +277,16 @@ impl Watch {
         }
         self.position = seen;
         Ok(events)
+    }
+
+    fn is_in_topic(&self, state: &State, event: &Event) -> bool {
+        match &self.topic_name {
+            Name::Prefix(prefix) => event.entry.key.starts_with(prefix),
+            Name::Term(term) => {
+                let index = state.index.as_ref();
+                index.is_some_and(|index| index.definition.touched(event).contains(&term.as_ref()))
+            }
+        }
     }
 }
 

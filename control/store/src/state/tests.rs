@@ -7,7 +7,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     checkpoint::Image,
-    watch::{Watch, Watched, wake},
+    topic::{Name, wake},
+    watch::{Watch, Watched},
 };
 
 type Then = BTreeMap<Bytes, (Bytes, Revision, Revision)>;
@@ -248,12 +249,16 @@ proptest! {
     fn a_watch_from_any_revision_sees_every_change_once_in_order_or_is_told_that_it_can_not(
         txns in proptest::collection::vec((some_txn(), any::<u8>()), 1..80),
         revisions in 3u64..100,
-        starts in proptest::collection::vec((0u64..60, 0usize..4, any::<bool>()), 1..8),
+        starts in proptest::collection::vec((0u64..60, 0usize..4, any::<bool>(), any::<bool>()), 1..8),
     ) {
         let config = config(revisions, 1 << 20);
         let watched = Arc::new(Watched::default());
+        // Each letter of a value is a term.
+        let definition = IndexDefinition { prefix: "/r/".into(), terms: |value| value.chunks(1).collect() };
+        watched.state.write().index = Some(Index::build(definition, &Map::default()));
+        let has_term = |entry: &Entry| entry.value.contains(&b'e');
         let prefixes: [&[u8]; 4] = [b"/r/", b"/r/1/", b"/r/1/3", b""];
-        let mut watches: Vec<(Watch, &[u8], Revision, Vec<Event>)> = Vec::new();
+        let mut watches: Vec<(Watch, _, Revision, Vec<Event>)> = Vec::new();
         let mut everything: Vec<Event> = Vec::new();
         let mut starts = starts.into_iter();
         for (txn, polls) in txns {
@@ -263,16 +268,28 @@ proptest! {
                 let before = state.revision;
                 state.apply(txn, &config, |note| watched.topics.note(&note, &mut topics)).ok();
                 everything.extend(state.history.after(before).cloned());
+                let (prefix, index) = (Bytes::from("/r/1/"), state.index.as_ref().expect("it was set"));
+                let scanned = state.map.iter().filter(|entry| entry.key.starts_with(&prefix) && has_term(entry));
+                let scanned: Vec<_> = scanned.map(|entry| &entry.key).collect();
+                let rebuilt = Index::build(index.definition.clone(), &state.map);
+                for index in [index, &rebuilt] {
+                    prop_assert_eq!(&index.keys(b"e", &prefix).collect::<Vec<_>>(), &scanned);
+                }
             }
             wake(&mut topics);
-            if polls % 8 == 0 && let Some((after, prefix, in_rounds)) = starts.next() {
+            if polls % 8 == 0 && let Some((after, prefix, in_rounds, by_term)) = starts.next() {
                 let state = watched.state.read();
                 let (floor, now) = (state.history.floor, state.revision);
                 drop(state);
-                match Watch::begin(&watched, prefixes[prefix], after, in_rounds) {
+                let begun = if by_term {
+                    Watch::of_topic(&watched, Name::Term("e".into()), prefixes[prefix], after, in_rounds)
+                } else {
+                    Watch::begin(&watched, prefixes[prefix], after, in_rounds)
+                };
+                match begun {
                     Ok(watch) => {
                         prop_assert!((floor..=now).contains(&after));
-                        watches.push((watch, prefixes[prefix], after, vec![]));
+                        watches.push((watch, (prefixes[prefix], by_term), after, vec![]));
                     }
                     Err(Error::Compacted { .. }) => prop_assert!(after < floor),
                     Err(Error::Future { .. }) => prop_assert!(after > now),
@@ -295,7 +312,7 @@ proptest! {
                 }
             }
         }
-        for (mut watch, prefix, after, mut seen) in watches {
+        for (mut watch, (prefix, by_term), after, mut seen) in watches {
             match poll(&mut watch) {
                 Ok(events) => seen.extend(events),
                 Err(Error::Compacted { .. }) => continue,
@@ -305,6 +322,7 @@ proptest! {
             let expected: Vec<_> = everything
                 .iter()
                 .filter(|event| event.revision > after && event.entry.key.starts_with(prefix))
+                .filter(|event| !by_term || has_term(&event.entry) || event.previous.iter().any(has_term))
                 .map(|event| (event.revision, event.entry.clone(), event.deleted))
                 .collect();
             let seen: Vec<_> = seen.into_iter().map(|e| (e.revision, e.entry, e.deleted)).collect();

@@ -1,0 +1,197 @@
+//! Topics: the sets of keys by which watchers are woken.
+//!
+//! A topic is a prefix that ends in `/`, or a term of the secondary index. A change to `/registry/core/pods/ns/a` wakes the
+//! topics that are such a prefix of it, at most six look-ups, and those of its terms before and after.
+//!
+//! A topic lists where its changes are in the history, so that its watchers do not read through the changes of other topics.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+
+use crate::{Revision, rounds::Rounds, state::Note};
+
+/// The name of a topic.
+#[derive(Clone, Debug)]
+pub(crate) enum Name {
+    Prefix(Bytes),
+    Term(Bytes),
+}
+
+/// The watchers of one prefix or term.
+pub(crate) struct Topic {
+    /// The newest revision that changed a key of the topic.
+    last: AtomicU64,
+    /// The newest revision that changed a key of the topic and has left the history: a watcher that has not seen it never will.
+    forgotten: AtomicU64,
+    /// Whether it is in the list of topics to wake.
+    is_due: AtomicBool,
+    /// Written only under the state's write lock, so that it agrees with the history.
+    pub changes: RwLock<Changes>,
+    pub signal: watch::Sender<()>,
+    pub rounds: Arc<Rounds>,
+}
+
+/// Every change of a topic that is later than `since` and still in the history.
+pub(crate) struct Changes {
+    since: Revision,
+    /// The revision of each, and its number in the history.
+    numbers: VecDeque<(Revision, u64)>,
+}
+
+impl Changes {
+    fn since(since: Revision) -> Self {
+        let numbers = VecDeque::new();
+        Self { since, numbers }
+    }
+
+    /// Returns the numbers of the changes after `revision`; `None` if the topic did not exist then.
+    pub fn after(&self, revision: Revision) -> Option<impl Iterator<Item = u64>> {
+        let from = self.numbers.partition_point(|(at, _)| *at <= revision);
+        (revision >= self.since).then(|| self.numbers.range(from..).map(|(_, number)| *number))
+    }
+}
+
+impl Topic {
+    pub fn last(&self) -> Revision {
+        self.last.load(Ordering::Relaxed)
+    }
+
+    pub fn forgotten(&self) -> Revision {
+        self.forgotten.load(Ordering::Relaxed)
+    }
+
+    fn note(self: &Arc<Self>, note: &Note<'_>, wake: &mut Vec<Arc<Self>>) {
+        let revision = note.event.revision;
+        let numbers = &mut self.changes.write().numbers;
+        if note.is_forgotten {
+            self.forgotten.store(revision, Ordering::Relaxed);
+            numbers.pop_front_if(|(_, number)| *number == note.number);
+            return;
+        }
+        self.last.store(revision, Ordering::Relaxed);
+        numbers.push_back((revision, note.number));
+        self.rounds.note();
+        if !self.is_due.swap(true, Ordering::Relaxed) {
+            wake.push(self.clone());
+        }
+    }
+}
+
+/// Topics with their number of watchers.
+type Table = HashMap<Bytes, (Arc<Topic>, usize)>;
+
+#[derive(Default)]
+struct Tables {
+    prefixes: Table,
+    terms: Table,
+}
+
+impl Tables {
+    fn of<'a>(&mut self, name: &'a Name) -> (&mut Table, &'a Bytes) {
+        match name {
+            Name::Prefix(prefix) => (&mut self.prefixes, prefix),
+            Name::Term(term) => (&mut self.terms, term),
+        }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &(Arc<Topic>, usize)> {
+        self.prefixes.values().chain(self.terms.values())
+    }
+}
+
+/// The topics that have watchers.
+#[derive(Default)]
+pub(crate) struct Topics(Mutex<Tables>);
+
+impl Topics {
+    /// Adds a watcher. `last` and `forgotten` of a new topic begin at the ends of the history, which is right for every start within it.
+    pub fn join(&self, name: &Name, floor: Revision, now: Revision) -> Arc<Topic> {
+        let mut tables = self.0.lock();
+        let (table, name) = tables.of(name);
+        let (topic, watchers) = table.entry(name.clone()).or_insert_with(|| {
+            let topic = Topic {
+                last: AtomicU64::new(now),
+                forgotten: AtomicU64::new(floor),
+                is_due: AtomicBool::new(false),
+                changes: RwLock::new(Changes::since(now)),
+                signal: watch::Sender::new(()),
+                rounds: Arc::default(),
+            };
+            (Arc::new(topic), 0)
+        });
+        *watchers += 1;
+        topic.clone()
+    }
+
+    pub fn leave(&self, name: &Name) {
+        let mut tables = self.0.lock();
+        let (table, name) = tables.of(name);
+        if let Some((_, watchers)) = table.get_mut(name) {
+            *watchers -= 1;
+            if *watchers == 0 {
+                table.remove(name);
+            }
+        }
+    }
+
+    /// Records a change in its topics, and adds those to be woken once the lock on the state is released.
+    pub fn note(&self, note: &Note<'_>, wake: &mut Vec<Arc<Topic>>) {
+        let tables = self.0.lock();
+        let key = &note.event.entry.key;
+        let ends = (1..=key.len()).filter(|end| key[end - 1] == b'/');
+        let by_prefix = std::iter::once(0).chain(ends);
+        let by_prefix = by_prefix.filter_map(|end| tables.prefixes.get(&key[..end]));
+        let index = note.index.filter(|_| !tables.terms.is_empty());
+        let terms = index.into_iter().flat_map(|index| index.touched(note.event));
+        for (topic, _) in by_prefix.chain(terms.filter_map(|term| tables.terms.get(term))) {
+            topic.note(note, wake);
+        }
+    }
+
+    /// Number of watchers.
+    pub fn watches(&self) -> usize {
+        self.0.lock().all().map(|(_, watchers)| watchers).sum()
+    }
+
+    /// Every topic.
+    pub fn all(&self) -> Vec<Arc<Topic>> {
+        self.0.lock().all().map(|(topic, _)| topic.clone()).collect()
+    }
+
+    /// Notes that the whole state was replaced, by one with this history.
+    pub fn replaced(&self, floor: Revision, revision: Revision) -> Vec<Arc<Topic>> {
+        let topics = self.all();
+        for topic in &topics {
+            topic.last.store(revision, Ordering::Relaxed);
+            topic.forgotten.store(floor, Ordering::Relaxed);
+            *topic.changes.write() = Changes::since(revision);
+        }
+        topics
+    }
+}
+
+/// Wakes the watchers of topics. Call without the lock on the state.
+pub(crate) fn wake(topics: &mut Vec<Arc<Topic>>) {
+    for topic in topics.drain(..) {
+        topic.is_due.store(false, Ordering::Relaxed);
+        topic.signal.send_replace(());
+        topic.rounds.changed(topic.last());
+    }
+}
+
+/// Wakes the watchers of topics at once, also those in rounds: for what comes last.
+pub(crate) fn wake_all(topics: &[Arc<Topic>]) {
+    for topic in topics {
+        topic.signal.send_replace(());
+        topic.rounds.announce(topic.last());
+    }
+}
