@@ -9,15 +9,12 @@ mod tests;
 
 use std::{collections::HashSet, sync::Arc};
 
-use k8s_openapi::api::{
-    apps::v1::{Deployment, ReplicaSet},
-    core::v1::Pod,
-};
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 
 use crate::{
     DeleteOptions,
     machinery::{
-        self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, listen, ownership, pods, runner,
+        self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, listen, ownership, runner,
         selector::{self, Labels},
     },
 };
@@ -75,10 +72,16 @@ impl Controller {
         candidates.extend(caches.replica_sets.orphans(deployment.namespace(), selected));
         let claims = ownership::claims(&*deployment, &deployment.spec.selector, candidates);
         let sets = self.client.claim(&*deployment, claims).await?;
-        let alive = |p: &Arc<Pod>| !pods::is_terminal(p);
+        let has_pods = |uid| {
+            caches
+                .pods
+                .members(uid)
+                .iter()
+                .any(|pod| !pod.summary.is_terminal)
+        };
         let with_pods: HashSet<String> = sets
             .iter()
-            .filter(|s| caches.pods.owned_by(s.uid()).iter().any(alive))
+            .filter(|s| rollout::is_recreate(&deployment) && has_pods(s.uid()))
             .map(|s| s.uid().to_owned())
             .collect();
         let observed = Observed {

@@ -69,6 +69,7 @@ impl Controller {
         let selected = caches
             .pods
             .labelled(&key.namespace, |labels| selects(&budget, labels));
+        self.queue.pace(&key, selected.len());
         let wanted = owners::desired_replicas(&self.client, &selected).await;
         let plan = plan(
             &Observed {

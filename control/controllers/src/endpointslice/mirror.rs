@@ -70,6 +70,7 @@ impl Controller {
             return Ok(None);
         }
         let pods = pods_of(caches, &service);
+        self.queue.pace(&key, pods.len());
         let backends = backends::of(&service, &pods, &|_| None);
         let trigger = self.triggers.next(&service, &pods);
         let Some(mut new) = plan(&service, &backends, existing.as_deref()) else {

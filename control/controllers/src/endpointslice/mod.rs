@@ -19,10 +19,7 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 
 use crate::{
     DeleteOptions,
-    machinery::{
-        self, Caches, Client, Error, Key, Object, Outcome, Queue, Worker,
-        selector::{self, Labels},
-    },
+    machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Worker, selector},
 };
 use slices::{MANAGED_BY, MANAGER, Plan, SERVICE_NAME, plan};
 use trigger::{Triggers, annotate};
@@ -76,6 +73,7 @@ impl Controller {
             node.labels().get("topology.kubernetes.io/zone").cloned()
         };
         let pods = pods_of(caches, &service);
+        self.queue.pace(&key, pods.len());
         let mut plan = plan(&service, &backends::of(&service, &pods, &zone), ours);
         let trigger = self.triggers.next(&service, &pods);
         let updated = plan.update.iter_mut().map(|(_, new)| new);
@@ -128,13 +126,12 @@ fn listen(caches: &Arc<Caches>, queue: &Arc<Queue<Key>>) {
         {
             return;
         }
-        for service in caches.services.in_namespace(pod.namespace()) {
-            let Some(wanted) = selector_of(&service) else {
-                continue;
-            };
-            let selected = |p: &Arc<Pod>| selector::matches_map(wanted, p.labels());
-            if [old, new].into_iter().flatten().any(selected) {
-                q.add(service.key());
+        let relabelled = old.filter(|old| old.labels() != pod.labels());
+        for labels in relabelled.into_iter().chain([pod]).map(|pod| pod.labels()) {
+            for service in caches.services.with_any(pod.namespace(), labels) {
+                if selector_of(&service).is_some_and(|wanted| selector::matches_map(wanted, labels)) {
+                    q.add(service.key());
+                }
             }
         }
     });
@@ -151,6 +148,5 @@ fn pods_of(caches: &Caches, service: &Service) -> Vec<Arc<Pod>> {
     let Some(wanted) = selector_of(service) else {
         return Vec::new();
     };
-    let selected = |labels: &Labels| selector::matches_map(wanted, labels);
-    caches.pods.labelled(service.namespace(), selected)
+    caches.pods.with_all(service.namespace(), wanted)
 }

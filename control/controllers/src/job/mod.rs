@@ -112,6 +112,7 @@ impl Controller {
         let caches = &self.client.caches;
         let job = caches.jobs.get_key(&key);
         let pods = self.tracker.pods(&key, &caches.pods);
+        self.queue.pace(&key, pods.len());
         let (mut pods, strays): (Vec<_>, Vec<_>) =
             pods.into_iter().partition(|pod| is_owner(job.as_deref(), pod));
         self.release_strays(&key, strays).await?;

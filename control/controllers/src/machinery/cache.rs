@@ -14,11 +14,12 @@
 //! ([`held`]). So a cluster of 1 000 pods has them all at hand, and one of 100 000 is not held three times in memory.
 
 mod held;
+mod index;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     ops::Bound,
     sync::Arc,
     time::Duration,
@@ -30,9 +31,10 @@ use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::{sync::watch, time::Instant};
 
-use super::{Key, Meta, Object, ROUND, resource_of, selector::Labels};
+use super::{Key, Meta, Object, ROUND, pods::Summary, resource_of, selector::Labels};
 use crate::{Api, WatchEvent};
 use held::{Held, Recent, decode};
+use index::{Indexes, Keys, label_terms, owner_term};
 
 /// Called after each change with the object before and after.
 type Listener<T> = Box<dyn Fn(Option<&Arc<T>>, Option<&Arc<T>>) + Send + Sync>;
@@ -47,20 +49,25 @@ pub struct Cache<T> {
     synced: watch::Sender<bool>,
     /// Which objects to hold, by their JSON; the others are never decoded.
     wanted: fn(&str) -> bool,
-    /// The node an object belongs to, for the index by node.
-    node: fn(&T) -> Option<&str>,
     /// How long changes gather after those before.
     rest: Duration,
 }
 
-type Keys = BTreeSet<Arc<Key>>;
+/// An object as it is known without decoding it.
+pub struct Member {
+    pub key: Arc<Key>,
+    pub labels: Arc<Labels>,
+    /// Of a pod; the default for other kinds.
+    pub summary: Summary,
+    /// See [`Cache::is_deleting`].
+    pub is_deleting: bool,
+}
 
 struct State<T> {
     objects: BTreeMap<Arc<Key>, Held<T>>,
     recent: Recent<T>,
-    /// Controller uid → objects; objects without a controller under `/namespace`.
-    by_owner: HashMap<String, Keys>,
-    by_node: HashMap<String, Keys>,
+    indexes: Indexes<T>,
+    summarize: fn(&T) -> Summary,
     /// The highest revision the watch has delivered.
     seen: u64,
     /// Number of the last listing.
@@ -71,20 +78,19 @@ struct State<T> {
 
 impl<T: Object> Default for Cache<T> {
     fn default() -> Self {
-        Self::new(|_| true, |_| None)
+        Self::new(|_| true)
     }
 }
 
 impl<T: Object> Cache<T> {
-    /// An empty cache that holds the objects whose JSON is `wanted` (see [`Api::watch`]), by what never changes in them, with an index by
-    /// `node`.
-    pub fn new(wanted: fn(&str) -> bool, node: fn(&T) -> Option<&str>) -> Self {
+    /// An empty cache that holds the objects whose JSON is `wanted` (see [`Api::watch`]), by what never changes in them.
+    pub fn new(wanted: fn(&str) -> bool) -> Self {
         Self {
             state: RwLock::new(State {
                 objects: BTreeMap::new(),
                 recent: Recent::default(),
-                by_owner: HashMap::new(),
-                by_node: HashMap::new(),
+                indexes: Indexes::default(),
+                summarize: |_| Summary::default(),
                 seen: 0,
                 listing: 0,
                 unconfirmed: HashMap::new(),
@@ -93,7 +99,6 @@ impl<T: Object> Cache<T> {
             listeners: RwLock::new(Vec::new()),
             synced: watch::Sender::new(false),
             wanted,
-            node,
             rest: Duration::ZERO,
         }
     }
@@ -101,6 +106,24 @@ impl<T: Object> Cache<T> {
     /// The same for what nobody waits for: changes that follow each other quickly are looked at together.
     pub fn in_rounds(self) -> Self {
         Self { rest: ROUND, ..self }
+    }
+
+    /// Adds the index behind [`on_node`](Self::on_node).
+    pub fn indexed_by_node(mut self, node: fn(&T) -> Option<&str>) -> Self {
+        self.state.get_mut().indexes.node = node;
+        self
+    }
+
+    /// Adds the index behind [`with_all`](Self::with_all) and [`with_any`](Self::with_any), of an object's labels or its selector.
+    pub fn indexed_by_labels(mut self, labels: fn(&T) -> Option<&Labels>) -> Self {
+        self.state.get_mut().indexes.labels = labels;
+        self
+    }
+
+    /// Keeps a summary of each object for [`members`](Self::members).
+    pub fn summarized(mut self, summarize: fn(&T) -> Summary) -> Self {
+        self.state.get_mut().summarize = summarize;
+        self
     }
 
     /// Registers a listener. It runs on whichever task made the change, and must only note what changed.
@@ -139,6 +162,15 @@ impl<T: Object> Cache<T> {
         state.objects.keys().map(|key| (**key).clone()).collect()
     }
 
+    /// Returns the UID and key of every object.
+    pub fn uids(&self) -> HashMap<String, Key> {
+        let state = self.state.read();
+        let objects = state.objects.iter();
+        objects
+            .map(|(key, held)| (held.uid.to_string(), (**key).clone()))
+            .collect()
+    }
+
     /// How many objects.
     #[cfg(test)]
     pub fn len(&self) -> usize {
@@ -163,27 +195,65 @@ impl<T: Object> Cache<T> {
             .collect()
     }
 
+    /// Returns the objects of a namespace that have all these labels, at least one, ordered by name.
+    pub fn with_all(&self, namespace: &str, wanted: &Labels) -> Vec<Arc<T>> {
+        let state = self.state.read();
+        let candidates = label_terms(namespace, wanted).map(|term| state.indexes.by_label.get(&term));
+        let fewest = candidates.min_by_key(|keys| keys.map(Keys::len)).flatten();
+        state.resolve(fewest, |labels| super::selector::matches_map(wanted, labels))
+    }
+
+    /// Returns the objects of a namespace that are indexed under any of these labels, ordered by name.
+    pub fn with_any(&self, namespace: &str, labels: &Labels) -> Vec<Arc<T>> {
+        let state = self.state.read();
+        let found = label_terms(namespace, labels).filter_map(|term| state.indexes.by_label.get(&term));
+        state.resolve(Some(&found.flatten().cloned().collect()), |_| true)
+    }
+
+    /// Like [`owned_by`](Self::owned_by), but decodes nothing.
+    pub fn members(&self, uid: &str) -> Vec<Member> {
+        let state = self.state.read();
+        let keys = state.indexes.by_owner.get(uid).into_iter().flatten();
+        let member = |key: &Arc<Key>| {
+            let held = state.objects.get(key)?;
+            Some(Member {
+                key: key.clone(),
+                labels: held.labels.clone(),
+                summary: held.summary,
+                is_deleting: held.is_terminating || state.deleting.contains_key(&*held.uid),
+            })
+        };
+        keys.filter_map(member).collect()
+    }
+
     /// The objects whose controller has this uid.
     pub fn owned_by(&self, uid: &str) -> Vec<Arc<T>> {
         let state = self.state.read();
-        state.resolve(state.by_owner.get(uid), |_| true)
+        state.resolve(state.indexes.by_owner.get(uid), |_| true)
     }
 
     /// The objects of a namespace without a controller and with such labels.
     pub fn orphans(&self, namespace: &str, wanted: impl Fn(&Labels) -> bool) -> Vec<Arc<T>> {
         let state = self.state.read();
-        state.resolve(state.by_owner.get(&format!("/{namespace}")), wanted)
+        state.resolve(state.indexes.by_owner.get(&format!("/{namespace}")), wanted)
     }
 
     /// The objects of a node. To be looked at one by one: there may be many.
     pub fn on_node(&self, node: &str) -> Vec<Arc<Key>> {
         let state = self.state.read();
-        state.by_node.get(node).into_iter().flatten().cloned().collect()
+        state
+            .indexes
+            .by_node
+            .get(node)
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     /// The nodes that have objects.
     pub fn nodes(&self) -> Vec<String> {
-        self.state.read().by_node.keys().cloned().collect()
+        self.state.read().indexes.by_node.terms().cloned().collect()
     }
 
     /// Whether its deletion has begun, as far as the API has shown or was asked for by us.
@@ -212,7 +282,7 @@ impl<T: Object> Cache<T> {
                     return Ok(object);
                 }
                 state.unconfirmed.insert(key, (revision, Instant::now()));
-                state.insert(json, &object, self.node)
+                state.insert(json, &object)
             };
             self.notify(old.as_ref(), Some(&object));
         }
@@ -247,7 +317,7 @@ impl<T: Object> Cache<T> {
                 return;
             }
             match decode::<T>(&json) {
-                Ok(object) => (state.insert(json, &object, self.node), object),
+                Ok(object) => (state.insert(json, &object), object),
                 Err(error) => {
                     tracing::warn!(kind = T::KIND, %key, %error, "object can't be decoded");
                     return;
@@ -272,11 +342,10 @@ impl<T: Object> Cache<T> {
         let old = {
             let mut state = self.state.write();
             state.deleting.remove(uid);
-            let current = state.objects.get(key).and_then(|held| state.decoded(held));
-            if current.is_none_or(|current| current.uid() != uid) {
+            if state.objects.get(key).is_none_or(|held| *held.uid != *uid) {
                 return;
             }
-            state.remove(key, self.node)
+            state.remove(key)
         };
         self.notify(old.as_ref(), None);
     }
@@ -346,7 +415,7 @@ impl<T: Object> Cache<T> {
                 if !is_absent(&state, &key) {
                     continue;
                 }
-                state.remove(&key, self.node)
+                state.remove(&key)
             };
             self.notify(old.as_ref(), None);
         }
@@ -381,33 +450,28 @@ impl<T: Object> State<T> {
         held.decoded(&self.recent)
     }
 
-    fn insert(&mut self, json: Bytes, object: &Arc<T>, node: fn(&T) -> Option<&str>) -> Option<Arc<T>> {
-        let key = Arc::new(object.key());
-        let old = self.remove(&key, node);
-        let siblings = self.by_owner.entry(owner_key(&**object)).or_default();
-        // Those of one controller mostly have the same.
-        let sibling = siblings.first().and_then(|key| self.objects.get(key));
+    fn insert(&mut self, json: Bytes, object: &Arc<T>) -> Option<Arc<T>> {
+        let key = object.key();
+        let (key, old) = match self.objects.get_key_value(&key) {
+            Some((key, held)) => (key.clone(), self.decoded(held)),
+            None => (Arc::new(key), None),
+        };
+        // The objects of one controller mostly have the same labels.
+        let siblings = self.indexes.by_owner.get(&owner_term(&**object));
+        let sibling = siblings.and_then(|keys| self.objects.get(keys.first()?));
         let labels = sibling.filter(|held| *held.labels == *object.labels());
         let labels = labels.map_or_else(|| Arc::new(object.labels().clone()), |held| held.labels.clone());
-        siblings.insert(key.clone());
-        if let Some(node) = node(object) {
-            self.by_node
-                .entry(node.to_owned())
-                .or_default()
-                .insert(key.clone());
-        }
-        let held = Held::new(json, object, labels, self.listing, &self.recent);
+        self.indexes.update(&key, old.as_deref(), Some(object));
+        let summary = (self.summarize)(object);
+        let held = Held::new(json, object, labels, summary, self.listing, &self.recent);
         self.objects.insert(key, held);
         old
     }
 
-    fn remove(&mut self, key: &Key, node: fn(&T) -> Option<&str>) -> Option<Arc<T>> {
-        let held = self.objects.remove(key)?;
+    fn remove(&mut self, key: &Key) -> Option<Arc<T>> {
+        let (key, held) = self.objects.remove_entry(key)?;
         let old = self.decoded(&held)?;
-        remove_from(&mut self.by_owner, &owner_key(&*old), key);
-        if let Some(node) = node(&old) {
-            remove_from(&mut self.by_node, node, key);
-        }
+        self.indexes.update(&key, Some(&old), None);
         Some(old)
     }
 
@@ -416,21 +480,5 @@ impl<T: Object> State<T> {
         held.filter(|held| wanted(&held.labels))
             .filter_map(|held| self.decoded(held))
             .collect()
-    }
-}
-
-fn owner_key<T: Object>(object: &T) -> String {
-    match object.controller() {
-        Some(owner) => owner.uid.clone(),
-        None => format!("/{}", object.namespace()),
-    }
-}
-
-fn remove_from(index: &mut HashMap<String, Keys>, entry: &str, key: &Key) {
-    if let Some(keys) = index.get_mut(entry) {
-        keys.remove(key);
-        if keys.is_empty() {
-            index.remove(entry);
-        }
     }
 }

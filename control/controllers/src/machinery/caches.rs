@@ -12,7 +12,7 @@ use k8s_openapi::api::{
         ReplicationController, ResourceQuota, Service, ServiceAccount,
     },
     discovery::v1::EndpointSlice,
-    networking::v1::IPAddress,
+    networking::v1::{IPAddress, Ingress, IngressClass},
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
     storage::v1::StorageClass,
@@ -21,7 +21,7 @@ use k8s_openapi::api::{
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{Object, cache::Cache};
+use super::{Object, cache::Cache, pods};
 use crate::{Api, crd::Definition};
 
 /// The namespace of node heartbeats.
@@ -83,7 +83,7 @@ caches! {
     certificate_requests: CertificateSigningRequest = Cache::default();
     claims: PersistentVolumeClaim = Cache::default();
     cluster_roles: ClusterRole = Cache::default();
-    config_maps: ConfigMap = Cache::new(|json| json.contains(ROOT_CA), |_| None).in_rounds();
+    config_maps: ConfigMap = Cache::new(|json| json.contains(ROOT_CA)).in_rounds();
     controller_revisions: ControllerRevision = Cache::default();
     cron_jobs: CronJob = Cache::default();
     daemon_sets: DaemonSet = Cache::default();
@@ -92,18 +92,23 @@ caches! {
     disruption_budgets: PodDisruptionBudget = Cache::default();
     endpoints: Endpoints = Cache::default();
     endpoint_slices: EndpointSlice = Cache::default();
+    ingress_classes: IngressClass = Cache::default();
+    ingresses: Ingress = Cache::default();
     ip_addresses: IPAddress = Cache::default();
     jobs: Job = Cache::default();
-    leases: Lease = Cache::new(|json| json.contains(OF_NODES), |_| None);
+    leases: Lease = Cache::new(|json| json.contains(OF_NODES));
     migrations: StorageVersionMigration = Cache::default();
     namespaces: Namespace = Cache::default();
     nodes: Node = Cache::default();
-    pods: Pod = Cache::new(|_| true, |p| p.spec.as_ref()?.node_name.as_deref().filter(|n| !n.is_empty()));
+    pods: Pod = Cache::<Pod>::default()
+        .indexed_by_node(|pod| Some(pods::node_name(pod)).filter(|name| !name.is_empty()))
+        .indexed_by_labels(|pod| Some(pod.labels()))
+        .summarized(pods::Summary::of);
     replica_sets: ReplicaSet = Cache::default();
     replication_controllers: ReplicationController = Cache::default();
     resource_quotas: ResourceQuota = Cache::default();
     service_accounts: ServiceAccount = Cache::default();
-    services: Service = Cache::default();
+    services: Service = Cache::<Service>::default().indexed_by_labels(|service| service.spec.as_ref()?.selector.as_ref());
     stateful_sets: StatefulSet = Cache::default();
     storage_classes: StorageClass = Cache::default();
     volumes: PersistentVolume = Cache::default();

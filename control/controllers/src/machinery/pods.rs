@@ -75,18 +75,46 @@ pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
 
 /// Available: ready for at least `min_ready` seconds. `Err`: ready, and how long until it is available.
 pub fn availability(pod: &Pod, min_ready: i32, now: Timestamp) -> Result<bool, Duration> {
-    if !is_ready(pod) {
-        return Ok(false);
+    Summary::of(pod).availability(min_ready, now)
+}
+
+/// The facts about a pod that its controller counts.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Summary {
+    pub is_terminal: bool,
+    pub is_ready: bool,
+    ready_since: Option<Timestamp>,
+    /// The creation time of a pod that [`was_refused`].
+    pub refused: Option<Timestamp>,
+}
+
+impl Summary {
+    /// Summarizes a pod.
+    pub fn of(pod: &Pod) -> Self {
+        let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        Self {
+            is_terminal: is_terminal(pod),
+            is_ready: is_ready(pod),
+            ready_since: ready_since(pod),
+            refused: created.filter(|_| was_refused(pod)),
+        }
     }
-    if min_ready <= 0 {
-        return Ok(true);
-    }
-    let Some(since) = ready_since(pod) else {
-        return Ok(false);
-    };
-    let left = (since + SignedDuration::from_secs(min_ready.into())).duration_since(now);
-    match Duration::try_from(left) {
-        Ok(left) if !left.is_zero() => Err(left),
-        _ => Ok(true),
+
+    /// See [`availability`].
+    pub fn availability(&self, min_ready: i32, now: Timestamp) -> Result<bool, Duration> {
+        if !self.is_ready {
+            return Ok(false);
+        }
+        if min_ready <= 0 {
+            return Ok(true);
+        }
+        let Some(since) = self.ready_since else {
+            return Ok(false);
+        };
+        let left = (since + SignedDuration::from_secs(min_ready.into())).duration_since(now);
+        match Duration::try_from(left) {
+            Ok(left) if !left.is_zero() => Err(left),
+            _ => Ok(true),
+        }
     }
 }

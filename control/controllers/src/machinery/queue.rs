@@ -14,6 +14,11 @@ use super::metrics::QueueMetrics;
 
 const BACKOFF_START: Duration = Duration::from_millis(10);
 const BACKOFF_CAP: Duration = Duration::from_secs(60);
+/// The pause after a run, per object that the run had to read.
+const PAUSE_PER_OBJECT: Duration = Duration::from_micros(100);
+/// Runs that read fewer objects have no pause.
+const PACED_FROM: u32 = 200;
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// The queue of one controller; one consumer.
 pub struct Queue<K> {
@@ -32,6 +37,8 @@ struct State<K> {
     due: HashMap<K, (Instant, u64)>,
     ticket: u64,
     failures: HashMap<K, u32>,
+    /// Keys that do not run before a time.
+    paused: HashMap<K, Instant>,
     metrics: Option<QueueMetrics>,
 }
 
@@ -47,6 +54,7 @@ impl<K: Clone + Eq + Hash> Default for Queue<K> {
                 due: HashMap::new(),
                 ticket: 0,
                 failures: HashMap::new(),
+                paused: HashMap::new(),
                 metrics: None,
             }),
             changed: Notify::new(),
@@ -59,6 +67,17 @@ impl<K: Clone + Eq + Hash> Queue<K> {
     pub fn add(&self, key: K) {
         if self.state.lock().add(key) {
             self.changed.notify_one();
+        }
+    }
+
+    /// Delays the next run of a key whose current run reads many objects. Otherwise each change of one of its n pods would cost a
+    /// run over all n.
+    pub fn pace(&self, key: &K, objects: usize) {
+        let objects = u32::try_from(objects).unwrap_or(u32::MAX);
+        if objects >= PACED_FROM {
+            let (now, paused) = (Instant::now(), &mut self.state.lock().paused);
+            paused.retain(|_, until| *until > now);
+            paused.insert(key.clone(), now + (PAUSE_PER_OBJECT * objects).min(MAX_PAUSE));
         }
     }
 
@@ -162,10 +181,16 @@ impl<K> Drop for State<K> {
 }
 
 impl<K: Clone + Eq + Hash> State<K> {
+    /// Returns whether the consumer must look at the queue again.
     fn add(&mut self, key: K) -> bool {
         if self.active.contains(&key) {
             self.dirty.insert(key);
             return false;
+        }
+        if let Some(&until) = self.paused.get(&key).filter(|until| **until > Instant::now()) {
+            let is_earlier = self.due.get(&key).is_none_or(|(at, _)| *at > until);
+            self.add_at(key, until);
+            return is_earlier;
         }
         let new = self.queued.insert(key.clone());
         if new {
@@ -223,6 +248,20 @@ mod tests {
         assert_eq!(queue.next().await, "a");
         queue.done("a", None);
         assert_eq!(queue.depth(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_key_that_read_many_objects_waits_before_its_next_run() {
+        let (queue, start) = (Queue::default(), Instant::now());
+        for (key, objects) in [("large", 10_000), ("small", 10)] {
+            queue.add(key);
+            assert_eq!(queue.next().await, key);
+            queue.pace(&key, objects);
+            queue.add(key);
+            queue.done(key, None);
+        }
+        assert_eq!((queue.next().await, start.elapsed().as_secs()), ("small", 0));
+        assert_eq!((queue.next().await, start.elapsed().as_secs()), ("large", 1));
     }
 
     #[tokio::test(start_paused = true)]

@@ -13,7 +13,9 @@ use k8s_openapi::api::{
 };
 
 use crate::machinery::{
-    self, Cached, Client, Key, Object, Outcome, Queue, Worker, listen, ownership, podcontrol, pods,
+    self, Cached, Client, Key, Object, Outcome, Queue, Worker,
+    cache::Member,
+    listen, ownership, podcontrol, pods,
     selector::{self, Labels},
 };
 use plan::{Observed, Plan, plan};
@@ -80,37 +82,55 @@ impl<T: Replicated> Replicator<T> {
             return Ok(None);
         };
         let set = owner.as_replica_set();
-        let mut candidates = caches.pods.owned_by(set.uid());
-        candidates.extend(
-            caches
-                .pods
-                .orphans(set.namespace(), |labels| owner.selects(labels))
-                .into_iter()
-                .filter(|p| !pods::is_terminal(p)),
-        );
-        let claims = ownership::claims(&*owner, &set.spec.selector, candidates);
-        let owned = self.client.claim(&*owner, claims).await?;
-        let refused = owned.iter().filter(|p| pods::was_refused(p));
-        let refused = refused.filter_map(|p| Some(p.metadata.creation_timestamp.as_ref()?.0));
-        let refused = refused.max();
-        let (active, terminating): (Vec<_>, Vec<_>) = owned
-            .into_iter()
-            .filter(|p| !pods::is_terminal(p))
-            .partition(|p| !caches.pods.is_deleting(p));
-        let related = self.related(&set);
+        let mut candidates = caches
+            .pods
+            .orphans(set.namespace(), |labels| owner.selects(labels));
+        candidates.retain(|pod| !pods::is_terminal(pod));
+        let mut members = caches.pods.members(set.uid());
+        let strays = members.iter().filter(|member| !owner.selects(&member.labels));
+        candidates.extend(strays.filter_map(|member| caches.pods.get_key(&member.key)));
+        if !candidates.is_empty() {
+            let claims = ownership::claims(&*owner, &set.spec.selector, candidates);
+            self.client.claim(&*owner, claims).await?;
+            members = caches.pods.members(set.uid());
+            members.retain(|member| owner.selects(&member.labels));
+        }
+        let refused = members.iter().filter_map(|member| member.summary.refused).max();
+        members.retain(|member| !member.summary.is_terminal);
+        let (terminating, active): (Vec<_>, Vec<_>) =
+            members.into_iter().partition(|member| member.is_deleting);
         let namespace = caches.namespaces.get("", set.namespace());
         let plan = plan(
             &Observed {
                 set: &set,
                 may_create: namespace.is_none_or(|n| !n.is_terminating()),
-                active,
+                active: &active,
                 terminating: terminating.len(),
                 refused,
-                related,
             },
             self.client.now(),
         );
-        self.act(&owner, &set, plan).await
+        if plan.create == 0 && plan.delete == 0 {
+            self.queue.pace(&key, active.len() + terminating.len());
+        }
+        let victims = self.victims(&set, &active, plan.delete);
+        self.act(&owner, &set, plan, &victims).await
+    }
+
+    /// Chooses the pods to delete. Only this needs whole pods.
+    fn victims(&self, set: &ReplicaSet, active: &[Member], count: usize) -> Vec<Arc<Pod>> {
+        if count == 0 {
+            return Vec::new();
+        }
+        let pods = &self.client.caches.pods;
+        let mut candidates: Vec<_> = active
+            .iter()
+            .filter_map(|member| pods.get_key(&member.key))
+            .collect();
+        candidates.retain(|pod| pod.controller().is_some_and(|owner| owner.uid == set.uid()));
+        // Pods that have gone since the plan count as deleted.
+        let count = count.saturating_sub(active.len() - candidates.len());
+        rank::first_to_go(candidates, &self.related(set), count, self.client.now())
     }
 
     /// Active pods of all ReplicaSets of the same owner: a scale-down prefers nodes where several of them are.
@@ -130,7 +150,7 @@ impl<T: Replicated> Replicator<T> {
             .collect()
     }
 
-    async fn act(&self, owner: &T, set: &ReplicaSet, plan: Plan) -> Outcome {
+    async fn act(&self, owner: &T, set: &ReplicaSet, plan: Plan, victims: &[Arc<Pod>]) -> Outcome {
         let pod = set
             .spec
             .template
@@ -140,7 +160,7 @@ impl<T: Replicated> Replicator<T> {
         let failed = match self.client.create_pods(owner, pods.collect()).await.into_result() {
             Ok(()) => self
                 .client
-                .delete_pods(owner, &plan.delete)
+                .delete_pods(owner, victims)
                 .await
                 .err()
                 .map(|e| ("FailedDelete", e)),

@@ -1,17 +1,14 @@
 //! How many pods to make, which to delete, what the status says.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::{
-    apps::v1::{ReplicaSet, ReplicaSetStatus},
-    core::v1::Pod,
-};
+use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 
-use super::rank;
-use crate::machinery::{Object, pods, selector};
+use crate::machinery::{Object, cache::Member, selector};
 
-/// At most this many pods are made or deleted in one run.
+/// One run creates or deletes at most this many pods, or a quarter of the set if that is more, so that the number of runs does not
+/// grow in proportion to the set.
 const BURST: usize = 500;
 
 /// Nodes refuse a pod at once, and its successor too: replaced without a pause they would fill the store.
@@ -23,20 +20,18 @@ pub struct Observed<'a> {
     /// Its namespace takes new objects.
     pub may_create: bool,
     /// Its pods that have neither ended nor begun to be deleted.
-    pub active: Vec<Arc<Pod>>,
+    pub active: &'a [Member],
     /// How many are being deleted.
     pub terminating: usize,
     /// When the newest pod was made that its node refused.
     pub refused: Option<Timestamp>,
-    /// Active pods of sets with the same owner.
-    pub related: Vec<Arc<Pod>>,
 }
 
 /// What to do.
 #[derive(Debug)]
 pub struct Plan {
     pub create: usize,
-    pub delete: Vec<Arc<Pod>>,
+    pub delete: usize,
     pub status: ReplicaSetStatus,
     /// When a ready pod becomes available, or a refused one may be replaced.
     pub again: Option<Duration>,
@@ -48,19 +43,16 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
     let spec = set.spec.clone();
     let wanted = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or_default();
     let have = observed.active.len();
-    let (mut create, mut delete) = (0, Vec::new());
+    let (mut create, mut delete, burst) = (0, 0, BURST.max(have / 4));
     let pause = observed.refused.map(|made| PAUSE - now.duration_since(made));
     let pause = pause
         .filter(SignedDuration::is_positive)
         .map(SignedDuration::unsigned_abs);
     if !set.is_terminating() {
         if observed.may_create && pause.is_none() {
-            create = wanted.saturating_sub(have).min(BURST);
+            create = wanted.saturating_sub(have).min(burst);
         }
-        let excess = have.saturating_sub(wanted).min(BURST);
-        if excess > 0 {
-            delete = rank::first_to_go(observed.active.clone(), &observed.related, excess, now);
-        }
+        delete = have.saturating_sub(wanted).min(burst);
     }
 
     let min_ready = spec.min_ready_seconds.unwrap_or(0);
@@ -70,10 +62,10 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
         .and_then(|m| m.labels)
         .unwrap_or_default();
     let (mut labeled, mut ready, mut available, mut again) = (0, 0, 0, pause);
-    for pod in &observed.active {
-        labeled += i32::from(selector::matches_map(&template_labels, pod.labels()));
-        ready += i32::from(pods::is_ready(pod));
-        match pods::availability(pod, min_ready, now) {
+    for pod in observed.active {
+        labeled += i32::from(selector::matches_map(&template_labels, &pod.labels));
+        ready += i32::from(pod.summary.is_ready);
+        match pod.summary.availability(min_ready, now) {
             Ok(is) => available += i32::from(is),
             Err(left) => again = Some(again.map_or(left, |a| a.min(left))),
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use rand::seq::IndexedRandom as _;
 
 use super::{
@@ -16,6 +16,9 @@ use super::{
     work::Work,
 };
 use crate::machinery::{Object, selector};
+
+/// A search ends with this many nodes that fit, and the next goes on from there, so a pod costs the same in a cluster of any size.
+const SAMPLE: usize = 100;
 
 /// A node for a pod, and volumes for its unbound claims.
 pub struct Choice {
@@ -68,9 +71,15 @@ impl Work {
         {
             return Ok(node);
         }
-        let nodes: Vec<_> = match named_nodes(wanted.spec) {
-            Some(names) => names.iter().filter_map(|name| self.snapshot.node(name)).collect(),
-            None => self.snapshot.existing().collect(),
+        let mut cursor = self.cursor.lock();
+        let nodes: Box<dyn Iterator<Item = _>> = match named_nodes(wanted.spec) {
+            Some(names) => Box::new(names.into_iter().filter_map(|name| self.snapshot.node(name))),
+            None => Box::new(self.snapshot.existing_after(&cursor)),
+        };
+        let enough = if has_preferences(wanted.spec) {
+            usize::MAX
+        } else {
+            SAMPLE
         };
         let mut fitting: Vec<(&Node, &NodeState)> = Vec::new();
         let mut refused: Vec<Refused<'_>> = Vec::new();
@@ -78,6 +87,10 @@ impl Work {
             match wanted.fits(node, state) {
                 Ok(()) => fitting.push((node, state)),
                 Err(reasons) => refused.push((node, state, reasons)),
+            }
+            if fitting.len() == enough {
+                node.name().clone_into(&mut cursor);
+                break;
             }
         }
         if fitting.len() > 1 {
@@ -96,7 +109,11 @@ impl Work {
         if let Some(owner) = pod.controller() {
             return Group::Owner(&owner.uid);
         }
-        let services = self.client.caches.services.in_namespace(pod.namespace());
+        let services = self
+            .client
+            .caches
+            .services
+            .with_any(pod.namespace(), pod.labels());
         let selectors = services.iter().filter_map(|s| s.spec.as_ref()?.selector.clone());
         let mine = selectors.filter(|s| !s.is_empty() && selector::matches_map(s, pod.labels()));
         let mine: Vec<_> = mine.collect();
@@ -212,6 +229,17 @@ impl Work {
         }
         candidates.into_iter().min_by_key(Candidate::cost).ok_or(tally)
     }
+}
+
+/// Whether a pod prefers particular nodes, which a sample might miss.
+fn has_preferences(spec: &PodSpec) -> bool {
+    let affinity = spec.affinity.as_ref();
+    let nodes = affinity.and_then(|a| a.node_affinity.as_ref());
+    let pods = affinity.and_then(|a| a.pod_affinity.as_ref());
+    let mut spread = spec.topology_spread_constraints.iter().flatten();
+    nodes.is_some_and(|a| a.preferred_during_scheduling_ignored_during_execution.is_some())
+        || pods.is_some_and(|a| a.preferred_during_scheduling_ignored_during_execution.is_some())
+        || spread.any(|constraint| constraint.when_unsatisfiable == "ScheduleAnyway")
 }
 
 fn without_nodes() -> Refusal {

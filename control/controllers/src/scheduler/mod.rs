@@ -73,9 +73,8 @@ impl machinery::Controller for Scheduler {
         let mut work = Work::new(self.client.clone());
         // After a panic the snapshot starts empty again.
         let caches = &self.client.caches;
-        let pods = caches.pods.all().into_iter();
         work.take_in(Changes {
-            pods: pods.map(|pod| (pod.uid().to_owned(), pod.key())).collect(),
+            pods: caches.pods.uids(),
             nodes: caches.nodes.keys().into_iter().map(|key| key.name).collect(),
             ..Changes::default()
         });

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
+    ops::Bound,
     sync::Arc,
 };
 
@@ -226,6 +227,21 @@ impl Snapshot {
         self.nodes
             .values()
             .filter_map(|s| s.node.as_ref().map(|n| (n, s)))
+    }
+
+    /// Returns the existing nodes after a name, and then the others.
+    pub fn existing_after<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = (&'a Arc<Node>, &'a NodeState)> + use<'a> {
+        let after = self
+            .nodes
+            .range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
+        let before = self
+            .nodes
+            .range::<str, _>((Bound::Unbounded, Bound::Included(name)));
+        let states = after.chain(before).map(|(_, state)| state);
+        states.filter_map(|state| Some((state.node.as_ref()?, state)))
     }
 
     /// Pods with affinity, with the node they are on.

@@ -7,6 +7,7 @@ use std::{
 
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{
@@ -49,6 +50,8 @@ pub struct Work {
     /// Pods and their nodes for the next call of bind.
     pub batch: Vec<(Arc<Pod>, String)>,
     pub tasks: JoinSet<Done>,
+    /// The last node that the previous search looked at.
+    pub cursor: Mutex<String>,
     reporter: Reporter,
 }
 
@@ -66,6 +69,7 @@ impl Work {
             evicted: HashSet::new(),
             batch: Vec::new(),
             tasks: JoinSet::new(),
+            cursor: Mutex::default(),
         }
     }
 

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::machinery::{Object, selector::Labels};
+use crate::machinery::{Object, pods::Summary, selector::Labels};
 
 /// Bytes of JSON whose objects stay decoded, in which they take five times as much: some 1 500 pods.
 const RECENT_BYTES: usize = 4 << 20;
@@ -21,17 +21,30 @@ pub struct Held<T> {
     pub listing: u32,
     /// At hand, so that those with other labels need not be decoded.
     pub labels: Arc<Labels>,
+    pub uid: Box<str>,
+    pub is_terminating: bool,
+    pub summary: Summary,
     decoded: Slot<T>,
 }
 
 impl<T: Object> Held<T> {
     /// `object` is what `json` says.
-    pub fn new(json: Bytes, object: &Arc<T>, labels: Arc<Labels>, listing: u32, recent: &Recent<T>) -> Self {
+    pub fn new(
+        json: Bytes,
+        object: &Arc<T>,
+        labels: Arc<Labels>,
+        summary: Summary,
+        listing: u32,
+        recent: &Recent<T>,
+    ) -> Self {
         let held = Self {
             json,
             revision: object.revision(),
             listing,
             labels,
+            uid: object.uid().into(),
+            is_terminating: object.is_terminating(),
+            summary,
             decoded: Arc::new(Mutex::new(Some(object.clone()))),
         };
         recent.push(held.json.len(), held.decoded.clone());

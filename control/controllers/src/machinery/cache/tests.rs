@@ -114,3 +114,31 @@ fn more_objects_than_stay_decoded_are_all_there() {
     let odd = cache.labelled("d", |labels| labels["parity"] == "1");
     assert_eq!((odd.len(), odd[0].name()), (100, "p001"));
 }
+
+#[test]
+fn the_label_index_and_the_members_follow_changes_and_deletions() {
+    let cache = Cache::<Pod>::default().indexed_by_labels(|pod| Some(pod.labels()));
+    let labels = |text: &str| -> Labels { text.chars().map(|key| (key.into(), "1".into())).collect() };
+    let apply = |name: &str, revision, text| {
+        let mut pod = pod(name, name, revision, Some("o"));
+        pod["metadata"]["labels"] = json!(labels(text));
+        cache.applied(json(pod));
+    };
+    let names = |pods: Vec<Arc<Pod>>| pods.iter().map(|pod| pod.name()).collect::<String>();
+    apply("a", 1, "xy");
+    apply("b", 2, "x");
+    apply("c", 3, "z");
+    assert_eq!(names(cache.with_all("d", &labels("x"))), "ab");
+    assert_eq!(names(cache.with_all("d", &labels("xy"))), "a");
+    assert_eq!(names(cache.with_all("d", &labels("xq"))), "");
+    assert_eq!(names(cache.with_all("other", &labels("x"))), "");
+    assert_eq!(names(cache.with_any("d", &labels("xyq"))), "ab");
+    apply("a", 4, "z");
+    cache.forget(&Key::new("d", "b"), "b");
+    assert_eq!(names(cache.with_any("d", &labels("xy"))), "");
+    assert_eq!(names(cache.with_all("d", &labels("z"))), "ac");
+    cache.mark_deleting("c");
+    let members = cache.members("o");
+    let members: Vec<_> = members.iter().map(|m| (&*m.key.name, m.is_deleting)).collect();
+    assert_eq!(members, [("a", false), ("c", true)]);
+}

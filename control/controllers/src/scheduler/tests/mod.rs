@@ -322,3 +322,27 @@ async fn many_pods_are_spread_evenly_and_bound_in_few_calls() {
     assert!(cluster.api.binds() <= 20, "{} calls", cluster.api.binds());
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn sampling_a_large_cluster_uses_every_node_and_honours_preferences() {
+    let names: Vec<String> = (0..230).map(|number| format!("n{number:03}")).collect();
+    let cluster = cluster(&names.iter().map(|name| (name.as_str(), "1")).collect::<Vec<_>>()).await;
+    let preference = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n229"]}]});
+    let affinity =
+        json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": preference}]});
+    cluster.api.put::<Pod>(pod(
+        "choosy",
+        "1",
+        json!({"affinity": {"nodeAffinity": affinity}}),
+    ));
+    blink().await;
+    assert_eq!(node_of(&cluster, "choosy"), "n229");
+    for name in &names[1..] {
+        cluster.api.put::<Pod>(pod(name, "1", json!({})));
+    }
+    blink().await;
+    assert!(names[1..].iter().all(|pod| !node_of(&cluster, pod).is_empty()));
+    cluster.api.put::<Pod>(pod("late", "1", json!({})));
+    blink().await;
+    assert_refused(&cluster, "late", "230 Insufficient cpu");
+}
