@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 use skiff_resources::{
     Resource,
@@ -27,9 +27,16 @@ pub struct Selector {
 }
 
 #[derive(Deserialize)]
-struct Labelled<'a> {
+struct Labelled<'a, Spec> {
     #[serde(borrow)]
     metadata: Metadata<'a>,
+    spec: Option<Spec>,
+}
+
+#[derive(Deserialize)]
+struct PodSpec {
+    #[serde(rename = "nodeName")]
+    node_name: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -97,18 +104,29 @@ impl Selector {
         if self.is_empty() {
             return true;
         }
-        if !self.fields.requirements.iter().all(|r| is_metadata(&r.field)) {
-            return self.matches_value(resource, &parsed());
+        let mut others = self.fields.requirements.iter().filter(|r| !is_metadata(&r.field));
+        if others.clone().next().is_none() {
+            let object = serde_json::from_slice::<Labelled<'_, IgnoredAny>>(bytes);
+            return object.is_ok_and(|object| self.matches_metadata(object.metadata, ""));
         }
-        let Ok(object) = serde_json::from_slice::<Labelled<'_>>(bytes) else {
-            return false;
-        };
-        let labels = object.metadata.labels.unwrap_or_default();
+        // Every node selects its pods this way, so they are not parsed whole.
+        if resource.is("", "pods") && others.all(|r| r.field == "spec.nodeName") {
+            return serde_json::from_slice::<Labelled<'_, PodSpec>>(bytes).is_ok_and(|pod| {
+                let node = pod.spec.and_then(|spec| spec.node_name);
+                self.matches_metadata(pod.metadata, &node.unwrap_or_default())
+            });
+        }
+        self.matches_value(resource, &parsed())
+    }
+
+    fn matches_metadata(&self, metadata: Metadata<'_>, node: &str) -> bool {
+        let labels = metadata.labels.unwrap_or_default();
         self.labels
             .matches_with(|key| labels.get(key).map(String::as_str))
             && self.fields_match(|path| match path {
-                "metadata.name" => object.metadata.name.to_string(),
-                _ => object.metadata.namespace.to_string(),
+                "metadata.name" => metadata.name.to_string(),
+                "metadata.namespace" => metadata.namespace.to_string(),
+                _ => node.to_owned(),
             })
     }
 

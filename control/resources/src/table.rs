@@ -159,6 +159,8 @@ impl Resource {
 static TABLE: LazyLock<Vec<Arc<Resource>>> = LazyLock::new(|| {
     rows()
         .into_iter()
+        .chain(autoscaling_rows())
+        .chain(flow_control_rows())
         .chain(rows_without_effect())
         .map(Arc::new)
         .collect()
@@ -565,10 +567,9 @@ fn rows() -> Vec<Resource> {
     ]
 }
 
-/// The kinds that are stored although the feature that would act on them is missing.
-fn rows_without_effect() -> impl Iterator<Item = Resource> {
-    use kinds::{csi, device, flow_control, horizontal_pod_autoscaler as hpa, service_cidr};
-    let autoscalers = [("v2", hpa::V2), ("v1", hpa::V1)].map(|(version, strategy)| {
+fn autoscaling_rows() -> [Resource; 2] {
+    use kinds::horizontal_pod_autoscaler as hpa;
+    [("v2", hpa::V2), ("v1", hpa::V1)].map(|(version, strategy)| {
         row(
             ("autoscaling", version),
             "HorizontalPodAutoscaler",
@@ -578,7 +579,31 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
         .short(&["hpa"])
         .all()
         .subs(&[STATUS])
-    });
+    })
+}
+
+fn flow_control_rows() -> [Resource; 2] {
+    use kinds::flow_control;
+    [
+        row(
+            FLOW_CONTROL,
+            "FlowSchema",
+            "flowschemas",
+            flow_control::FLOW_SCHEMA,
+        ),
+        row(
+            FLOW_CONTROL,
+            "PriorityLevelConfiguration",
+            "prioritylevelconfigurations",
+            flow_control::PRIORITY_LEVEL,
+        ),
+    ]
+    .map(|row| row.cluster().subs(&[STATUS]))
+}
+
+/// The kinds that are stored although the feature that would act on them is missing.
+fn rows_without_effect() -> impl Iterator<Item = Resource> {
+    use kinds::{csi, device, service_cidr};
     let ranges = vec![
         row(NETWORKING, "IPAddress", "ipaddresses", service_cidr::IP_ADDRESS)
             .cluster()
@@ -624,21 +649,6 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
         .cluster()
         .short(&["vac"]),
     ];
-    let flows = [
-        row(
-            FLOW_CONTROL,
-            "FlowSchema",
-            "flowschemas",
-            flow_control::FLOW_SCHEMA,
-        ),
-        row(
-            FLOW_CONTROL,
-            "PriorityLevelConfiguration",
-            "prioritylevelconfigurations",
-            flow_control::PRIORITY_LEVEL,
-        ),
-    ]
-    .map(|row| row.cluster().subs(&[STATUS]));
     let devices = [
         row(DEVICES, "DeviceClass", "deviceclasses", device::CLASS).cluster(),
         row(DEVICES, "DeviceTaintRule", "devicetaintrules", device::TAINT_RULE)
@@ -662,10 +672,8 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
     )
     .subs(&[STATUS]);
     let features = [
-        ("horizontal pod autoscaling", Vec::from(autoscalers)),
         ("Service IP allocation through API objects", ranges),
         ("CSI", volumes),
-        ("API Priority and Fairness", Vec::from(flows)),
         ("dynamic resource allocation", Vec::from(devices)),
         ("podCertificate volumes", vec![pod_certificates]),
     ];

@@ -1,4 +1,4 @@
-//! The filters that every request passes before the router: audit, authentication, impersonation and authorization.
+//! The filters that every request passes before the router: audit, authentication, impersonation, authorization and flow control.
 
 pub(crate) mod authn;
 mod authz;
@@ -59,6 +59,7 @@ pub(crate) async fn handle(
         trail.as_ref(),
     );
     let warnings = Warnings::collecting();
+    let mut class = None;
     let answered = async {
         let (mut call, member) = admitted.await?;
         call.warnings = warnings.clone();
@@ -66,7 +67,16 @@ pub(crate) async fn handle(
         if call.info.is_resource || !call.user.is_in("system:unauthenticated") {
             hold.engage();
         }
-        router::route(&app, call, member).await
+        class = app.flow.classify(&app.registry, &call);
+        let permit = match &class {
+            Some(class) => app.flow.admit(&app.registry, &call, class).await?,
+            None => None,
+        };
+        let response = router::route(&app, call, member).await?;
+        Ok(match permit {
+            Some(permit) => permit.hold_for(response, info.verb == "watch"),
+            None => response,
+        })
     };
     let mut response = match answered.await {
         Ok(response) => response,
@@ -76,6 +86,9 @@ pub(crate) async fn handle(
         }
     };
     response = response::warned(response, &warnings.take());
+    if let Some(class) = class {
+        class.label(response.headers_mut());
+    }
     let code = response.status().as_u16();
     if let Some(trail) = trail {
         if let Ok(id) = HeaderValue::from_str(trail.id()) {

@@ -1,5 +1,234 @@
 //! API Priority and Fairness.
+//!
+//! A FlowSchema assigns each request to a priority level and a flow (`config`). The request then waits for seats of its level, in
+//! a queue that is served fairly with the others (`seats`), or is refused with 429.
+//!
+//! Source: Kubernetes, "API Priority and Fairness".
+
+mod config;
+mod metrics;
+mod seats;
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use http::{HeaderMap, HeaderValue, Response};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{
+    request::Call,
+    response::{Body, unsent::Unsent},
+    selector::Selector,
+    status::Status,
+    storage::{self, Storage},
+};
+use config::{Config, Schema};
+use metrics::Metrics;
+use seats::{Admission, Seats, Ticket};
+
+/// The longest time for which a changed FlowSchema or priority level is not in effect.
+const CONFIG_MAX_AGE: Duration = Duration::from_secs(1);
+/// How long a request may wait in a queue. Kubernetes: 15 s.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A list takes one seat for this many objects that it has to read.
+const OBJECTS_PER_SEAT: usize = 100;
+/// A response that is waiting for its client takes one more seat for this many bytes.
+const BYTES_PER_SEAT: usize = 1 << 20;
+/// Smaller responses give up their seat before they are sent.
+const SMALL_RESPONSE: usize = 64 << 10;
 
 /// The priority levels of a server.
 #[derive(Default)]
-pub(crate) struct FlowControl {}
+pub(crate) struct FlowControl {
+    config: ArcSwapOption<Config>,
+    /// When `config` was last compared with the store.
+    checked: Mutex<Option<Instant>>,
+    sources: config::Sources,
+    seats: Arc<Mutex<Seats>>,
+    metrics: OnceLock<Metrics>,
+}
+
+/// The FlowSchema and priority level of a request.
+pub(crate) struct Class(Arc<Schema>);
+
+impl Class {
+    /// Names both in the headers of a response.
+    pub(crate) fn label(&self, headers: &mut HeaderMap) {
+        let uids: [(_, &HeaderValue); 2] = [
+            ("x-kubernetes-pf-flowschema-uid", &self.0.uid),
+            ("x-kubernetes-pf-prioritylevel-uid", &self.0.level_uid),
+        ];
+        for (name, uid) in uids {
+            headers.insert(name, uid.clone());
+        }
+    }
+}
+
+/// A place in a queue, or the seats of a running request. Dropping it gives them up.
+pub(crate) struct Permit {
+    seats: Arc<Mutex<Seats>>,
+    ticket: Ticket,
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.seats.lock().leave(&self.ticket);
+    }
+}
+
+impl FlowControl {
+    /// Classifies a request. `None` if no FlowSchema matches, as before the built-in ones are created.
+    pub(crate) fn classify(&self, storage: &Storage, call: &Call) -> Option<Class> {
+        self.refresh(storage);
+        let config = self.config.load();
+        config
+            .as_ref()?
+            .classify(&call.user, &call.info)
+            .cloned()
+            .map(Class)
+    }
+
+    fn refresh(&self, storage: &Storage) {
+        let Some(mut checked) = self.checked.try_lock() else {
+            return;
+        };
+        if checked.is_some_and(|at| at.elapsed() < CONFIG_MAX_AGE) {
+            return;
+        }
+        if let Some(config) = self.sources.changed(storage, self.config.load().as_deref()) {
+            self.seats.lock().configure(&config.levels);
+            self.metrics(storage);
+            self.config.store(Some(Arc::new(config)));
+        }
+        *checked = Some(Instant::now());
+    }
+
+    fn metrics(&self, storage: &Storage) -> &Metrics {
+        self.metrics
+            .get_or_init(|| Metrics::register(storage, self.seats.clone()))
+    }
+
+    /// Waits for the seats of a request. `None` if it is exempt.
+    ///
+    /// # Errors
+    /// 429 when its queue is full, its level does not queue, or it has waited too long.
+    pub(crate) async fn admit(
+        &self,
+        storage: &Storage,
+        call: &Call,
+        Class(schema): &Class,
+    ) -> Result<Option<Permit>, Status> {
+        if schema.is_exempt || is_always_exempt(call) {
+            return Ok(None);
+        }
+        let metrics = self.metrics(storage);
+        let refuse = |reason| {
+            metrics.rejected(schema, reason);
+            let message = format!(
+                "too many requests at the priority level {:?}; try again later",
+                schema.level
+            );
+            Status::new(429, "TooManyRequests", message).retry_after(1)
+        };
+        let (flow, width) = (schema.flow(&call.user, &call.info), width(storage, call));
+        let admission = self.seats.lock().enter(&schema.level, flow, width);
+        let permit = |ticket| Permit {
+            seats: self.seats.clone(),
+            ticket,
+        };
+        let permit = match admission {
+            Admission::Exempt => return Ok(None),
+            Admission::Refused(reason) => return Err(refuse(reason)),
+            Admission::Seated(ticket) => permit(ticket),
+            Admission::Queued(ticket, seated) => {
+                let (permit, queued) = (permit(ticket), Instant::now());
+                let waited = tokio::time::timeout(QUEUE_TIMEOUT, seated).await;
+                metrics.waited(schema, queued.elapsed());
+                waited
+                    .ok()
+                    .and_then(Result::ok)
+                    .ok_or_else(|| refuse("time-out"))?;
+                permit
+            }
+        };
+        metrics.dispatched(schema);
+        Ok(Some(permit))
+    }
+}
+
+impl Permit {
+    /// Keeps seats while a large response is being sent, so that clients that do not read cannot fill the memory. They are given up
+    /// after a minute at the latest. A watch has none once it has started.
+    pub(crate) fn hold_for(mut self, response: Response<Body>, is_watch: bool) -> Response<Body> {
+        response.map(|body| match body {
+            Body::Full(Some(bytes)) if bytes.len() >= SMALL_RESPONSE => {
+                self.shrink(1 + bytes.len() / BYTES_PER_SEAT);
+                Body::full(Bytes::from_owner(Holding(bytes, Unsent::new(self))))
+            }
+            Body::Stream(pieces) if !is_watch => {
+                self.shrink(1);
+                let permit = Unsent::new(self);
+                Body::stream(pieces.inspect(move |_| {
+                    let _moved_in = &permit;
+                }))
+            }
+            other => other,
+        })
+    }
+
+    fn shrink(&mut self, width: usize) {
+        self.seats.lock().shrink(&mut self.ticket, width);
+    }
+}
+
+/// Bytes whose seats are released when the connection has sent them.
+struct Holding(
+    Bytes,
+    #[expect(dead_code, reason = "kept for its drop")] Unsent<Permit>,
+);
+
+impl AsRef<[u8]> for Holding {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// Whether a request is never limited, whatever the FlowSchemas say.
+fn is_always_exempt(call: &Call) -> bool {
+    // The administrator must be able to repair the configuration.
+    call.user.is_in("system:masters")
+        // Raft, joins and node tunnels.
+        || call.info.path.starts_with("/skiff/")
+        // These last as long as their client wants.
+        || matches!(&*call.info.subresource, "log" | "exec" | "attach" | "portforward" | "proxy")
+}
+
+/// Estimates the seats of a request by the number of objects that it reads.
+fn width(storage: &Storage, call: &Call) -> usize {
+    let info = &call.info;
+    let (Some(resource), "list" | "deletecollection") = (&call.row, info.verb) else {
+        return 1;
+    };
+    let selector = |name| call.query.get(name).unwrap_or_default();
+    let Ok(selector) = Selector::parse(selector("labelSelector"), selector("fieldSelector"), resource) else {
+        return 1;
+    };
+    if storage::selected_node(resource, &selector).is_some() {
+        return 1;
+    }
+    let stored = storage
+        .store()
+        .count(&storage::narrowed(resource, &info.namespace, &selector));
+    let limit = call.query.get("limit").and_then(|limit| limit.parse().ok());
+    let read = match limit {
+        Some(limit @ 1..) if selector.is_empty() => stored.min(limit),
+        _ => stored,
+    };
+    read.div_ceil(OBJECTS_PER_SEAT).max(1)
+}

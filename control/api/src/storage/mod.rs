@@ -39,6 +39,7 @@ pub use file_key::{FORMER_SECRETS_KEYS, KeyError};
 pub use follow::{Change, Follower};
 pub use key::Target;
 pub(crate) use key::{api_version_of, key, prefix};
+pub(crate) use pod_index::selected_node;
 pub(crate) use read::narrowed;
 pub use read::{List, Object};
 pub(crate) use seal::plain;
@@ -65,6 +66,7 @@ struct Inner {
 
 impl Storage {
     pub(crate) fn new(store: Store, codec: Codec, tokens: Tokens) -> Self {
+        store.set_index(pod_index::definition());
         let inner = Inner {
             store,
             codec,

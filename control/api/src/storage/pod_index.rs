@@ -1,29 +1,56 @@
-//! Finds the pods of a node.
+//! Finds the pods of a node through the store's secondary index.
+//!
+//! The index does not parse pods. It takes every JSON member called `nodeName`, so a label of that name files a pod under a second
+//! node. That is harmless, because every reader checks `spec.nodeName` afterwards.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use memchr::memmem::Finder;
 use serde_json::Value;
+use skiff_resources::Resource;
+use skiff_store::{IndexDefinition, key::prefix};
 
 use super::{Storage, meta};
+use crate::selector::Selector;
+
+/// Stored JSON has no spaces between its parts.
+static MEMBER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r#""nodeName":""#));
+
+/// Returns the definition of the index.
+pub(super) fn definition() -> IndexDefinition {
+    IndexDefinition {
+        prefix: prefix("", "pods", None),
+        terms: node_names,
+    }
+}
+
+fn node_names(json: &[u8]) -> Vec<&[u8]> {
+    let values = MEMBER
+        .find_iter(json)
+        .map(|at| &json[at + MEMBER.needle().len()..]);
+    values
+        .filter_map(|value| Some(&value[..memchr::memchr(b'"', value)?]))
+        .collect()
+}
+
+/// Returns the index term that all pods of a selection have, if there is one.
+pub(crate) fn selected_node<'a>(resource: &Resource, selector: &'a Selector) -> Option<&'a [u8]> {
+    let node = selector.fields.exact("spec.nodeName")?;
+    // Unscheduled pods have no such member, and JSON may escape other characters.
+    let is_literal = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.';
+    (resource.is("", "pods") && !node.is_empty() && node.bytes().all(is_literal)).then_some(node.as_bytes())
+}
 
 impl Storage {
-    /// The pods of a namespace that are bound to a node. Pods are looked at as bytes first: only those that
-    /// mention the node are parsed.
-    pub(super) fn pods_on<'a>(&'a self, node: &'a str, namespace: &str) -> impl Iterator<Item = Arc<Value>> + 'a {
-        let needle = format!("\"nodeName\":\"{node}\"");
-        let resource = self.resource("", "v1", "pods");
-        let page = resource.and_then(|resource| {
-            let range = skiff_store::Range {
-                prefix: crate::storage::prefix(resource, namespace),
-                ..Default::default()
-            };
-            self.store().range(&range).ok()
-        });
-        let entries = page.map(|p| p.entries).unwrap_or_default();
-        entries.into_iter().filter_map(move |entry| {
-            memchr::memmem::find(&entry.value, needle.as_bytes())?;
-            let pod = self.parse(&entry).ok()?;
-            (meta::text(&pod, &["spec", "nodeName"]) == node).then_some(pod)
-        })
+    /// Returns the pods of a namespace that are bound to a node.
+    pub(super) fn pods_on<'a>(
+        &'a self,
+        node: &'a str,
+        namespace: &str,
+    ) -> impl Iterator<Item = Arc<Value>> + 'a {
+        let prefix = prefix("", "pods", Some(namespace).filter(|name| !name.is_empty()));
+        let entries = self.store().indexed(&prefix, node.as_bytes()).entries;
+        let pods = entries.into_iter().filter_map(|entry| self.parse(&entry).ok());
+        pods.filter(move |pod| meta::text(pod, &["spec", "nodeName"]) == node)
     }
 }

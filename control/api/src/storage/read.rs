@@ -10,7 +10,7 @@ use skiff_resources::Resource;
 use skiff_store::{Entry, Range, Revision};
 
 use super::{
-    Storage, Target, key, prefix,
+    Storage, Target, key, prefix, selected_node,
     unreadable::{self, Location},
 };
 use crate::{
@@ -66,6 +66,8 @@ impl Continue {
     }
 }
 
+/// A list lets other tasks run after this many objects, since it shares its threads with Raft and the controllers.
+const YIELD_EVERY: usize = 256;
 /// How long a reader waits for a revision that lies ahead. Kubernetes: 3 s.
 const AHEAD_WAIT: Duration = Duration::from_secs(3);
 
@@ -183,10 +185,16 @@ impl Storage {
                 (limit, true) => limit,
                 (limit, false) => (limit - items.len()).max(500),
             };
-            let mut page = self
-                .store()
-                .range(&range)
-                .map_err(|error| expired_page(error, &range, &prefix, options))?;
+            // The index knows only the present.
+            let mut page = match selected_node(resource, &selector) {
+                Some(node) if range.revision.is_none() && range.after.is_none() => {
+                    self.store().indexed(&range.prefix, node)
+                }
+                _ => {
+                    let page = self.store().range(&range);
+                    page.map_err(|error| expired_page(error, &range, &prefix, options))?
+                }
+            };
             if resource.custom.is_some() {
                 self.present(resource, page.entries.iter_mut().collect()).await?;
             }
@@ -194,6 +202,9 @@ impl Storage {
             let more = page.remaining;
             let total = page.entries.len();
             for (index, entry) in page.entries.into_iter().enumerate() {
+                if (index + 1) % YIELD_EVERY == 0 {
+                    tokio::task::yield_now().await;
+                }
                 let Ok(bytes) = self.codec().bytes(resource, &entry, entry.mod_revision) else {
                     range.after = Some(entry.key.clone());
                     if Location::of(&entry.key).is_some_and(|at| selector.may_match(at.namespace, at.name)) {

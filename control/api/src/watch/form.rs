@@ -9,7 +9,8 @@ use skiff_store::{Entry, Event, Revision};
 
 use super::shared::{FeedKey, FrameKey, Shared};
 use crate::{
-    request::{protobuf, query::ListOptions},
+    redact,
+    request::{accept::Shape, protobuf, query::ListOptions},
     selector::Selector,
     status::Status,
     storage::Storage,
@@ -51,9 +52,10 @@ impl Form {
 
     /// The feed of everybody who sees the same, if others can: tables have ages in them.
     pub(super) fn feed(&self, prefix: &Bytes, options: &ListOptions) -> Option<FeedKey> {
-        (self.view.is_plain() && !self.is_custom()).then(|| FeedKey {
+        (matches!(self.view.shape, Shape::Object) && !self.is_custom()).then(|| FeedKey {
             resource: self.row(),
             protobuf: self.protobuf,
+            redacted: self.view.redacted,
             prefix: prefix.clone(),
             labels: options.label_selector.clone(),
             fields: options.field_selector.clone(),
@@ -114,8 +116,13 @@ impl Form {
             });
             (is, was)
         };
+        let is_hidden = |before: &Entry| {
+            let old = codec.bytes(&self.resource, before, before.mod_revision);
+            old.is_ok_and(|old| redact::hides_change(&self.resource, &old, &now))
+        };
         let (kind, bytes, value): (_, Bytes, Option<Arc<Value>>) = match (is, was) {
             (true, false) => ("ADDED", now, None),
+            (true, true) if self.view.redacted && before.is_some_and(is_hidden) => return,
             (true, true) => ("MODIFIED", now, None),
             (false, true) if event.deleted && is_readable => ("DELETED", now, None),
             (false, true) => {

@@ -29,7 +29,7 @@ use crate::{
     response::unsent::Unsent,
     selector::Selector,
     status::Status,
-    storage::{Storage, is_secret, narrowed},
+    storage::{Storage, is_secret, narrowed, selected_node},
     table::View,
 };
 
@@ -116,12 +116,16 @@ pub(crate) async fn start(
     };
     storage.fresh(options.resource_version).await?;
     let prefix = narrowed(resource, &namespace, &selector);
+    let node = selected_node(resource, &selector).map(<[u8]>::to_vec);
     let mut initial = Vec::new();
     let after = if send_all {
-        let page = storage.store().range(&Range {
-            prefix: prefix.clone(),
-            ..Range::default()
-        })?;
+        let page = match &node {
+            Some(node) => storage.store().indexed(&prefix, node),
+            None => storage.store().range(&Range {
+                prefix: prefix.clone(),
+                ..Range::default()
+            })?,
+        };
         initial = page.entries;
         if resource.custom.is_some() {
             storage.present(resource, initial.iter_mut().collect()).await?;
@@ -149,6 +153,10 @@ pub(crate) async fn start(
     let feed = feed.map(|key| shared.join(key));
     // Lengths of what is compressed may tell of what is secret in it.
     let gzip = gzip && !is_secret(resource) && feed.as_ref().is_some_and(Shared::is_packed);
+    let watch = match &node {
+        Some(node) => storage.store().watch_indexed(&prefix, node, after),
+        None => storage.store().watch_in_rounds(&prefix, after),
+    };
     let now = Instant::now();
     let mut running = Running {
         shared: shared.clone(),
@@ -158,10 +166,7 @@ pub(crate) async fn start(
         bookmarks: options.bookmarks,
         initial: (!initial.is_empty()).then(|| Unsent::new(initial.into_iter())),
         initial_end: (options.send_initial_events == Some(true) && options.bookmarks).then_some(after),
-        watch: storage
-            .store()
-            .watch_in_rounds(&prefix, after)
-            .map_err(Status::from),
+        watch: watch.map_err(Status::from),
         deadline: now + timeout,
         next_bookmark: now + BOOKMARK_EVERY.mul_f64(0.9 + 0.2 * rand::random::<f64>()),
         alarm: Box::pin(sleep_until(now)),

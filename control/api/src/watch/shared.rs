@@ -38,6 +38,7 @@ pub(super) struct FeedKey {
     /// Address of the row: versions of a kind have different bytes.
     pub(super) resource: usize,
     pub(super) protobuf: bool,
+    pub(super) redacted: bool,
     pub(super) prefix: Bytes,
     pub(super) labels: String,
     pub(super) fields: String,
@@ -200,6 +201,7 @@ mod tests {
         FeedKey {
             resource: 1,
             protobuf: false,
+            redacted: false,
             prefix: Bytes::from_static(prefix),
             labels: "a=b".into(),
             fields: String::new(),

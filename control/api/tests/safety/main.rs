@@ -2,9 +2,11 @@
 
 mod bounds;
 mod controllers;
+mod flow;
 mod golden;
 #[path = "../support/in_process.rs"]
 mod in_process;
+mod node_index;
 mod nodes;
 mod pod_security;
 mod readable;
