@@ -5,7 +5,6 @@
 
 mod policy;
 mod pressure;
-mod processes;
 mod threshold;
 
 use std::{
@@ -22,7 +21,6 @@ pub use self::threshold::{ThresholdError, Thresholds};
 use self::{
     policy::Candidate,
     pressure::{History, Observation},
-    processes::Processes,
     threshold::Signal,
 };
 pub(crate) use self::{
@@ -41,6 +39,7 @@ use crate::{
         steps,
         worker::{Msg, Running},
     },
+    stats::Processes,
     volume::usage::{self, Usage},
 };
 

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use skiff_runtime::supervisor::{self, Exec};
-use skiff_streaming::{Duplex, ExecRequest, LogFiles, Node, NodeError, Session};
+use skiff_streaming::{Duplex, ExecRequest, LogFiles, Node, NodeError, Session, monitoring::UsageFormat};
 use tokio::io::AsyncReadExt as _;
 use tokio_util::sync::CancellationToken;
 
@@ -26,18 +26,24 @@ use crate::{
     },
     probe,
     servers::TlsSource,
+    stats,
 };
 
 /// What the streams need.
 pub(crate) struct Streams {
     agent: Arc<Agent>,
     manager: Manager,
+    usage: stats::Collector,
 }
 
 impl Streams {
     /// Of the pods of `manager`.
     pub fn new(agent: Arc<Agent>, manager: Manager) -> Self {
-        Self { agent, manager }
+        Self {
+            agent,
+            manager,
+            usage: stats::Collector::default(),
+        }
     }
 
     fn pod(&self, ns: &str, pod: &str) -> Result<Arc<Shared>, NodeError> {
@@ -295,7 +301,17 @@ impl Node for Streams {
         text.push_str(&crate::relay::metrics());
         text.push_str(&descriptors::metrics());
         text.push_str(&self.agent.volume_stats.metrics());
+        text.push_str(&self.agent.ingress.metrics());
         text
+    }
+
+    async fn usage(&self, format: UsageFormat) -> Result<String, NodeError> {
+        let report = self.usage.report(&self.agent, &self.manager, format);
+        report.await.map_err(broken)
+    }
+
+    async fn ingress(&self) -> serde_json::Value {
+        self.agent.ingress.report()
     }
 
     async fn services(&self) -> serde_json::Value {

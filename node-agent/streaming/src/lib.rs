@@ -5,10 +5,12 @@
 //! connection: the API server opens streams, each carries one HTTP/1.1 connection with the server as the client
 //! and this crate as the server. Paths are the kubelet's: `/containerLogs/{ns}/{pod}/{container}`,
 //! `/exec/{ns}/{pod}/{container}`, `/attach/{ns}/{pod}/{container}`, `/portForward/{ns}/{pod}`, `/healthz`, `/pods`,
-//! `/metrics`, `/packets/{node}` (`Upgrade: skiff-packets/1`). The API server has authorised the request and passes upgrade handshakes through as they came, so
+//! `/metrics`, `/metrics/resource`, `/metrics/cadvisor`, `/stats/summary`, `/services`, `/ingress`,
+//! `/packets/{node}` (`Upgrade: skiff-packets/1`). The API server has authorised the request and passes upgrade handshakes through as they came, so
 //! WebSocket (`v5.channel.k8s.io` … `channel.k8s.io`, base64 forms, `v2.portforward.k8s.io`) and SPDY/3.1 end here.
 
 mod logs;
+pub mod monitoring;
 mod portforward;
 mod query;
 mod remote;
@@ -116,6 +118,10 @@ pub trait Node: Send + Sync + 'static {
     async fn pods(&self) -> Result<serde_json::Value, NodeError>;
     /// `/metrics` in Prometheus text format.
     async fn metrics(&self) -> String;
+    /// The resource usage of the node and its pods.
+    async fn usage(&self, format: monitoring::UsageFormat) -> Result<String, NodeError>;
+    /// The listeners and routes of the built-in Ingress.
+    async fn ingress(&self) -> serde_json::Value;
     /// What the node's proxy has done for each port of each service, for people.
     async fn services(&self) -> serde_json::Value;
 }

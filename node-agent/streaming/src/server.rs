@@ -9,7 +9,9 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
 
-use crate::{Duplex, Node, NodeError, logs, portforward, query, query::Query, remote, tunnel};
+use crate::{
+    Duplex, Node, NodeError, logs, monitoring::Report, portforward, query, query::Query, remote, tunnel,
+};
 
 /// A response body.
 pub type Body = BoxBody<Bytes, std::io::Error>;
@@ -35,9 +37,11 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
     let segments: Vec<String> = path.split('/').skip(1).map(query::unescape).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     let is_read = request.method() == Method::GET;
+    if is_read && let Some(report) = Report::of(request.uri()) {
+        return Ok(report.answer(&*node).await?.map(full));
+    }
     match segments[..] {
-        ["healthz"] if is_read => Ok(text("ok".into())),
-        ["metrics"] if is_read => Ok(text(node.metrics().await)),
+        ["ingress"] if is_read => Ok(json_response(StatusCode::OK, &node.ingress().await)),
         ["services"] if is_read => Ok(json_response(StatusCode::OK, &node.services().await)),
         ["pods"] if is_read => Ok(json_response(StatusCode::OK, &node.pods().await?)),
         ["containerLogs", ns, pod, container] if is_read => {

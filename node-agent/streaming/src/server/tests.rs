@@ -37,6 +37,14 @@ impl Node for Untouched {
         unreachable!("metrics")
     }
 
+    async fn usage(&self, _: crate::monitoring::UsageFormat) -> Result<String, NodeError> {
+        unreachable!("usage")
+    }
+
+    async fn ingress(&self) -> serde_json::Value {
+        unreachable!("ingress")
+    }
+
     async fn services(&self) -> serde_json::Value {
         unreachable!("services")
     }

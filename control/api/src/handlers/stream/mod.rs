@@ -77,7 +77,8 @@ pub(crate) async fn answer(
     let info = &call.info;
     let method = call.request.method();
     if resource.plural == "nodes" {
-        let (node, _) = info.name.split_once(':').unwrap_or((&info.name, ""));
+        // The agent is reached through its tunnel, whatever scheme and port the name has.
+        let (_, node, _) = proxy::parts(&info.name)?;
         let row = app.registry.peek("", "nodes", "", node);
         row.ok_or_else(|| Status::not_found(resource, node))?;
         let to = percent_decode(info.rest.split('/').next().unwrap_or_default(), false);
@@ -87,7 +88,7 @@ pub(crate) async fn answer(
         // Readers of metrics and logs are not let into every pod by that.
         let only_reads = matches!(
             to.as_str(),
-            "healthz" | "metrics" | "services" | "pods" | "containerLogs"
+            "healthz" | "metrics" | "stats" | "ingress" | "services" | "pods" | "containerLogs"
         );
         if !only_reads || call.request.headers().contains_key(http::header::UPGRADE) {
             check_may_create(app, &call)?;

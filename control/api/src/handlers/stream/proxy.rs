@@ -87,14 +87,14 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 /// Scheme, name and port of `name`, `name:port` or `scheme:name:port`. Source: apimachinery `SplitSchemeNamePort`.
-fn parts(id: &str) -> Result<(&str, &str, &str), Status> {
+pub(super) fn parts(id: &str) -> Result<(&str, &str, &str), Status> {
     let pieces: Vec<&str> = id.split(':').collect();
     match pieces.as_slice() {
         [name] if !name.is_empty() => Ok(("", name, "")),
         [name, port] if !name.is_empty() => Ok(("", name, port)),
         [scheme @ ("" | "http" | "https"), name, port] if !name.is_empty() => Ok((scheme, name, port)),
         _ => Err(Status::bad_request(format!(
-            "invalid pod or service request \"{id}\""
+            "invalid proxy target \"{id}\": expected NAME, NAME:PORT or SCHEME:NAME:PORT"
         ))),
     }
 }

@@ -1,0 +1,196 @@
+//! Takes a [`Snapshot`]: from each pod's cgroups, or else from its processes.
+
+use std::{cell::LazyCell, collections::HashMap, io, time::Instant};
+
+use jiff::Timestamp;
+use serde_json::Value;
+use skiff_runtime::supervisor::{self, Inspection};
+
+use super::{
+    cgroup, host,
+    ledger::Ledger,
+    processes::{self, Processes},
+    rates::{MIN_WINDOW, Rates},
+    snapshot::{ContainerUsage, Counters, Limits, NodeUsage, PodUsage, Snapshot, Usage},
+};
+use crate::{
+    agent::Agent,
+    cgroup::{container_resources, pod_path, pod_resources},
+    container::Places,
+    pod::{
+        model,
+        worker::{Running, Shared},
+    },
+};
+
+/// The state that is kept between snapshots.
+#[derive(Debug, Default)]
+pub(super) struct Sampler {
+    rates: Rates,
+    /// By pod UID.
+    ledgers: HashMap<String, PodLedger>,
+}
+
+/// The CPU time of a pod that has no cgroup.
+#[derive(Debug, Default)]
+struct PodLedger {
+    /// Includes containers that have exited.
+    total_ns: u64,
+    /// By instance id.
+    containers: HashMap<String, Ledger>,
+}
+
+/// The counters of a pod, and of its containers by instance id.
+type Measured = (Counters, HashMap<String, Counters>);
+
+impl Sampler {
+    /// Measures the node and its pods; twice, if there is no recent sample to derive rates from. Blocks.
+    pub fn snapshot(&mut self, agent: &Agent, workers: &[Running]) -> io::Result<Snapshot> {
+        if !self.rates.expire(Instant::now()) {
+            self.sample(agent, workers)?;
+            std::thread::sleep(MIN_WINDOW);
+        }
+        self.sample(agent, workers)
+    }
+
+    fn sample(&mut self, agent: &Agent, workers: &[Running]) -> io::Result<Snapshot> {
+        let time = Timestamp::now();
+        let mut usage = host::usage()?;
+        self.rate(String::new(), &mut usage, Instant::now());
+        let node = NodeUsage {
+            name: agent.config.node_name.clone(),
+            cores: agent.capacity.cpu_milli.unsigned_abs() / 1000,
+            usage,
+            interfaces: host::own_interfaces(),
+        };
+        let processes = LazyCell::new(|| (Instant::now(), Processes::read()));
+        let mut before = std::mem::take(&mut self.ledgers);
+        let mut pods = Vec::new();
+        for Running { shared, .. } in workers {
+            let uid = model::uid(&shared.pod.read()).to_owned();
+            let mut ledger = before.remove(&uid).unwrap_or_default();
+            pods.extend(self.pod(agent, shared, &mut ledger, &|| &*processes));
+            self.ledgers.insert(uid, ledger);
+        }
+        Ok(Snapshot { time, node, pods })
+    }
+
+    /// Returns `None` for a pod without a sandbox.
+    fn pod<'a>(
+        &mut self,
+        agent: &Agent,
+        shared: &Shared,
+        ledger: &mut PodLedger,
+        processes: &dyn Fn() -> &'a (Instant, Processes),
+    ) -> Option<PodUsage> {
+        let supervisor = shared.handle.read().as_ref()?.pid();
+        let pod = shared.pod.read().clone();
+        let view = shared.view.read().clone();
+        let found = supervisor::inspect(&Places::of(&agent.config, &pod).run).ok()??;
+        let (at, (counters, mut by_id)) = match from_cgroups(&found) {
+            Some(measured) => (Instant::now(), measured),
+            None => {
+                let (at, processes) = processes();
+                (*at, ledger.measure(processes, supervisor, &found))
+            }
+        };
+        let uid = model::uid(&pod);
+        let mut containers = Vec::new();
+        for (_, mut spec) in model::containers(&pod) {
+            let Some(instance) = view.containers.get(&spec.name) else {
+                continue;
+            };
+            let id = model::instance_id(&spec.name, instance.attempt);
+            let (Some(start_time), Some(counters)) = (instance.state.started_at(), by_id.remove(&id)) else {
+                continue;
+            };
+            // A resize may be pending.
+            spec.resources = instance.given.clone().or(spec.resources);
+            let mut usage = Usage {
+                start_time,
+                limits: limits(&container_resources(&agent.cgroups, &spec)),
+                counters,
+                nano_cores: 0,
+            };
+            self.rate(format!("{uid}/{id}"), &mut usage, at);
+            containers.push(ContainerUsage {
+                name: spec.name,
+                image: instance.image_name.clone(),
+                attempt: instance.attempt,
+                usage,
+            });
+        }
+        let mut usage = Usage {
+            start_time: view.start_time?,
+            limits: limits(&pod_resources(&agent.cgroups, &pod)),
+            counters,
+            nano_cores: 0,
+        };
+        self.rate(uid.to_owned(), &mut usage, at);
+        Some(PodUsage {
+            cgroup: format!("/{}", pod_path(&agent.config.run_dir, &pod)),
+            usage,
+            interfaces: match model::host_network(&pod) {
+                true => Vec::new(),
+                false => host::interfaces(supervisor),
+            },
+            containers,
+            pod,
+        })
+    }
+
+    /// Fills in the rate of a usage that was measured `at` that time.
+    fn rate(&mut self, key: String, usage: &mut Usage, at: Instant) {
+        let age = Timestamp::now().duration_since(usage.start_time).unsigned_abs();
+        usage.nano_cores = self.rates.record(key, age, usage.counters.cpu_ns, at);
+    }
+}
+
+fn from_cgroups(found: &Inspection) -> Option<Measured> {
+    let pod = cgroup::read(found.cgroup.as_ref()?)?;
+    let containers = found
+        .containers
+        .iter()
+        .filter_map(|container| Some((container.id.clone(), cgroup::read(container.cgroup.as_ref()?)?)));
+    Some((pod, containers.collect()))
+}
+
+impl PodLedger {
+    fn measure(&mut self, processes: &Processes, supervisor: u32, found: &Inspection) -> Measured {
+        let first: Vec<u32> = found.containers.iter().map(|container| container.pid).collect();
+        let mut before = std::mem::take(&mut self.containers);
+        let (mut pod, mut containers) = Measured::default();
+        for (container, members) in found
+            .containers
+            .iter()
+            .zip(processes.of_containers(supervisor, &first))
+        {
+            // It started or exited during this pass.
+            if members.is_empty() {
+                continue;
+            }
+            let mut ledger = before.remove(&container.id).unwrap_or_default();
+            self.total_ns += ledger.advance(&members);
+            let counters = Counters {
+                cpu_ns: ledger.total_ns(),
+                throttling: None,
+                memory: processes::memory(&members),
+            };
+            pod.memory += counters.memory;
+            containers.insert(container.id.clone(), counters);
+            self.containers.insert(container.id.clone(), ledger);
+        }
+        pod.cpu_ns = self.total_ns;
+        (pod, containers)
+    }
+}
+
+/// Reads an OCI `linux.resources` value.
+fn limits(resources: &Value) -> Limits {
+    Limits {
+        cpu_shares: resources["cpu"]["shares"].as_u64(),
+        cpu_quota_us: resources["cpu"]["quota"].as_u64(),
+        cpu_period_us: resources["cpu"]["period"].as_u64(),
+        memory: resources["memory"]["limit"].as_u64(),
+    }
+}

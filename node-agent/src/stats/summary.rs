@@ -1,0 +1,101 @@
+//! Renders `/stats/summary`. Source: Kubernetes' `stats/v1alpha1` API.
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::snapshot::{Interface, PodUsage, Snapshot, Usage};
+use crate::pod::model;
+
+/// Returns the summary with CPU and memory, and optionally the network. Pods keep the snapshot's order.
+pub(super) fn render(snapshot: &Snapshot, with_network: bool) -> Value {
+    let now = time(snapshot.time);
+    let entry = |usage: &Usage, interfaces: &[Interface]| {
+        let mut entry = cpu_and_memory(usage, &now);
+        if with_network && let Some(default) = interfaces.first() {
+            let mut network = interface(default);
+            network["time"] = now.clone();
+            network["interfaces"] = interfaces.iter().map(interface).collect();
+            entry["network"] = network;
+        }
+        entry
+    };
+    let pod = |measured: &PodUsage| {
+        let containers = measured.containers.iter().map(|container| {
+            let mut stats = entry(&container.usage, &[]);
+            stats["name"] = json!(container.name);
+            stats
+        });
+        let (mut stats, pod) = (entry(&measured.usage, &measured.interfaces), &measured.pod);
+        stats["podRef"] =
+            json!({"name": model::name(pod), "namespace": model::namespace(pod), "uid": model::uid(pod)});
+        stats["containers"] = containers.collect();
+        stats
+    };
+    let mut node = entry(&snapshot.node.usage, &snapshot.node.interfaces);
+    node["nodeName"] = json!(snapshot.node.name);
+    let mut summary = json!({});
+    summary["node"] = node;
+    summary["pods"] = snapshot.pods.iter().map(pod).collect();
+    summary
+}
+
+/// Formats a time as `metav1.Time` does, in whole seconds.
+pub(super) fn time(time: Timestamp) -> Value {
+    format!("{time:.0}").into()
+}
+
+fn cpu_and_memory(usage: &Usage, now: &Value) -> Value {
+    let memory = usage.counters.memory;
+    let mut stats = json!({
+        "startTime": time(usage.start_time),
+        "cpu": {"time": now, "usageNanoCores": usage.nano_cores, "usageCoreNanoSeconds": usage.counters.cpu_ns},
+        "memory": {"time": now, "usageBytes": memory.usage, "workingSetBytes": memory.working_set, "rssBytes": memory.rss},
+    });
+    if let Some(limit) = usage.limits.memory {
+        stats["memory"]["availableBytes"] = limit.saturating_sub(memory.working_set).into();
+    }
+    stats
+}
+
+fn interface(interface: &Interface) -> Value {
+    json!({
+        "name": interface.name,
+        "rxBytes": interface.received.bytes,
+        "rxErrors": interface.received.errors,
+        "txBytes": interface.transmitted.bytes,
+        "txErrors": interface.transmitted.errors,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_has_the_kubelets_fields() {
+        let now = "2023-11-14T22:14:20Z";
+        let summary = render(&Snapshot::example(), true);
+        let pod = &summary["pods"][0];
+        assert_eq!(summary["node"]["nodeName"], "n1");
+        assert_eq!(summary["node"]["memory"]["availableBytes"], 6800);
+        assert_eq!(
+            pod["podRef"],
+            json!({"name": "web", "namespace": "shop", "uid": "u"})
+        );
+        assert_eq!(pod["memory"].get("availableBytes"), None);
+        assert_eq!(pod["network"]["rxBytes"], 70);
+        assert_eq!(pod["network"]["interfaces"][0]["txBytes"], 80);
+        let container = json!({
+            "name": "main",
+            "startTime": "2023-11-14T22:13:20Z",
+            "cpu": {"time": now, "usageNanoCores": 1000, "usageCoreNanoSeconds": 1_500_000_000},
+            "memory": {"time": now, "availableBytes": 700, "usageBytes": 400, "workingSetBytes": 300, "rssBytes": 200},
+        });
+        assert_eq!(pod["containers"], json!([container]));
+        assert!(
+            !render(&Snapshot::example(), false)
+                .to_string()
+                .contains("network")
+        );
+    }
+}

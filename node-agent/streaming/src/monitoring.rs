@@ -1,0 +1,100 @@
+//! The read-only paths for monitoring, which the tunnel and the kubelet endpoint both serve.
+
+use http::{HeaderValue, Response, Uri, header};
+
+use crate::{
+    Node, NodeError,
+    query::{self, Query},
+};
+
+const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// A rendering of resource usage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UsageFormat {
+    /// `/stats/summary`.
+    Summary,
+    /// `/stats/summary?only_cpu_and_memory=true`.
+    CpuAndMemory,
+    /// `/metrics/resource`.
+    Resource,
+    /// `/metrics/cadvisor`.
+    Cadvisor,
+}
+
+/// One of the paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Report {
+    /// `/healthz`.
+    Health,
+    /// `/metrics`.
+    Metrics,
+    /// Resource usage.
+    Usage(UsageFormat),
+}
+
+impl Report {
+    /// Returns the report that a URI names.
+    pub fn of(uri: &Uri) -> Option<Self> {
+        let path = query::unescape(uri.path());
+        let query = Query::parse(uri.query().unwrap_or_default());
+        Some(match path.strip_suffix('/').unwrap_or(&path) {
+            "/healthz" => Self::Health,
+            "/metrics" => Self::Metrics,
+            "/metrics/resource" => Self::Usage(UsageFormat::Resource),
+            "/metrics/cadvisor" => Self::Usage(UsageFormat::Cadvisor),
+            "/stats/summary" if query.is_set("only_cpu_and_memory") => Self::Usage(UsageFormat::CpuAndMemory),
+            "/stats/summary" => Self::Usage(UsageFormat::Summary),
+            _ => return None,
+        })
+    }
+
+    /// Produces the report.
+    ///
+    /// # Errors
+    /// Those of [`Node::usage`].
+    pub async fn answer(self, node: &dyn Node) -> Result<Response<String>, NodeError> {
+        let (body, content_type) = match self {
+            Self::Health => ("ok".into(), "text/plain"),
+            Self::Metrics => (node.metrics().await, PROMETHEUS_TEXT),
+            Self::Usage(format @ (UsageFormat::Resource | UsageFormat::Cadvisor)) => {
+                (node.usage(format).await?, PROMETHEUS_TEXT)
+            }
+            Self::Usage(format) => (node.usage(format).await?, "application/json"),
+        };
+        let mut response = Response::new(body);
+        let content_type = HeaderValue::from_static(content_type);
+        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+        Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_monitoring_paths_are_reports() {
+        let of = |uri| Report::of(&Uri::from_static(uri));
+        let usage = |format| Some(Report::Usage(format));
+        assert_eq!(of("/stats/summary/"), usage(UsageFormat::Summary));
+        assert_eq!(
+            of("/stats/summary?only_cpu_and_memory=false"),
+            usage(UsageFormat::Summary)
+        );
+        assert_eq!(
+            of("/stats/summary?only_cpu_and_memory=true"),
+            usage(UsageFormat::CpuAndMemory)
+        );
+        for other in [
+            "/",
+            "/pods",
+            "/stats",
+            "/metrics/../pods",
+            "/exec/ns/p/c",
+            "/containerLogs/ns/p/c",
+        ] {
+            assert_eq!(of(other), None, "{other}");
+        }
+    }
+}
