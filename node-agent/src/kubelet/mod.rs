@@ -1,18 +1,173 @@
-//! The node's HTTPS endpoint for metrics scrapers.
+//! The kubelet endpoint: a read-only HTTPS port for metrics scrapers. Logs, exec and the pod list go only through the tunnel.
 
-use std::sync::Arc;
+mod access;
+mod server;
+mod tls;
 
+use std::{
+    fmt, io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
+    str::FromStr,
+    sync::Arc,
+};
+
+use anyhow::Context as _;
+use parking_lot::Mutex;
+use socket2::{Domain, Socket, Type};
 use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
 
-use crate::{agent::Agent, stream::Streams};
+use crate::{Config, agent::Agent, stream::Streams};
+
+const DEFAULT_PORT: u16 = 10250;
+const BACKLOG: i32 = 128;
 
 /// Where the kubelet endpoint listens.
 #[derive(Clone, Debug, Default)]
-pub struct KubeletConfig {}
+pub struct KubeletConfig {
+    /// `None`: 10250, or any free port if that is taken.
+    pub port: Option<KubeletPort>,
+    /// `None`: all addresses, unless the node's address is a loopback address.
+    pub address: Option<IpAddr>,
+}
 
-/// The endpoint's state, for the Node status.
-#[derive(Default)]
-pub(crate) struct State {}
+/// An explicit choice of the port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KubeletPort {
+    /// No endpoint.
+    Off,
+    /// This port and no other; 0 is any free one.
+    Number(u16),
+}
 
-/// Starts the endpoint.
-pub(crate) fn start(_agent: Arc<Agent>, _streams: Arc<Streams>, _stop: CancellationToken) {}
+impl FromStr for KubeletPort {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "off" => Ok(Self::Off),
+            _ => text
+                .parse()
+                .map(Self::Number)
+                .or(Err("expected a port from 0 to 65535, or off")),
+        }
+    }
+}
+
+impl fmt::Display for KubeletPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Off => f.write_str("off"),
+            Self::Number(port) => port.fmt(f),
+        }
+    }
+}
+
+/// The endpoint's socket. It is bound before the Node is registered, which advertises its port.
+pub(crate) struct State {
+    listener: Mutex<Option<TcpListener>>,
+    port: u16,
+}
+
+impl State {
+    /// Binds the socket, unless the endpoint is off.
+    pub fn bind(config: &Config) -> anyhow::Result<Self> {
+        let address = config
+            .kubelet
+            .address
+            .or(config.node_ip.filter(IpAddr::is_loopback));
+        let listener = match config.kubelet.port {
+            Some(KubeletPort::Off) => Ok(None),
+            Some(KubeletPort::Number(port)) => listen(address, port).map(Some),
+            None => listen_preferring(address, DEFAULT_PORT).map(Some),
+        };
+        let listener =
+            listener.context("listen on the kubelet endpoint; check --kubelet-port and --kubelet-address")?;
+        let bound = listener.as_ref().map(TcpListener::local_addr).transpose()?;
+        if let Some(address) = bound {
+            info!(%address, "kubelet endpoint listens");
+        }
+        Ok(Self {
+            listener: Mutex::new(listener),
+            port: bound.map_or(0, |address| address.port()),
+        })
+    }
+
+    /// Returns the port, or 0 if the endpoint is off.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+}
+
+/// Serves the endpoint until `stop`.
+pub(crate) fn start(agent: Arc<Agent>, streams: Arc<Streams>, stop: CancellationToken) {
+    let listener = agent.kubelet.listener.lock().take();
+    match listener.map(tokio::net::TcpListener::from_std) {
+        Some(Ok(listener)) => drop(tokio::spawn(
+            stop.run_until_cancelled_owned(server::run(listener, agent, streams)),
+        )),
+        Some(Err(error)) => warn!(%error, "start the kubelet endpoint"),
+        None => {}
+    }
+}
+
+/// Takes any free port if another cluster or a kubelet on this machine has the preferred one.
+fn listen_preferring(address: Option<IpAddr>, port: u16) -> io::Result<TcpListener> {
+    match listen(address, port) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => listen(address, 0),
+        outcome => outcome,
+    }
+}
+
+/// Without an address, listens on all those of both families, or of IPv4 on a host without IPv6.
+fn listen(address: Option<IpAddr>, port: u16) -> io::Result<TcpListener> {
+    let bind = |ip: IpAddr| {
+        let address = SocketAddr::new(ip, port);
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        if ip.is_ipv6() {
+            socket.set_only_v6(false)?;
+        }
+        socket.set_reuse_address(true)?;
+        socket.bind(&address.into())?;
+        socket.listen(BACKLOG)?;
+        Ok(socket.into())
+    };
+    match address {
+        Some(ip) => bind(ip),
+        None => bind(Ipv6Addr::UNSPECIFIED.into()).or_else(|_: io::Error| bind(Ipv4Addr::UNSPECIFIED.into())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_taken_port_is_replaced_only_if_it_is_a_preference() {
+        let loopback = Some(Ipv4Addr::LOCALHOST.into());
+        let taken = listen(loopback, 0).unwrap();
+        let port = taken.local_addr().unwrap().port();
+        assert_eq!(
+            listen(loopback, port).unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
+        assert_ne!(
+            listen_preferring(loopback, port)
+                .unwrap()
+                .local_addr()
+                .unwrap()
+                .port(),
+            port
+        );
+    }
+
+    #[test]
+    fn a_port_is_a_number_or_off() {
+        for text in ["off", "0", "10250"] {
+            assert_eq!(text.parse::<KubeletPort>().unwrap().to_string(), text);
+        }
+        for text in ["", "on", "-1", "65536"] {
+            assert!(text.parse::<KubeletPort>().is_err(), "{text}");
+        }
+    }
+}
