@@ -83,6 +83,8 @@ pub struct Attributes<'a> {
     pub name: &'a str,
     /// The label selector of a list or watch, as sent; else empty.
     pub label_selector: &'a str,
+    /// The field selector of a list or watch, as sent; else empty.
+    pub field_selector: &'a str,
     /// The path of a request that is not for a resource, else empty.
     pub path: &'a str,
 }

@@ -13,6 +13,8 @@ pub trait Graph: Send + Sync {
     fn stores(&self, node: &str, volume: &str) -> bool;
     /// Whether a pod bound to `node` runs as this service account.
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool;
+    /// Whether an Ingress of the built-in controller names this Secret in `spec.tls`.
+    fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool;
 }
 
 const READ: &[&str] = &["get", "list", "watch"];
@@ -43,6 +45,11 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
                     .is_none_or(|n| n == node)
         }
         ("", "pods", "eviction") => verb == "create",
+        ("", "secrets", "")
+            if selects_one_tls_secret(what) && graph.is_ingress_secret(what.namespace, what.name) =>
+        {
+            true
+        }
         ("", "secrets" | "configmaps" | "persistentvolumeclaims", "") => {
             // An object of this name in one namespace is not those in all of them.
             let is_one = !what.name.is_empty() && !what.namespace.is_empty();
@@ -81,7 +88,8 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         | ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => {
             verb == "create"
         }
-        ("networking.k8s.io", "networkpolicies", "") | ("", "namespaces", "") => read,
+        ("networking.k8s.io", "networkpolicies" | "ingresses" | "ingressclasses", "")
+        | ("", "namespaces", "") => read,
         ("node.k8s.io", "runtimeclasses", "") | ("certificates.k8s.io", "clustertrustbundles", "") => read,
         _ => false,
     };
@@ -90,6 +98,15 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
     } else {
         Decision::NoOpinion(String::new())
     }
+}
+
+/// Whether a request can return nothing but one Secret of type `kubernetes.io/tls`. The selector decides, not the stored type,
+/// because a watch outlives the object: a Secret of another type may be created under the same name.
+fn selects_one_tls_secret(what: &Attributes<'_>) -> bool {
+    matches!(what.verb, "list" | "watch")
+        && !what.namespace.is_empty()
+        && !what.name.is_empty()
+        && what.field_selector == format!("metadata.name={},type=kubernetes.io/tls", what.name)
 }
 
 #[cfg(test)]
@@ -112,6 +129,9 @@ mod tests {
         }
         fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {
             (node, namespace, service_account) == ("n1", "default", "web")
+        }
+        fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
+            matches!(namespace, "default" | "") && name == "site"
         }
     }
 
@@ -144,6 +164,41 @@ mod tests {
         assert!(!allowed("n1", "list", secrets, "default", ""));
         assert!(!allowed("n1", "list", secrets, "", "tls"));
         assert!(!allowed("n1", "update", secrets, "default", "tls"));
+    }
+
+    #[test]
+    fn a_node_reads_the_secret_of_an_ingress_only_by_name_and_type() {
+        let selecting = |verb, namespace, name, field_selector| {
+            let what = Attributes {
+                verb,
+                resource: "secrets",
+                namespace,
+                name,
+                field_selector,
+                ..Attributes::default()
+            };
+            authorize("n2", &what, &OnePod).is_allowed()
+        };
+        let typed = "metadata.name=site,type=kubernetes.io/tls";
+        assert!(selecting("list", "default", "site", typed));
+        assert!(selecting("watch", "default", "site", typed));
+        assert!(!selecting("watch", "default", "site", "metadata.name=site"));
+        assert!(!selecting("get", "default", "site", ""));
+        assert!(!selecting("deletecollection", "default", "site", typed));
+        assert!(!selecting("list", "", "site", typed));
+        assert!(!selecting(
+            "list",
+            "default",
+            "other",
+            "metadata.name=other,type=kubernetes.io/tls"
+        ));
+        assert!(!allowed(
+            "n2",
+            "patch",
+            ("networking.k8s.io", "ingresses", "status"),
+            "default",
+            "site"
+        ));
     }
 
     #[test]

@@ -69,6 +69,7 @@ impl Authorizer for Attributes<'_> {
             namespace,
             name,
             label_selector,
+            ..Default::default()
         };
         match self
             .storage

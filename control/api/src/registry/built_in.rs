@@ -1,13 +1,18 @@
-//! Built-in objects that clients expect but the server can work without: the ServiceCIDR `kubernetes`, the Service `kube-dns`, and
-//! the flow control configuration. Unlike those of `bootstrap`, a failure to create them does not keep the server from becoming ready.
+//! Built-in objects that clients expect but the server can work without: the ServiceCIDR `kubernetes`, the Service `kube-dns`, the
+//! IngressClass `skiff`, and the flow control configuration. Unlike those of `bootstrap`, a failure to create them does not keep the
+//! server from becoming ready.
 
 use std::{net::Ipv4Addr, time::Duration};
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use skiff_resources::{Part, kinds::flow_control, value::list};
+use skiff_resources::{
+    Part,
+    kinds::{flow_control, ingress},
+    value::list,
+};
 
-use super::{Registry, Target, bootstrap, meta};
+use super::{DeleteOptions, Registry, Target, bootstrap, meta};
 use crate::{Component, DualRange, status::Status};
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -17,6 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const DEFAULT_RANGE: &str = "kubernetes";
 /// The offset of the cluster DNS address in the IPv4 Service range.
 const DNS_OFFSET: u32 = 10;
+const NETWORKING: &str = "networking.k8s.io";
 
 /// Creates the objects again after their deletion, while this server is the leader, until the future is dropped.
 pub(crate) async fn keep(registry: &Registry, disabled: &[Component]) {
@@ -29,21 +35,70 @@ pub(crate) async fn keep(registry: &Registry, disabled: &[Component]) {
 }
 
 /// Creates the objects that do not exist, and logs failures.
-pub(crate) async fn create_missing(registry: &Registry, _disabled: &[Component]) {
+pub(crate) async fn create_missing(registry: &Registry, disabled: &[Component]) {
     let ranges = registry.ranges.service_cidr;
     let mut objects = flow_control::built_in();
     objects.extend([service_cidr(ranges), dns_service(ranges)]);
+    let has_ingress = !disabled.contains(&Component::Ingress);
+    objects.extend(has_ingress.then(|| missing_ingress_class(registry)).flatten());
     let writes = async {
         let creates = objects
             .into_iter()
             .map(|object| bootstrap::ensure(registry, object, false));
         let mut results = join_all(creates).await;
         results.push(mark_range_ready(registry).await);
+        if !has_ingress {
+            results.push(remove_ingress_class(registry).await);
+        }
         results.into_iter().collect::<Result<(), Status>>()
     };
     let written = tokio::time::timeout(TIMEOUT, writes).await;
     if let Err(error) = written.unwrap_or_else(|_| Err(Status::unavailable("timed out"))) {
         tracing::warn!(%error, "creating a built-in object failed");
+    }
+}
+
+/// Returns the built-in IngressClass unless it exists. It is not the default if some Ingress names no class, because another
+/// controller may be serving that one.
+fn missing_ingress_class(registry: &Registry) -> Option<Value> {
+    if registry
+        .peek(NETWORKING, "ingressclasses", "", ingress::BUILT_IN_CLASS)
+        .is_some()
+    {
+        return None;
+    }
+    let (_, ingresses) = registry
+        .all(registry.any_version(NETWORKING, "ingresses")?, "")
+        .ok()?;
+    let is_default = ingresses
+        .iter()
+        .all(|object| ingress::class_name(object).is_some());
+    Some(
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
+        "metadata": {"name": ingress::BUILT_IN_CLASS, "annotations": {(ingress::DEFAULT_ANNOTATION): is_default.to_string()}},
+        "spec": {"controller": ingress::BUILT_IN_CONTROLLER}}),
+    )
+}
+
+/// Deletes the built-in IngressClass, but not another controller's class of the same name.
+async fn remove_ingress_class(registry: &Registry) -> Result<(), Status> {
+    let (plural, name) = ("ingressclasses", ingress::BUILT_IN_CLASS);
+    let live = registry.peek(NETWORKING, plural, "", name);
+    let live = live.filter(|live| live["spec"]["controller"] == ingress::BUILT_IN_CONTROLLER);
+    let Some(resource) = live.and(registry.any_version(NETWORKING, plural)) else {
+        return Ok(());
+    };
+    let target = Target {
+        resource,
+        namespace: "",
+        name,
+    };
+    match registry
+        .delete(&bootstrap::context(), &target, &DeleteOptions::default())
+        .await
+    {
+        Err(status) if status.code != 404 => Err(status),
+        _ => Ok(()),
     }
 }
 
@@ -55,7 +110,7 @@ fn service_cidr(ranges: DualRange) -> Value {
 }
 
 async fn mark_range_ready(registry: &Registry) -> Result<(), Status> {
-    let (group, plural) = ("networking.k8s.io", "servicecidrs");
+    let (group, plural) = (NETWORKING, "servicecidrs");
     let live = registry.peek(group, plural, "", DEFAULT_RANGE);
     let live = live.filter(|live| list(live, "status.conditions").is_empty());
     let (Some(live), Some(resource)) = (live, registry.any_version(group, plural)) else {

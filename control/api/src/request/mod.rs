@@ -40,6 +40,8 @@ pub struct RequestInfo {
     pub selected_name: String,
     /// The `labelSelector` of a list or watch, else empty.
     pub label_selector: String,
+    /// The `fieldSelector` of a list or watch, else empty.
+    pub field_selector: String,
     /// The path as sent.
     pub path: String,
 }
@@ -101,6 +103,7 @@ impl RequestInfo {
             let fields = query.get("fieldSelector").unwrap_or_default();
             let named = fields.split(',').find_map(|f| f.strip_prefix("metadata.name="));
             info.selected_name = named.unwrap_or_default().trim_start_matches('=').to_owned();
+            info.field_selector = fields.to_owned();
             info.label_selector = query.get("labelSelector").unwrap_or_default().to_owned();
         }
         info
@@ -121,6 +124,7 @@ impl RequestInfo {
                     &self.name
                 },
                 label_selector: &self.label_selector,
+                field_selector: &self.field_selector,
                 path: "",
             }
         } else {

@@ -10,6 +10,7 @@ use skiff_auth::{
     node::{Graph, VOLUME_NODE_LABEL},
     rbac::Policy,
 };
+use skiff_resources::{kinds::ingress, value::list};
 
 use crate::{
     request::RequestInfo,
@@ -157,6 +158,37 @@ impl Graph for Storage {
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {
         self.pods_on(node, namespace)
             .any(|pod| meta::text(&pod, &["spec", "serviceAccountName"]) == service_account)
+    }
+
+    fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
+        const NETWORKING: &str = "networking.k8s.io";
+        let classes = self.any_version(NETWORKING, "ingressclasses");
+        let classes = classes
+            .and_then(|row| self.all(row, "").ok())
+            .unwrap_or_default()
+            .1;
+        let classes: Vec<_> = classes.iter().map(|class| ingress::Class::of(class)).collect();
+        let range = skiff_store::Range {
+            prefix: skiff_store::key::prefix(NETWORKING, "ingresses", Some(namespace)),
+            ..Default::default()
+        };
+        let entries = self
+            .store()
+            .range(&range)
+            .map(|page| page.entries)
+            .unwrap_or_default();
+        // Only the Ingresses that mention the name are parsed.
+        let needle = format!("\"secretName\":\"{name}\"");
+        entries
+            .iter()
+            .filter(|entry| memchr::memmem::find(&entry.value, needle.as_bytes()).is_some())
+            .filter_map(|entry| self.parse(entry).ok())
+            .any(|object| {
+                ingress::is_built_in(ingress::class_name(&object), &classes)
+                    && list(&object, "spec.tls")
+                        .iter()
+                        .any(|tls| tls["secretName"] == name)
+            })
     }
 }
 

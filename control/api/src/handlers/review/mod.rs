@@ -123,6 +123,7 @@ fn access(app: &App, resource: &Resource, user: &User, spec: &Value) -> Result<V
             namespace: meta::text(a, &["namespace"]),
             name: meta::text(a, &["name"]),
             label_selector: meta::text(a, &["labelSelector", "rawSelector"]),
+            field_selector: meta::text(a, &["fieldSelector", "rawSelector"]),
             path: "",
         },
         (None, Some(a)) => Attributes {
