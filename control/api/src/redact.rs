@@ -1,16 +1,31 @@
-//! The view that a node has of other nodes' pods.
+//! The view that a node has of other nodes and their pods.
 //!
 //! Network policies need the labels, addresses and named ports of every pod, so the Node authorizer lets a node read all
 //! pods. The node gets those fields only, unless it asks for its own pods or RBAC allows it to read pods.
+//!
+//! Every node also watches all Nodes, for the tunnel. It gets what the tunnel needs, and no event for a change of anything
+//! else: otherwise each status report would be sent to every node.
 
-use serde_json::{Map, Value, json};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json, value::RawValue};
 use skiff_resources::{Resource, selector::FieldSelector};
 
-use crate::{request::Call, storage::Storage};
+use crate::{
+    request::{Call, accept::Shape},
+    storage::Storage,
+};
 
 /// The name of the node that makes a call, if it may see only its own pods whole.
 pub(crate) fn restricted_node<'a>(storage: &Storage, call: &'a Call, resource: &Resource) -> Option<&'a str> {
-    let node = call.user.node().filter(|_| resource.is("", "pods"))?;
+    resource
+        .is("", "pods")
+        .then(|| node_without_role(storage, call))?
+}
+
+/// The name of the node that makes a call, unless RBAC allows the call too.
+fn node_without_role<'a>(storage: &Storage, call: &'a Call) -> Option<&'a str> {
+    let node = call.user.node()?;
     let by_role = storage
         .authorizer()
         .policy()
@@ -19,10 +34,106 @@ pub(crate) fn restricted_node<'a>(storage: &Storage, call: &'a Call, resource: &
 }
 
 /// Whether a list or watch with this field selector is to be redacted.
-pub(crate) fn applies(storage: &Storage, call: &Call, resource: &Resource, field_selector: &str) -> bool {
-    restricted_node(storage, call, resource).is_some_and(|node| {
-        !FieldSelector::parse(field_selector).is_ok_and(|fields| fields.exact("spec.nodeName") == Some(node))
+pub(crate) fn applies(
+    storage: &Storage,
+    call: &Call,
+    resource: &Resource,
+    shape: Shape,
+    field_selector: &str,
+) -> bool {
+    let own_field = if resource.is("", "pods") {
+        "spec.nodeName"
+    } else if resource.is("", "nodes") && matches!(shape, Shape::Object) {
+        // Nodes are not secret, so tables keep their columns.
+        "metadata.name"
+    } else {
+        return false;
+    };
+    node_without_role(storage, call).is_some_and(|node| {
+        !FieldSelector::parse(field_selector).is_ok_and(|fields| fields.exact(own_field) == Some(node))
     })
+}
+
+/// Redacts the JSON of a pod or Node.
+pub(crate) fn object(resource: &Resource, json: &[u8]) -> Bytes {
+    if resource.is("", "nodes") {
+        return Peer::parse(json).to_bytes();
+    }
+    let pod = pod(&serde_json::from_slice(json).unwrap_or_default());
+    pod.to_string().into()
+}
+
+/// Whether two versions of a pod or Node look the same once redacted, apart from the resource version.
+pub(crate) fn hides_change(resource: &Resource, old: &[u8], new: &[u8]) -> bool {
+    if resource.is("", "nodes") {
+        return Peer::parse(old).unversioned() == Peer::parse(new).unversioned();
+    }
+    let unversioned = |json| {
+        let mut pod = pod(&serde_json::from_slice(json).unwrap_or_default());
+        pod["metadata"]["resourceVersion"].take();
+        pod
+    };
+    unversioned(old) == unversioned(new)
+}
+
+/// The fields of a Node that other nodes need. It borrows from the JSON, because every agent lists all Nodes.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase", bound(deserialize = "'de: 'a"))]
+struct Peer<'a> {
+    api_version: &'a str,
+    kind: &'a str,
+    metadata: PeerMetadata<'a>,
+    spec: PeerSpec<'a>,
+    status: PeerStatus<'a>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase", bound(deserialize = "'de: 'a"))]
+struct PeerMetadata<'a> {
+    name: &'a str,
+    uid: &'a str,
+    resource_version: &'a str,
+    annotations: PeerAnnotations<'a>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(bound(deserialize = "'de: 'a"))]
+struct PeerAnnotations<'a> {
+    #[serde(rename = "skiff.dev/tunnel-key", skip_serializing_if = "Option::is_none")]
+    key: Option<&'a RawValue>,
+    #[serde(rename = "skiff.dev/tunnel-endpoint", skip_serializing_if = "Option::is_none")]
+    tunnel: Option<&'a RawValue>,
+    #[serde(rename = "skiff.dev/relay-endpoint", skip_serializing_if = "Option::is_none")]
+    relay: Option<&'a RawValue>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(bound(deserialize = "'de: 'a"))]
+struct PeerSpec<'a> {
+    #[serde(rename = "podCIDRs", skip_serializing_if = "Option::is_none")]
+    pod_cidrs: Option<&'a RawValue>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(bound(deserialize = "'de: 'a"))]
+struct PeerStatus<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    addresses: Option<&'a RawValue>,
+}
+
+impl<'a> Peer<'a> {
+    fn parse(json: &'a [u8]) -> Self {
+        serde_json::from_slice(json).unwrap_or_default()
+    }
+
+    fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    fn unversioned(mut self) -> Bytes {
+        self.metadata.resource_version = "";
+        self.to_bytes()
+    }
 }
 
 /// The fields of a pod that network policies need, and those that a watch needs.
@@ -56,4 +167,31 @@ fn pick(object: &Value, fields: &[&str]) -> Value {
         .iter()
         .filter_map(|field| Some(((*field).to_owned(), object.get(field)?.clone())));
     Value::Object(present.collect::<Map<_, _>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_changes_with_its_addresses_but_not_with_its_heartbeat() {
+        let node = |version: &str, endpoint: &str, conditions: Value| {
+            let annotations = json!({"skiff.dev/tunnel-endpoint": endpoint, "other": version});
+            let node = json!({"apiVersion": "v1", "kind": "Node",
+                "metadata": {"name": "n", "uid": "u", "resourceVersion": version, "annotations": annotations},
+                "spec": {"podCIDRs": ["10.0.0.0/24"], "taints": []}, "status": {"conditions": conditions}});
+            node.to_string()
+        };
+        let unversioned = |node: &str| Peer::parse(node.as_bytes()).unversioned();
+        let first = node("1", "a:1", json!([]));
+        assert_eq!(
+            unversioned(&first),
+            unversioned(&node("2", "a:1", json!([{"type": "Ready"}])))
+        );
+        assert_ne!(unversioned(&first), unversioned(&node("2", "b:1", json!([]))));
+        let shown: Value = serde_json::from_slice(&Peer::parse(first.as_bytes()).to_bytes()).unwrap();
+        let metadata = json!({"name": "n", "uid": "u", "resourceVersion": "1", "annotations": {"skiff.dev/tunnel-endpoint": "a:1"}});
+        let expected = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"podCIDRs": ["10.0.0.0/24"]}, "status": {}});
+        assert_eq!(shown, expected);
+    }
 }

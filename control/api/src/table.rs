@@ -43,7 +43,7 @@ impl Include {
 pub(crate) struct View {
     pub(crate) shape: Shape,
     pub(crate) include: Include,
-    /// Pods are reduced to the fields that any node may see.
+    /// Pods and Nodes are reduced to the fields that other nodes need.
     pub(crate) redacted: bool,
 }
 
@@ -117,8 +117,9 @@ impl View {
         headers: bool,
     ) -> Bytes {
         if self.redacted {
-            let pod = redact::pod(&value());
-            return self.shaped(resource, &pod.to_string().into(), || pod, headers);
+            let bytes = redact::object(resource, bytes);
+            let value = || serde_json::from_slice(&bytes).unwrap_or_default();
+            return self.shaped(resource, &bytes, value, headers);
         }
         self.shaped(resource, bytes, value, headers)
     }
@@ -158,7 +159,7 @@ impl View {
     ) -> Result<Bytes, Status> {
         if self.redacted {
             for item in &mut list.items {
-                item.bytes = redact::pod(&*storage.parse(&item.entry)?).to_string().into();
+                item.bytes = redact::object(resource, &item.bytes);
             }
         }
         match self.shape {

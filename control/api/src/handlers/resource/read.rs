@@ -50,7 +50,13 @@ const PIECES_FROM: usize = 256 << 10;
 pub(super) async fn list(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
     let (accepted, mut view) = view(&call, resource)?;
     let options = ListOptions::from_query(&call.query, false)?;
-    view.redacted = redact::applies(&app.registry, &call, resource, &options.field_selector);
+    view.redacted = redact::applies(
+        &app.registry,
+        &call,
+        resource,
+        view.shape,
+        &options.field_selector,
+    );
     let list = app
         .registry
         .list(resource, &call.info.namespace, &options)
@@ -87,7 +93,13 @@ pub(super) async fn watch(
     if !call.info.name.is_empty() {
         options.field_selector = format!("metadata.name={}", call.info.name);
     }
-    view.redacted = redact::applies(&app.registry, &call, resource, &options.field_selector);
+    view.redacted = redact::applies(
+        &app.registry,
+        &call,
+        resource,
+        view.shape,
+        &options.field_selector,
+    );
     let request = watch::Request {
         resource: resource.clone(),
         namespace: target(&call.info, resource).namespace.to_owned(),
