@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::SocketAddr,
     path::PathBuf,
     time::{Duration, SystemTime},
 };
@@ -14,7 +15,7 @@ use kube::{
     api::ListParams,
     runtime::{WatchStreamExt, watcher},
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
@@ -62,6 +63,49 @@ struct NodeState {
     conditions: BTreeMap<String, String>,
     /// The messages of conditions that should be true and are not.
     problems: BTreeMap<String, String>,
+    /// `None` while the node serves no Ingress.
+    ingress: Option<IngressListeners>,
+}
+
+/// Where a node's built-in Ingress listens, as the agent publishes it in an annotation.
+#[derive(Deserialize, Serialize)]
+struct IngressListeners {
+    http: Option<SocketAddr>,
+    https: Option<SocketAddr>,
+    #[serde(default)]
+    errors: Vec<String>,
+}
+
+impl IngressListeners {
+    /// Reads the annotation, and replaces a wildcard address with the node's own.
+    fn of(node: &Node) -> Option<Self> {
+        let json = node.metadata.annotations.as_ref()?.get("skiff.dev/ingress")?;
+        let mut listeners: Self = serde_json::from_str(json).ok()?;
+        let mut addresses = node
+            .status
+            .iter()
+            .flat_map(|status| status.addresses.iter().flatten());
+        let own = addresses.find_map(|address| address.address.parse().ok());
+        for listener in listeners.http.iter_mut().chain(&mut listeners.https) {
+            if let Some(ip) = own.filter(|_| listener.ip().is_unspecified()) {
+                listener.set_ip(ip);
+            }
+        }
+        Some(listeners)
+    }
+
+    fn print(&self) {
+        let urls = [("http", self.http), ("https", self.https)].into_iter();
+        let urls: Vec<String> = urls
+            .filter_map(|(scheme, address)| Some(format!("{scheme}://{}", address?)))
+            .collect();
+        if !urls.is_empty() {
+            say!("         Ingress: {}", urls.join(", "));
+        }
+        for error in &self.errors {
+            say!("         Ingress: {}", error.replace(char::is_control, " "));
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -168,6 +212,7 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
 impl NodeState {
     fn of(node: Node) -> Self {
         let ready = node_is_ready(&node, None);
+        let ingress = IngressListeners::of(&node);
         let conditions = node.status.and_then(|status| status.conditions);
         let (mut holding, mut problems) = (BTreeMap::new(), BTreeMap::new());
         for condition in conditions.into_iter().flatten() {
@@ -187,6 +232,7 @@ impl NodeState {
             ready,
             conditions: holding,
             problems,
+            ingress,
         }
     }
 }
@@ -225,6 +271,9 @@ fn print_cluster(cluster: &Cluster) {
         );
         for (kind, text) in node.conditions.iter().chain(&node.problems) {
             say!("         {kind}: {text}");
+        }
+        if let Some(ingress) = &node.ingress {
+            ingress.print();
         }
     }
     say!("pods     {}, {} ready", cluster.pods.all, cluster.pods.ready);

@@ -14,7 +14,7 @@ mod version;
 mod wire;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -56,6 +56,9 @@ const LONGEST_IDLE: Duration = Duration::from_secs(90);
 /// A peer that is silent for this long is gone: see `silence`.
 const GONE_AFTER: Duration = Duration::from_secs(20);
 
+/// The client of a stream that an Ingress proxy opens. No real client has port 0.
+pub(crate) const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
 static SHED: Shed = Shed::new(
     "skiff_relay_connections_shed_total",
     "Connections of other agents reset for want of descriptors",
@@ -83,6 +86,8 @@ pub(crate) struct Ways {
     identity: RwLock<Arc<Identity>>,
     peers: RwLock<Peers>,
     predials: Predials,
+    /// The backends of served Ingresses.
+    ingress_backends: RwLock<HashSet<SocketAddr>>,
 }
 
 /// The other nodes, each with the way to it.
@@ -117,6 +122,7 @@ impl Ways {
             identity: RwLock::new(Arc::new(Identity::of(kubeconfig)?)),
             peers: RwLock::default(),
             predials: Predials::default(),
+            ingress_backends: RwLock::default(),
         })
     }
 
@@ -178,6 +184,11 @@ impl Ways {
         }
         *peers = new;
         Ok(())
+    }
+
+    /// Sets the backends that other nodes' Ingress proxies may reach whatever NetworkPolicies say, as this node's proxy does.
+    pub fn set_ingress_backends(&self, backends: HashSet<SocketAddr>) {
+        *self.ingress_backends.write() = backends;
     }
 
     /// Listens on the host's port `port`, or any other if that is taken, for the agents of other nodes. Returns the port;
@@ -245,8 +256,9 @@ impl Ways {
         if !self.may_speak_for(node, client.ip()) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
+        let is_ingress = client == INGRESS_CLIENT && self.ingress_backends.read().contains(&backend);
         // A client on the loopback is one of that node's, which is nobody special here.
-        if !self.network.allows(Flow::between(Protocol::Tcp, client, backend)) {
+        if !is_ingress && !self.network.allows(Flow::between(Protocol::Tcp, client, backend)) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
         let Some(pod) = self.network.pod(backend.ip()) else {

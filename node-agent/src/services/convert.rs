@@ -301,7 +301,7 @@ fn cluster_ips(service: &Service) -> Vec<IpAddr> {
 
 /// The slices of the family of `address`; all of them if there is none: the proxy speaks both, and servers of the cluster may
 /// have addresses of the other family only.
-fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Vec<&'s EndpointSlice> {
+pub(super) fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Vec<&'s EndpointSlice> {
     let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
     let own: Vec<_> = slices
         .iter()
@@ -313,7 +313,7 @@ fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Vec<&'s Endpo
 
 /// Which endpoints count.
 #[derive(Clone, Copy)]
-enum Reach<'a> {
+pub(super) enum Reach<'a> {
     /// All, preferring those that hints give to this place.
     Cluster(&'a Place),
     /// Those on this node: traffic policy `Local`.
@@ -327,7 +327,7 @@ struct Candidate<'a> {
 }
 
 /// The backends of a service port: a slice has the target port under the port's name.
-fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Reach<'_>) -> Vec<Backend> {
+pub(super) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Reach<'_>) -> Vec<Backend> {
     let wanted = port.name.as_deref().unwrap_or_default();
     let mut found: Vec<Candidate<'_>> = Vec::new();
     for slice in slices {

@@ -246,7 +246,7 @@ fn listed(node: &Node) -> &[NodeAddress] {
 }
 
 /// Where a node is reached from outside; empty for one that is left out. External addresses go before internal ones.
-fn addresses(node: &Node) -> Vec<&str> {
+pub(crate) fn addresses(node: &Node) -> Vec<&str> {
     let status = node.status.as_ref();
     let conditions = status.and_then(|s| s.conditions.as_deref()).unwrap_or_default();
     let ready = conditions

@@ -30,6 +30,7 @@ pub(super) struct Entry {
     pub mark: u32,
     /// Who has it.
     pub backend: SocketAddrV4,
+    pub is_udp: bool,
     is_open: bool,
     original: Attributes,
 }
@@ -56,6 +57,7 @@ impl Entry {
         Some(Self {
             mark,
             backend: SocketAddrV4::new(Ipv4Addr::from(address), u16::from_be_bytes(port)),
+            is_udp: attribute(attribute(reply, 2)?, 1)? == [libc::IPPROTO_UDP as u8],
             is_open: tcp_state.map_or(status & SEEN_REPLY != 0, |state| TCP_OPEN.contains(&state)),
             original: Attributes(attribute(attributes, TUPLE_ORIGINAL)?.into()),
         })

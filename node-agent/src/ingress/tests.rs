@@ -1,0 +1,292 @@
+//! Tests of the translation.
+
+use std::collections::BTreeMap;
+
+use skiff_ingress::{BackendProtocol, Certificate, Host};
+use skiff_netns_proxy::Backend;
+
+use super::{secrets::Loaded, *};
+use crate::services::subscription::Resolved;
+
+fn ingress(key: &str, year: u32, spec: Value) -> Source {
+    let (namespace, name) = key.split_once('/').unwrap();
+    let metadata = json!({"namespace": namespace, "name": name, "uid": key, "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
+    Source::of(serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap())
+}
+
+fn backend(service: &str, port: Value) -> Value {
+    let field = if port.is_string() { "name" } else { "number" };
+    json!({"service": {"name": service, "port": {field: port}}})
+}
+
+fn rule(host: &str, paths: &[(&str, &str, Value)]) -> Value {
+    let paths = paths
+        .iter()
+        .map(|(kind, path, backend)| json!({"pathType": kind, "path": path, "backend": backend}));
+    json!({"host": host, "http": {"paths": paths.collect::<Vec<_>>()}})
+}
+
+fn services() -> Services {
+    let port = |port: Value, address: &str| {
+        let backend = Backend {
+            address: address.parse().unwrap(),
+            terminating: false,
+        };
+        (serde_json::from_value(port).unwrap(), vec![backend])
+    };
+    let web = || {
+        Resolved::Ports(vec![
+            port(json!({"name": "http", "port": 80}), "10.1.0.2:8080"),
+            port(
+                json!({"name": "rpc", "port": 81, "appProtocol": "kubernetes.io/h2c"}),
+                "10.1.0.2:9090",
+            ),
+            port(
+                json!({"name": "tls", "port": 443, "appProtocol": "https"}),
+                "10.1.0.2:8443",
+            ),
+        ])
+    };
+    let all = [
+        ("a/web", web()),
+        ("b/web", web()),
+        ("a/gone", Resolved::Missing),
+        ("a/alias", Resolved::ExternalName),
+    ];
+    all.map(|(name, service)| (name.to_owned(), Arc::new(service)))
+        .into()
+}
+
+fn certificate(host: &str) -> Certificate {
+    let key = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+    Certificate::from_pem(
+        key.cert.pem().as_bytes(),
+        key.signing_key.serialize_pem().as_bytes(),
+    )
+    .unwrap()
+}
+
+fn plan(ingresses: &[Source], secrets: &[(&str, Loaded)]) -> Plan {
+    let secrets: BTreeMap<_, _> = secrets
+        .iter()
+        .map(|(key, loaded)| ((*key).to_owned(), loaded.clone()))
+        .collect();
+    translate(&ingresses.iter().collect::<Vec<_>>(), &services(), &secrets)
+}
+
+fn routes(plan: &Plan) -> Vec<String> {
+    let routes = plan.table.routes.iter();
+    routes
+        .map(|route| format!("{} {} {:?} {}", route.owner, route.host, route.path, route.group))
+        .collect()
+}
+
+fn problems(plan: &Plan) -> Vec<String> {
+    let problems = plan.problems.iter();
+    problems
+        .map(|problem| format!("{}/{} {}", problem.namespace, problem.name, problem.reason))
+        .collect()
+}
+
+#[test]
+fn ports_resolve_by_name_or_number_and_a_default_backend_covers_the_hosts_of_its_ingress() {
+    let paths = [
+        ("Exact", "/x", backend("web", json!("http"))),
+        ("ImplementationSpecific", "", backend("web", json!(81))),
+    ];
+    let default = backend("web", json!(80));
+    let plan = plan(
+        &[
+            ingress(
+                "a/site",
+                2020,
+                json!({"rules": [rule("*.test", &paths), {"host": "*.test"}], "defaultBackend": default}),
+            ),
+            ingress("b/rest", 2021, json!({"defaultBackend": default})),
+        ],
+        &[],
+    );
+    assert_eq!(
+        routes(&plan),
+        [
+            r#"a/site *.test Exact("/x") a/web:80"#,
+            r#"a/site *.test Prefix("/") a/web:81"#,
+            "a/site *.test Default a/web:80",
+            "b/rest  Default b/web:80",
+        ]
+    );
+    let rpc = &plan.groups["a/web:81"];
+    assert_eq!(
+        (rpc.protocol, rpc.backends[0].address.port()),
+        (BackendProtocol::H2c, 9090)
+    );
+    assert_eq!(problems(&plan), [""; 0]);
+}
+
+#[test]
+fn a_broken_backend_is_reported_and_keeps_its_route_without_backends() {
+    let paths = [
+        ("Prefix", "/1", backend("gone", json!(80))),
+        ("Prefix", "/2", backend("web", json!("admin"))),
+        ("Prefix", "/3", backend("alias", json!(80))),
+        ("Prefix", "/4", backend("web", json!(443))),
+        (
+            "Prefix",
+            "/5",
+            json!({"resource": {"kind": "Bucket", "name": "b"}}),
+        ),
+        ("Prefix", "/6", backend("web", json!(80))),
+    ];
+    let plan = plan(
+        &[ingress(
+            "a/site",
+            2020,
+            json!({"rules": [rule("a.test", &paths)]}),
+        )],
+        &[],
+    );
+    let groups: Vec<&str> = plan.table.routes.iter().map(|route| &*route.group).collect();
+    assert_eq!(groups, ["", "", "", "", "", "a/web:80"]);
+    let reasons: Vec<&str> = plan.problems.iter().map(|problem| problem.reason).collect();
+    let unsupported = "UnsupportedBackend";
+    assert_eq!(
+        reasons,
+        [
+            "PortNotFound",
+            "ServiceNotFound",
+            unsupported,
+            unsupported,
+            unsupported
+        ]
+    );
+}
+
+#[test]
+fn the_older_ingress_keeps_a_path_and_the_younger_one_its_other_paths() {
+    let web = || backend("web", json!(80));
+    let younger = [("Prefix", "/shop/", web()), ("Exact", "/shop", web())];
+    let plan = plan(
+        &[
+            ingress(
+                "b/old",
+                2020,
+                json!({"rules": [rule("a.test", &[("Prefix", "/shop", web())])]}),
+            ),
+            ingress("a/new", 2021, json!({"rules": [rule("a.test", &younger)]})),
+        ],
+        &[],
+    );
+    assert_eq!(
+        routes(&plan),
+        [
+            r#"b/old a.test Prefix("/shop") b/web:80"#,
+            r#"a/new a.test Exact("/shop") a/web:80"#
+        ]
+    );
+    assert_eq!(problems(&plan), ["a/new RouteConflict"]);
+}
+
+#[test]
+fn a_namespace_cannot_replace_the_certificate_of_an_older_ingress_of_another() {
+    let site = |key, year, host: &str, secret: &str| {
+        ingress(
+            key,
+            year,
+            json!({"rules": [{"host": host}], "tls": [{"secretName": secret}]}),
+        )
+    };
+    let (plain, wild, any) = (
+        certificate("plain.test"),
+        certificate("*.wild.test"),
+        certificate("x.wild.test"),
+    );
+    let plan = plan(
+        &[
+            site("a/plain", 2020, "plain.test", ""),
+            site("a/wild", 2020, "*.wild.test", "wild"),
+            site("b/1", 2021, "plain.test", "any"),
+            site("b/2", 2021, "*.wild.test", "wild"),
+            site("b/3", 2021, "x.wild.test", "any"),
+            site("a/completes", 2022, "plain.test", "plain"),
+            site("a/repeats", 2022, "*.wild.test", "wild"),
+            site("a/differs", 2022, "*.wild.test", "plain"),
+        ],
+        &[
+            ("a/plain", Loaded::Valid(plain.clone())),
+            ("a/wild", Loaded::Valid(wild.clone())),
+            ("b/wild", Loaded::Valid(any.clone())),
+            ("b/any", Loaded::Valid(any)),
+        ],
+    );
+    let served: Vec<_> = plan
+        .table
+        .certificates
+        .iter()
+        .map(|(host, certificate)| (host.to_string(), certificate))
+        .collect();
+    assert_eq!(
+        served,
+        [
+            ("*.wild.test".to_owned(), &wild),
+            ("plain.test".to_owned(), &plain)
+        ]
+    );
+    assert_eq!(
+        problems(&plan),
+        ["a/differs", "b/1", "b/2", "b/3"].map(|key| format!("{key} CertificateConflict"))
+    );
+}
+
+#[test]
+fn an_unusable_secret_is_reported_and_its_previous_certificate_stays() {
+    let tls = ["missing", "broken", "unread", "other"]
+        .map(|name| json!({"secretName": name, "hosts": [format!("{name}.test")]}));
+    let broken = Loaded::Invalid {
+        error: "no key".into(),
+        previous: Some(certificate("broken.test")),
+    };
+    let plan = plan(
+        &[ingress("a/site", 2020, json!({"tls": tls}))],
+        &[
+            ("a/missing", Loaded::Missing),
+            ("a/broken", broken),
+            ("a/other", Loaded::Valid(certificate("else.test"))),
+        ],
+    );
+    let hosts: Vec<String> = plan
+        .table
+        .certificates
+        .iter()
+        .map(|(host, _)| host.to_string())
+        .collect();
+    assert_eq!(hosts, ["broken.test", "other.test"]);
+    assert_eq!(
+        problems(&plan),
+        ["CertificateMismatch", "InvalidCertificate", "SecretNotFound"]
+            .map(|reason| format!("a/site {reason}"))
+    );
+}
+
+#[test]
+fn entries_without_hosts_share_the_rules_and_a_renamed_secret_leaves_no_gap() {
+    let site = |second: &str| {
+        let tls = json!([{"secretName": "one"}, {"secretName": second}]);
+        [ingress(
+            "a/site",
+            2020,
+            json!({"rules": [{"host": "one.test"}, {"host": "two.test"}], "tls": tls}),
+        )]
+    };
+    let (one, two) = (certificate("one.test"), certificate("two.test"));
+    let secrets = [
+        ("a/one", Loaded::Valid(one.clone())),
+        ("a/two", Loaded::Valid(two.clone())),
+    ];
+    let before = plan(&site("two"), &secrets);
+    let expected = [(Host::parse("one.test"), one), (Host::parse("two.test"), two)];
+    assert_eq!(before.table.certificates, expected);
+    assert_eq!(problems(&before), [""; 0]);
+    let mut renamed = plan(&site("unread"), &secrets);
+    renamed.bridge_certificates(&before);
+    assert_eq!(renamed.table.certificates, expected);
+}
