@@ -1,4 +1,4 @@
-"""API servers under load and the output format, shared by the benchmarks `store` and `operators`."""
+"""API servers under load and the output format, shared by the benchmarks `store`, `operators` and `scale`."""
 
 import contextlib
 import json
@@ -12,6 +12,10 @@ import statistics
 import subprocess
 import time
 import urllib.request
+
+from client import Client
+from onenode import REPOSITORY
+from usage import children, cpu_seconds, rss
 
 FIGURES = []
 
@@ -96,16 +100,15 @@ class Api:
     def kubectl(self, *args, check=True, **kwargs):
         return subprocess.run(["kubectl", *args], env=self.env, check=check, capture_output=True, text=True, **kwargs)
 
+    def client(self):
+        return Client("127.0.0.1", self.port, pathlib.Path(self.env["KUBECONFIG"]))
+
     def namespace(self, name):
         """One in which pods may be made."""
         self.kubectl("create", "namespace", name)
 
     def cpu_seconds(self):
-        def spent(pid):
-            fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-            return int(fields[11]) + int(fields[12])
-
-        return sum(map(spent, self.pids)) / os.sysconf("SC_CLK_TCK")
+        return sum(map(cpu_seconds, self.pids))
 
     def settle(self):
         """Waits until it has next to nothing to do."""
@@ -118,8 +121,7 @@ class Api:
 
     def resident(self):
         """Resident memory of all its processes, in bytes."""
-        statuses = (pathlib.Path(f"/proc/{pid}/status").read_text() for pid in self.pids)
-        return sum(int(re.search(r"VmRSS:\s+(\d+)", status)[1]) for status in statuses) * 1024
+        return sum(map(rss, self.pids))
 
     def hey(self, path, *load, body=None):
         """(per second, p50 ms, p99 ms, CPU-ms of the server per request)"""
@@ -151,8 +153,9 @@ class Api:
 class Server(Api):
     """One `skiff server`."""
 
-    def __init__(self, skiff, work):
-        self.skiff, self.dir = skiff, work / "server"
+    def __init__(self, skiff, work, options=(), log=os.devnull):
+        self.skiff, self.dir, self.options, self.log = skiff, work / "server", options, log
+        self.pki = self.dir / "data/pki"
         shutil.rmtree(self.dir, ignore_errors=True)
         self.dir.mkdir()
         self.env = dict(os.environ, SKIFF_DATA_DIR=str(self.dir / "data"), SKIFF_RUN_DIR=str(self.dir / "run"))
@@ -162,9 +165,9 @@ class Server(Api):
     @contextlib.contextmanager
     def started(self):
         """While it runs; with what it had when it ran before."""
-        child = subprocess.Popen(
-            [self.skiff, "server", "--listen", "127.0.0.1", "--advertise", "127.0.0.1", "--port", str(self.port)],
-            env=self.env, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        command = [self.skiff, "server", "--listen", "127.0.0.1", "--advertise", "127.0.0.1", "--port", str(self.port), *self.options]
+        with open(self.log, "ab") as log:
+            child = subprocess.Popen(command, env=self.env, stdout=log, stderr=log)
         self.pids = [child.pid]
         self.env["KUBECONFIG"] = str(self.dir / "data/kubeconfig")
         try:
@@ -232,6 +235,29 @@ class Kubernetes(Api):
 
     def __exit__(self, *error):
         self.running.__exit__(*error)
+
+
+class ControlPlane(Api):
+    """Kubernetes with its controllers and scheduler, from tests/compare/control-plane. It needs its own network namespace."""
+
+    def __init__(self, binaries, work, cluster_cidr):
+        self.binaries, self.dir, self.port = binaries, work / "control-plane", 16543
+        self.pki = self.dir / "pki"
+        # The default limits of 20 and 50 requests per second would be all that is measured.
+        unlimited = "--kube-api-qps 10000 --kube-api-burst 10000"
+        self.env = dict(os.environ, KUBECONFIG=str(self.dir / "kubeconfig"), PORT=str(self.port), SCHEDULER_FLAGS=unlimited,
+                        CONTROLLER_FLAGS=f"{unlimited} --allocate-node-cidrs --cluster-cidr {cluster_cidr}")
+
+    @contextlib.contextmanager
+    def started(self):
+        command = [REPOSITORY / "tests/compare/control-plane", self.binaries, self.dir, "sh", "-c", "echo $$; exec cat"]
+        # Leaving closes the input of `cat`, at whose end the script stops Kubernetes.
+        with subprocess.Popen(command, env=self.env, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as script:
+            cat = script.stdout.readline()
+            if not cat:
+                raise RuntimeError("Kubernetes did not start")
+            self.pids = [pid for pid in children(script.pid) if pid != int(cat)]
+            yield
 
 
 def in_turns(servers, what, measure, rounds):

@@ -1,17 +1,15 @@
 """A one-node cluster and the output format, shared by the benchmarks `firstlight` and `workloads`."""
 
-import base64
-import http.client
 import json
 import os
 import pathlib
-import re
 import shutil
 import socket
-import ssl
 import subprocess
 import tempfile
 import time
+
+from client import IMAGE, Client
 
 REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 FIGURES = []
@@ -72,13 +70,7 @@ class Cluster:
 
     def connect(self):
         """Opens a connection to the API server as the administrator."""
-        config = pathlib.Path(self.env["KUBECONFIG"]).read_text()
-        files = [self.dir / key for key in ("certificate-authority-data", "client-certificate-data", "client-key-data")]
-        for file in files:
-            file.write_bytes(base64.b64decode(re.search(rf"{file.name}: (\S+)", config)[1]))
-        context = ssl.create_default_context(cafile=files[0])
-        context.load_cert_chain(files[1], files[2])
-        connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=context, timeout=TIMEOUT_SECONDS)
+        connection = Client("127.0.0.1", self.port, self.dir / "data/kubeconfig").connect(TIMEOUT_SECONDS)
         connection.connect()
         return connection
 
@@ -118,4 +110,4 @@ def import_image(cluster):
     """The example's image, straight into the node's store."""
     with tempfile.TemporaryDirectory() as work:
         subprocess.run([REPOSITORY / "tests/lib/hello-image.sh", work, "-"], check=True, capture_output=True)
-        cluster.run("image", "import", f"{work}/layout", "--name", "bench.test/hello:v1")
+        cluster.run("image", "import", f"{work}/layout", "--name", IMAGE)
