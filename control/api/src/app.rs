@@ -19,6 +19,7 @@ use crate::{
     openapi::OpenApi,
     registry::Registry,
     storage::Catalog,
+    usage::Usage,
     watch,
 };
 
@@ -27,10 +28,10 @@ pub(crate) struct App {
     pub(crate) registry: Registry,
     pub(crate) tokens: TokenCache,
     pub(crate) flow: Arc<FlowControl>,
-    pub(crate) disabled: Vec<crate::Component>,
     pub(crate) oidc: Option<Arc<Oidc>>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) aggregator: Arc<Aggregator>,
+    pub(crate) usage: Arc<Usage>,
     pub(crate) watches: Arc<watch::Shared>,
     pub(crate) discovery: PerCatalog<Discovery>,
     pub(crate) openapi: PerCatalog<OpenApi>,
@@ -47,7 +48,9 @@ pub(crate) struct App {
 impl App {
     /// The discovery documents of the current catalog and APIServices.
     pub(crate) fn discovery(&self) -> Arc<Discovery> {
-        let extensions = Arc::new(self.aggregator.extensions(&self.registry));
+        let mut extensions = self.usage.extensions();
+        extensions.extend(self.aggregator.extensions(&self.registry));
+        let extensions = Arc::new(extensions);
         let build = |catalog| Discovery::new(catalog, extensions.clone());
         self.discovery.get(
             self.registry.catalog(),

@@ -5,7 +5,8 @@
 //! 1. `listener`: accept, TLS, HTTP.
 //! 2. `filters`: audit, authentication, authorization.
 //! 3. `router`: path to handler.
-//! 4. `handlers`: request to registry call, and result to response; or to the server of an APIService (`aggregation`).
+//! 4. `handlers`: request to registry call, and result to response; or to the server of an APIService (`aggregation`),
+//!    or to the built-in metrics APIs (`usage`).
 //! 5. [`registry`]: writes, with `admission`, which calls webhooks through the `dialer`.
 //! 6. [`storage`]: the catalog of resources, and reads.
 //!
@@ -40,6 +41,7 @@ pub mod status;
 pub mod storage;
 mod table;
 mod tunnels;
+mod usage;
 mod watch;
 mod yaml;
 

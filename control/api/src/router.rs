@@ -39,6 +39,9 @@ fn may_take_long(info: &RequestInfo) -> bool {
 
 async fn dispatch(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     if call.info.is_resource {
+        if app.usage.serves(&call.info.group, &call.info.version) {
+            return Box::pin(app.usage.answer(call)).await;
+        }
         return resource::answer(app, call).await;
     }
     Box::pin(plain(app, call)).await

@@ -23,6 +23,7 @@ use crate::{
     oidc::{self, Oidc},
     registry::{self, Registry},
     storage::{Codec, KeyError, Storage},
+    usage::Usage,
 };
 
 /// How long open requests may take to end at a shutdown.
@@ -89,7 +90,14 @@ impl Server {
         }
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let (aggregator, join) = (Arc::<Aggregator>::default(), config.join.clone());
+        let usage = Arc::new(Usage::new(
+            (*registry).clone(),
+            aggregator.clone(),
+            &dialer,
+            &config.disabled,
+        ));
         let extensions = Extensions {
+            usage: usage.clone(),
             aggregator: aggregator.clone(),
             storage: (*registry).clone(),
             dialer: dialer.clone(),
@@ -98,10 +106,10 @@ impl Server {
             registry: registry.clone(),
             tokens: TokenCache::default(),
             flow: Arc::default(),
-            disabled: config.disabled.clone(),
             oidc: oidc.clone(),
             dialer: dialer.clone(),
             aggregator: aggregator.clone(),
+            usage,
             watches: Arc::default(),
             discovery: PerCatalog::default(),
             openapi: PerCatalog::default(),

@@ -110,6 +110,18 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
              replicationcontrollers/scale",
         ],
     ),
+    // The charts of metrics-server create `system:aggregated-metrics-reader`, and Helm refuses to take over an existing object.
+    (
+        "system:skiff:metrics-reader",
+        "view",
+        &[
+            "R @ metrics.k8s.io : nodes pods",
+            // By name, so that an adapter that takes over the group decides who may read its other metrics.
+            "get @ custom.metrics.k8s.io : ingresses.networking.k8s.io/requests_per_second pods/active_connections \
+             pods/connections_per_second services/active_connections services/connections_per_second \
+             services/requests_per_second",
+        ],
+    ),
     // Bound to nobody: nodes are authorised by the Node authorizer. Kept for those who bind it themselves.
     (
         "system:node",
@@ -333,6 +345,14 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "ingress-status-controller",
+        &[
+            "R @ core : nodes",
+            "R @ networking.k8s.io : ingressclasses ingresses",
+            "patch update @ networking.k8s.io : ingresses/status",
+        ],
+    ),
+    (
         "service-controller",
         &[
             "R @ core : nodes services",
@@ -388,6 +408,18 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "get @ * : */scale",
             "patch update @ policy : poddisruptionbudgets/status",
             "patch update @ core : pods/status",
+        ],
+    ),
+    (
+        "horizontal-pod-autoscaler",
+        &[
+            "R @ autoscaling : horizontalpodautoscalers",
+            "patch update @ autoscaling : horizontalpodautoscalers/status",
+            "get update @ * : */scale",
+            "list watch @ core : pods",
+            "list watch @ metrics.k8s.io : pods",
+            "R @ custom.metrics.k8s.io : *",
+            "R @ external.metrics.k8s.io : *",
         ],
     ),
     (

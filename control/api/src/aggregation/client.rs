@@ -1,4 +1,4 @@
-//! [`Extensions`]: the client through which garbage collection and namespace deletion reach aggregated APIs.
+//! [`Extensions`]: the client through which controllers reach aggregated APIs.
 
 use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use skiff_resources::{
 use tokio::time::Instant;
 
 use super::{Aggregator, ApiService, headers};
-use crate::{dialer::Dialer, response::Body, status::Status, storage::Storage};
+use crate::{dialer::Dialer, response::Body, status::Status, storage::Storage, usage::Usage};
 
 /// For a request that holds a worker of a controller.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ const BREAKER_OPEN: Duration = Duration::from_secs(30);
 /// The largest list, in bytes.
 pub(super) const MAX_RESPONSE: usize = 256 << 20;
 /// The bytes that are percent-encoded in a path segment or query value.
-pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// A resource of an extension API server whose objects can be listed and deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,17 +49,22 @@ impl ExtensionResource {
         let mut path = format!("/apis/{}/{}", self.group, self.version);
         let scope = if namespace.is_empty() { "" } else { "namespaces" };
         for segment in [scope, namespace, &self.plural, name] {
-            // An owner reference can have any name, and must not lead the request to another path.
-            if !names::path_segment(segment).is_empty() {
-                return Err(Status::bad_request(format!("invalid resource name {segment:?}")));
-            }
-            if !segment.is_empty() {
-                path.push('/');
-                path.extend(utf8_percent_encode(segment, ESCAPED));
-            }
+            push_segment(&mut path, segment)?;
         }
         Ok(path)
     }
+}
+
+/// Appends a segment, unless it is empty. A reference can have any name, and must not lead the request to another path.
+pub(super) fn push_segment(path: &mut String, segment: &str) -> Result<(), Status> {
+    if !names::path_segment(segment).is_empty() {
+        return Err(Status::bad_request(format!("invalid resource name {segment:?}")));
+    }
+    if !segment.is_empty() {
+        path.push('/');
+        path.extend(utf8_percent_encode(segment, ESCAPED));
+    }
+    Ok(())
 }
 
 /// Sends requests to extension API servers. Cheap to clone.
@@ -68,6 +73,7 @@ pub struct Extensions {
     pub(crate) aggregator: Arc<Aggregator>,
     pub(crate) storage: Storage,
     pub(crate) dialer: Arc<Dialer>,
+    pub(crate) usage: Arc<Usage>,
 }
 
 impl Extensions {
@@ -99,13 +105,44 @@ impl Extensions {
             return Err(Status::bad_request("the object has no name"));
         }
         let (service, path) = (self.service(resource)?, resource.path(namespace, name)?);
+        self.exchange(user, &service, method, &path, body).await
+    }
+
+    /// Reads the `scale` subresource of an object, or replaces it with `new`.
+    ///
+    /// # Errors
+    /// Those of [`request`](Self::request).
+    pub async fn scale(
+        &self,
+        user: &User,
+        resource: &ExtensionResource,
+        (namespace, name): (&str, &str),
+        new: Option<&Value>,
+    ) -> Result<Value, Status> {
+        let (service, path) = (
+            self.service(resource)?,
+            resource.path(namespace, name)? + "/scale",
+        );
+        let method = if new.is_some() { Method::PUT } else { Method::GET };
+        self.exchange(user, &service, method, &path, new).await
+    }
+
+    /// Sends a request and reads the response, within the timeout and unless the breaker is open.
+    pub(super) async fn exchange(
+        &self,
+        user: &User,
+        service: &ApiService,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Status> {
         let timed_out = || Status::unavailable(format!("APIService {:?} timed out", service.name()));
         let breakers = &self.aggregator.breakers;
         breakers.lock().retain(|_, until| *until > Instant::now());
         if breakers.lock().contains_key(service.name()) {
             return Err(timed_out());
         }
-        let exchange = async { read(self.send(user, &service, method, &path, body).await?).await };
+        let exchange = async { read(self.send(user, service, method, path, body).await?).await };
         tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| {
             let until = Instant::now() + BREAKER_OPEN;
             breakers.lock().insert(service.name().to_owned(), until);

@@ -1,11 +1,12 @@
 //! API aggregation: the APIServices, and the discovery documents of their servers.
 //!
 //! Requests only read what is here. `monitor` fills it in the background, `publish` tells extension API servers whom to trust,
-//! and `handlers::stream::aggregated` proxies. Controllers use `client` and `follow`.
+//! and `handlers::stream::aggregated` proxies. Controllers use `client`, `follow` and `metrics`.
 
 mod client;
 mod follow;
 pub(crate) mod headers;
+mod metrics;
 mod monitor;
 mod probe;
 pub(crate) mod publish;
@@ -128,6 +129,14 @@ impl Aggregator {
             .iter()
             .find(|service| service.group() == group && service.version() == version);
         found.filter(|service| !service.is_local()).cloned()
+    }
+
+    /// Whether an APIService sends any version of this group to another server.
+    pub(crate) fn has_group(&self, storage: &Storage, group: &str) -> bool {
+        let services = self.services(storage);
+        services
+            .iter()
+            .any(|service| service.group() == group && !service.is_local())
     }
 
     /// The `APIResourceList` of an APIService, if its last probe passed.

@@ -13,7 +13,7 @@ use skiff_resources::{
 const CUSTOM_GROUP_PRIORITY: i64 = 1000;
 const CUSTOM_VERSION_PRIORITY: i64 = 100;
 
-/// The part of an APIService that discovery shows.
+/// The part of an APIService, or of a built-in metrics API, that discovery shows.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Extension {
     pub(crate) group: String,

@@ -147,7 +147,11 @@ impl Discovery {
                 {
                     return Ok(None);
                 }
-                resource_list(&self.catalog, group, version)
+                let extension = extension::find(&self.extensions, group, version);
+                match extension.and_then(|found| found.resources.as_deref()) {
+                    Some(resources) => resources.clone(),
+                    None => resource_list(&self.catalog, group, version),
+                }
             }
             _ => return Ok(None),
         };

@@ -100,19 +100,6 @@ const OTHER_CONTROLLERS: Roles = &[
         ],
     ),
     (
-        "horizontal-pod-autoscaler",
-        &[
-            "R @ autoscaling : horizontalpodautoscalers",
-            "update @ autoscaling : horizontalpodautoscalers/status",
-            "get update @ * : */scale",
-            "list watch @ core : pods",
-            "list watch @ metrics.k8s.io : pods",
-            "R @ custom.metrics.k8s.io : *",
-            "R @ external.metrics.k8s.io : *",
-            "create patch update @ core events.k8s.io : events",
-        ],
-    ),
-    (
         "legacy-service-account-token-cleaner",
         &[
             "get @ core : configmaps = kube-apiserver-legacy-service-account-token-tracking",
