@@ -305,12 +305,47 @@ impl Api for ControllerApi {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
+        if let Some(remote) = self.remote(r) {
+            let scale = self
+                .extensions
+                .scale(&self.ctx.user, &remote, (namespace, name), None);
+            return Box::pin(scale).await.map(Some).map_err(error);
+        }
         let row = self.row(r)?;
         if row.strategy.scale().is_none() {
             return Ok(None);
         }
         let scale = self.registry.get_scale(&target(&row, namespace, name)).await;
         scale.map(Some).map_err(error)
+    }
+
+    async fn update_scale(
+        &self,
+        r: ResourceName<'_>,
+        namespace: &str,
+        name: &str,
+        scale: &Value,
+    ) -> Result<(), ApiError> {
+        if let Some(remote) = self.remote(r) {
+            let update = self
+                .extensions
+                .scale(&self.ctx.user, &remote, (namespace, name), Some(scale));
+            return Box::pin(update).await.map(drop).map_err(error);
+        }
+        let row = self.row(r)?;
+        let target = target(&row, namespace, name);
+        let written = self.registry.update_scale(&self.ctx, &target, scale).await;
+        written.map(drop).map_err(error)
+    }
+
+    async fn metrics(
+        &self,
+        group: &str,
+        path: &[&str],
+        parameters: &[(&str, &str)],
+    ) -> Result<Value, ApiError> {
+        let read = self.extensions.metrics(&self.ctx.user, group, path, parameters);
+        Box::pin(read).await.map_err(error)
     }
 
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>> {

@@ -39,6 +39,8 @@ pub struct Config {
     pub min_tls: MinTls,
     /// Addresses of pods.
     pub cluster_cidr: DualRange,
+    /// The prefix length of the IPv4 range that a new node gets of them.
+    pub node_cidr_mask_size: u8,
     /// Addresses of services.
     pub service_cidr: DualRange,
     /// DNS domain of the cluster.
@@ -83,6 +85,7 @@ pub async fn start(config: Config) -> Result<Member> {
         names,
         min_tls,
         cluster_cidr,
+        node_cidr_mask_size,
         service_cidr,
         cluster_domain,
         load_balancer_pool,
@@ -192,8 +195,10 @@ pub async fn start(config: Config) -> Result<Member> {
         root_ca: pki.follow_ca(),
         certificate_authority: Some(pki.clone()),
         pod_cidr: cluster_cidr.to_string(),
+        node_cidr_mask_size,
         node_grace_seconds: 40,
         load_balancer_pool,
+        has_autoscaler: !disabled.contains(&skiff_api::Component::Hpa),
         metrics: skiff_controllers::Metrics::default(),
     };
     tasks.spawn(lead(
@@ -344,6 +349,7 @@ mod tests {
             names: Vec::new(),
             min_tls: MinTls::default(),
             cluster_cidr: "10.244.0.0/16".parse()?,
+            node_cidr_mask_size: 24,
             service_cidr: "10.96.0.0/16".parse()?,
             cluster_domain: "cluster.local".into(),
             load_balancer_pool: None,

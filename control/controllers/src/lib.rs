@@ -4,6 +4,7 @@
 
 mod accounttoken;
 mod aggregation;
+mod autoscaler;
 mod certificate;
 mod crd;
 mod cronjob;
@@ -14,6 +15,7 @@ mod endpointslice;
 mod eviction;
 mod expiry;
 mod garbage;
+mod ingress;
 mod ipaddress;
 mod job;
 mod jobttl;
@@ -49,6 +51,7 @@ pub use certificate::{CertificateAuthority, Usage};
 pub use loadbalancer::Pool;
 pub use machinery::Metrics;
 use machinery::{Caches, Client, Clock, Recorder};
+pub use node::ranges as pod_ranges;
 
 /// Names a resource: group (empty for core), version, plural.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -160,6 +163,21 @@ pub trait Api: Send + Sync + 'static {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, ApiError>;
+    /// Replaces the `scale` subresource of an object; the resourceVersion of `scale` is the precondition.
+    async fn update_scale(
+        &self,
+        r: ResourceName<'_>,
+        namespace: &str,
+        name: &str,
+        scale: &Value,
+    ) -> Result<(), ApiError>;
+    /// Gets a path below the best version of a metrics API group, built-in or aggregated. Empty parameters are left out.
+    async fn metrics(
+        &self,
+        group: &str,
+        path: &[&str],
+        parameters: &[(&str, &str)],
+    ) -> Result<Value, ApiError>;
     /// Binds many pods to nodes in one log entry where possible: `(namespace, name, uid, node)` each; one result
     /// per pod, in order.
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>>;
@@ -215,13 +233,17 @@ pub struct Config {
     pub root_ca: tokio::sync::watch::Receiver<String>,
     /// Signs approved CertificateSigningRequests; without one they stay unsigned.
     pub certificate_authority: Option<Arc<dyn CertificateAuthority>>,
-    /// Pods of the cluster get addresses from here; every node gets a /24 (`spec.podCIDR`), and with a second range, of IPv6,
+    /// Pods of the cluster get addresses from here; every node gets a part (`spec.podCIDR`), and with a second range, of IPv6,
     /// behind a comma a /64 beside it.
     pub pod_cidr: String,
+    /// The prefix length of a node's IPv4 part.
+    pub node_cidr_mask_size: u8,
     /// A node whose Lease is older than this is not ready. Kubernetes: 40 s.
     pub node_grace_seconds: u64,
     /// Addresses for services of type LoadBalancer; without, they have those of the nodes.
     pub load_balancer_pool: Option<Pool>,
+    /// Whether the HorizontalPodAutoscaler controller runs.
+    pub has_autoscaler: bool,
     /// Where the controllers count their work.
     pub metrics: Metrics,
 }

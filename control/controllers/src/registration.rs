@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 use futures::{FutureExt as _, future::BoxFuture};
 
 use crate::{
-    Config, accounttoken, aggregation, certificate, crd, cronjob, daemonset, deployment, disruption,
-    endpointslice, eviction, expiry, garbage, ipaddress, job, jobttl, loadbalancer, localvolume,
+    Config, accounttoken, aggregation, autoscaler, certificate, crd, cronjob, daemonset, deployment,
+    disruption, endpointslice, eviction, expiry, garbage, ingress, ipaddress, job, jobttl, loadbalancer,
+    localvolume,
     machinery::{Client, Controller, Metrics, Worker, supervise},
     migration, namespace, node, podgc, replicaset, replicationcontroller, resourcequota, rootca, scheduler,
     serviceaccount, statefulset, volume,
@@ -38,7 +39,7 @@ impl Registered<'_> {
 #[rustfmt::skip]
 pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config, graph: &Arc<garbage::Graph>) -> Registered<'a> {
     let mut list = Registered { client, metrics: config.metrics.clone(), controllers: Vec::new() };
-    let node_settings = node::Settings { pod_cidr: config.pod_cidr.clone(), grace: Duration::from_secs(config.node_grace_seconds) };
+    let node_settings = node::Settings { pod_cidr: config.pod_cidr.clone(), node_cidr_mask_size: config.node_cidr_mask_size, grace: Duration::from_secs(config.node_grace_seconds) };
     list.add("deployment", "deployment-controller", deployment::Controller::new);
     list.add("replicaset", "replicaset-controller", replicaset::Controller::new);
     list.add("cronjob", "cronjob-controller", cronjob::Controller::new);
@@ -71,10 +72,14 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("disruption", "disruption-controller", disruption::Controller::new);
     list.add("stale-disruption", "disruption-controller", disruption::stale::Controller::new);
     list.add("loadbalancer", "service-controller", |client| loadbalancer::Controller::new(client, config.load_balancer_pool.clone()));
+    list.add("ingress-status", "ingress-status-controller", ingress::Controller::new);
     list.add("podgc", "pod-garbage-collector", podgc::Controller::new);
     list.add("aggregation", "clusterrole-aggregation-controller", aggregation::Controller::new);
     list.add("crd-naming", "crd-controller", crd::naming::Controller::new);
     list.add("crd-cleanup", "crd-controller", crd::cleanup::Controller::new);
+    if config.has_autoscaler {
+        list.add("horizontalpodautoscaler", "horizontal-pod-autoscaler", autoscaler::Controller::new);
+    }
     list.add("scheduler", "kube-scheduler", scheduler::Scheduler::new);
     list
 }

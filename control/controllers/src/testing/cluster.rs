@@ -54,8 +54,10 @@ impl Cluster {
             root_ca: self.root_ca.subscribe(),
             certificate_authority: self.certificate_authority.clone(),
             pod_cidr: "10.42.0.0/16".into(),
+            node_cidr_mask_size: 24,
             node_grace_seconds: 40,
             load_balancer_pool: self.pool.clone(),
+            has_autoscaler: false,
             metrics: crate::Metrics::default(),
         };
         let stop = CancellationToken::new();

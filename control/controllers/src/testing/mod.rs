@@ -476,6 +476,14 @@ impl Api for MemoryApi {
         Ok(None)
     }
 
+    async fn update_scale(&self, _: ResourceName<'_>, _: &str, _: &str, _: &Value) -> Result<(), ApiError> {
+        Err(error(404, "NotFound", "no resource has a scale subresource"))
+    }
+
+    async fn metrics(&self, group: &str, _: &[&str], _: &[(&str, &str)]) -> Result<Value, ApiError> {
+        Err(error(503, "ServiceUnavailable", format!("{group} is not served")))
+    }
+
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>> {
         if let Err(error) = self.spend() {
             return bindings.iter().map(|_| Err(error.clone())).collect();

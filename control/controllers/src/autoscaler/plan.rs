@@ -1,0 +1,250 @@
+//! The decision of one period, as a function of the observed state, the history and the time.
+
+use std::{fmt, sync::Arc};
+
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, MetricStatus},
+    core::v1::Pod,
+};
+
+use super::{
+    behavior::History,
+    metrics::{Reading, Source},
+    replicas::Calculator,
+    status::{self, ABLE_TO_SCALE, Failure, Report, SCALING_ACTIVE, SCALING_LIMITED},
+    target::Scale,
+};
+
+pub struct Observed<'a> {
+    pub autoscaler: &'a HorizontalPodAutoscaler,
+    pub scale: &'a Scale,
+    /// Unused unless [`needs_metrics`].
+    pub measured: Result<Measured, Failure>,
+}
+
+#[derive(Default)]
+pub struct Measured {
+    /// The target's pods.
+    pub pods: Vec<Arc<Pod>>,
+    /// One for each entry of `spec.metrics`.
+    pub readings: Vec<Result<Reading, String>>,
+}
+
+pub struct Plan {
+    pub rescale: Option<Rescale>,
+    pub report: Report,
+}
+
+pub struct Rescale {
+    pub replicas: i32,
+    reason: String,
+}
+
+impl fmt::Display for Rescale {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "New size: {}; reason: {}", self.replicas, self.reason)
+    }
+}
+
+fn min_replicas(spec: &HorizontalPodAutoscalerSpec) -> i32 {
+    spec.min_replicas.unwrap_or(1)
+}
+
+/// Whether the target has no replicas, and it was not the autoscaler that removed them.
+fn is_disabled(autoscaler: &HorizontalPodAutoscaler, scale: &Scale) -> bool {
+    scale.desired == 0 && !status::has_scaled_to_zero(autoscaler)
+}
+
+/// Whether the replicas are within the limits, so that the metrics decide.
+pub fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, scale: &Scale) -> bool {
+    let limits = min_replicas(&autoscaler.spec)..=autoscaler.spec.max_replicas;
+    limits.contains(&scale.desired) && !is_disabled(autoscaler, scale)
+}
+
+pub fn plan(observed: Observed<'_>, history: &mut History, now: Timestamp) -> Plan {
+    let Observed {
+        autoscaler,
+        scale,
+        measured,
+    } = observed;
+    let (spec, current) = (&autoscaler.spec, scale.desired);
+    let mut report = Report::new(autoscaler, now);
+    report.set_condition(
+        ABLE_TO_SCALE,
+        true,
+        "SucceededGetScale",
+        "the target's scale was read",
+    );
+    report.status.current_replicas = Some(current).filter(|replicas| *replicas != 0);
+    report.status.current_metrics = None;
+    if current > 0 {
+        report.clear_scaled_to_zero();
+    }
+    history.begin(current, now);
+
+    let decision = if needs_metrics(autoscaler, scale) {
+        let recommendation = match measured {
+            Ok(Measured { pods, readings }) => {
+                let calculator = Calculator {
+                    spec,
+                    scale,
+                    pods: &pods,
+                    now,
+                };
+                recommend(&calculator, readings, &mut report)
+            }
+            Err(failure) => {
+                report.warn(failure.reason, failure.message.clone());
+                Err(failure)
+            }
+        };
+        match recommendation {
+            Ok((recommended, metric)) => {
+                let replicas = normalize(spec, current, recommended, history, now, &mut report);
+                let reason = if replicas > current {
+                    format!("{metric} above target")
+                } else {
+                    "All metrics below target".to_owned()
+                };
+                Some(Rescale { replicas, reason })
+            }
+            Err(Failure { reason, message }) => {
+                report.set_condition(SCALING_ACTIVE, false, reason, &message);
+                report.warn("FailedComputeMetricsReplicas", message);
+                None
+            }
+        }
+    } else if is_disabled(autoscaler, scale) {
+        let message = "scaling is disabled while the target has zero replicas";
+        report.set_condition(SCALING_ACTIVE, false, "ScalingDisabled", message);
+        None
+    } else {
+        let (replicas, side) = if current > spec.max_replicas {
+            (spec.max_replicas, "above Spec.MaxReplicas")
+        } else {
+            (min_replicas(spec), "below Spec.MinReplicas")
+        };
+        let reason = format!("Current number of replicas {side}");
+        Some(Rescale { replicas, reason })
+    };
+    // Raised to the new size only once the target has taken it.
+    report.status.desired_replicas = current;
+    let rescale = decision.filter(|rescale| rescale.replicas != current);
+    Plan { rescale, report }
+}
+
+/// Returns the highest proposal and the name of its metric.
+fn recommend(
+    calculator: &Calculator<'_>,
+    readings: Vec<Result<Reading, String>>,
+    report: &mut Report,
+) -> Result<(i32, String), Failure> {
+    let (mut highest, mut first_failure) = (None::<(i32, String)>, None);
+    for (spec, reading) in calculator.spec.metrics.iter().flatten().zip(readings) {
+        let proposed = Source::of(spec).and_then(|source| {
+            let proposal = reading.and_then(|reading| calculator.propose(source, &reading));
+            let failed = |error| format!("failed to get {}: {error}", source.describe());
+            Ok((source, proposal.map_err(failed)?))
+        });
+        // Clients pair the statuses with the metrics by position, so a failed one keeps its place.
+        let status = match proposed {
+            Ok((source, proposal)) => {
+                if highest
+                    .as_ref()
+                    .is_none_or(|(replicas, _)| proposal.replicas > *replicas)
+                {
+                    highest = Some((proposal.replicas, source.describe()));
+                }
+                status::metric_status(&spec.type_, source, proposal.current)
+            }
+            Err(message) => {
+                let reason = status::failure_reason(&spec.type_);
+                report.warn(reason, message.clone());
+                first_failure.get_or_insert(Failure::new(reason, message));
+                MetricStatus::default()
+            }
+        };
+        report.status.current_metrics.get_or_insert_default().push(status);
+    }
+    match (highest, first_failure) {
+        // The metric that failed might need the replicas.
+        (Some((replicas, _)), Some(failure)) if replicas < calculator.scale.desired => Err(failure),
+        (Some((replicas, metric)), _) => {
+            let message = format!("the replicas were computed from {metric}");
+            report.set_condition(SCALING_ACTIVE, true, "ValidMetricFound", message);
+            Ok((replicas, metric))
+        }
+        (None, Some(failure)) => Err(failure),
+        (None, None) => Err(Failure::new(
+            "InvalidMetricSourceType",
+            "spec.metrics is empty".to_owned(),
+        )),
+    }
+}
+
+/// Applies the stabilization windows, the policies and the limits to a recommendation.
+fn normalize(
+    spec: &HorizontalPodAutoscalerSpec,
+    current: i32,
+    recommended: i32,
+    history: &mut History,
+    now: Timestamp,
+    report: &mut Report,
+) -> i32 {
+    let stable = history.stabilize(spec, current, recommended, now);
+    let (reason, message) = match stable.cmp(&recommended) {
+        std::cmp::Ordering::Equal => (
+            "ReadyForNewScale",
+            "no recent recommendation holds the replicas back",
+        ),
+        std::cmp::Ordering::Less => (
+            "ScaleUpStabilized",
+            "a recommendation in the stabilization window was lower",
+        ),
+        std::cmp::Ordering::Greater => (
+            "ScaleDownStabilized",
+            "a recommendation in the stabilization window was higher",
+        ),
+    };
+    report.set_condition(ABLE_TO_SCALE, true, reason, message);
+
+    let (min, max) = (min_replicas(spec), spec.max_replicas);
+    let (floor, ceiling) = (
+        history.floor(spec, current, now),
+        history.ceiling(spec, current, now),
+    );
+    let (replicas, reason, message) = if stable > ceiling && ceiling < max {
+        (
+            ceiling,
+            "ScaleUpLimit",
+            "the desired replicas rise faster than the scale-up policies allow",
+        )
+    } else if stable > max {
+        (
+            max,
+            "TooManyReplicas",
+            "the desired replicas are above maxReplicas",
+        )
+    } else if stable < floor && floor > min {
+        (
+            floor,
+            "ScaleDownLimit",
+            "the desired replicas fall faster than the scale-down policies allow",
+        )
+    } else if stable < min {
+        (
+            min,
+            "TooFewReplicas",
+            "the desired replicas are below minReplicas",
+        )
+    } else {
+        (
+            stable,
+            "DesiredWithinRange",
+            "the desired replicas are within the limits",
+        )
+    };
+    report.set_condition(SCALING_LIMITED, replicas != stable, reason, message);
+    replicas
+}
