@@ -1,5 +1,8 @@
 //! `skiff manual`: writes the man pages, for packages.
 
+#[cfg(test)]
+mod reference;
+
 use std::path::Path;
 
 use anyhow::{Context as _, Result};

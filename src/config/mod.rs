@@ -23,9 +23,9 @@ use file::Setting;
 /// The variable that names the file. `/dev/null` stands for none.
 pub const VARIABLE: &str = "SKIFF_CONFIG";
 /// The commands whose flags are keys.
-const SERVICES: [&str; 2] = ["server", "agent"];
+pub const SERVICES: [&str; 2] = ["server", "agent"];
 /// The commands that take settings other than the directories.
-const CONFIGURED: [&str; 6] = ["up", "server", "agent", "install", "image", "check"];
+pub const CONFIGURED: [&str; 6] = ["up", "server", "agent", "install", "image", "check"];
 /// Flags of [`SERVICES`] that make sense for one start only.
 const NOT_KEYS: [&str; 6] = ["config", "help", "version", "recover", "yes", "local-server"];
 /// Either flag overrides both keys.
@@ -125,7 +125,8 @@ fn read(path: &Path) -> Result<Vec<Setting>> {
     Ok(settings)
 }
 
-fn keys() -> BTreeSet<String> {
+/// Returns the keys that the configuration file accepts.
+pub fn keys() -> BTreeSet<String> {
     let root = Cli::command();
     let commands = SERVICES.iter().filter_map(|name| root.find_subcommand(name));
     let names = commands
