@@ -217,7 +217,7 @@ impl Admin {
         match answers {
             Some(name) => self.current = name,
             None => {
-                eprintln!("skiff: no server is reachable");
+                eprintln!("skiff: no server is ready");
                 self.current = self.servers[0].name.clone();
             }
         }

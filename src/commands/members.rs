@@ -84,7 +84,7 @@ pub async fn ask(client: &Client) -> Result<Value> {
 /// Prints a line per member.
 pub fn print(members: &Value) {
     crate::output::say!(
-        "{:<4} {:<20} {:<24} {:<10} {:<24} VERSION",
+        "{:<4} {:<20} {:<24} {:<10} {:<32} VERSION",
         "ID",
         "NAME",
         "ADDRESS",
@@ -111,7 +111,7 @@ pub fn print(members: &Value) {
             state.push("being removed".into());
         }
         crate::output::say!(
-            "{:<4} {:<20} {:<24} {:<10} {:<24} {}",
+            "{:<4} {:<20} {:<24} {:<10} {:<32} {}",
             member["id"].to_string(),
             text("name"),
             text("address"),
