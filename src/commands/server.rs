@@ -1,5 +1,7 @@
 //! `skiff server`: the control plane in the foreground.
 
+mod heap;
+
 use std::{
     fs::File,
     net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _},
@@ -92,6 +94,9 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
             TlsVersion::V1_3 => MinTls::V1_3,
         },
         cluster_cidr: fixed.cluster_cidr,
+        node_cidr_mask_size: args
+            .node_cidr_mask_size
+            .unwrap_or(skiff_control::pod_ranges::DEFAULT_MASK),
         service_cidr: fixed.service_cidr,
         cluster_domain: fixed.cluster_domain,
         load_balancer_pool: args.load_balancer_pool.clone(),
@@ -112,6 +117,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         tracing::info!(member = id, %address, %advertise, "serving");
         // Reading the log leaves as much free memory behind as it has bytes, in pieces that are not given back.
         skiff_sys::process::trim_heap();
+        tokio::spawn(heap::trim_after_bursts());
         notify::ready().context("send the readiness notification")?;
         tokio::spawn(kubeconfig.run(member.members()));
         let ended = tokio::select! {
