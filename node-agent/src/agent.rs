@@ -37,7 +37,7 @@ use crate::{
     relay::Ways,
     servers::{Renewing, Servers, listen},
     services, shutdown, stream,
-    volume::{etc, local},
+    volume::{self, etc, local},
 };
 
 /// How long the agent waits at its end for what it has to tell the API server.
@@ -65,6 +65,8 @@ pub(crate) struct Agent {
     server: http::Uri,
     /// The loopback address that leads to a living API server.
     pub forwarder: SocketAddr,
+    /// The number of nodes in the cluster.
+    pub node_count: watch::Sender<u32>,
     /// The resources and host ports that pods hold.
     pub allocations: Allocations,
     /// The pressure conditions that are true.
@@ -77,6 +79,8 @@ pub(crate) struct Agent {
     pub capacity: node::Capacity,
     /// The latest usage of provisioned volumes.
     pub volume_stats: local::stats::Stats,
+    /// The ConfigMaps, Secrets and trust bundles of pods' volumes.
+    pub volume_objects: Arc<volume::Objects>,
     /// Service-account tokens of pods with the time of their renewal.
     pub tokens: Mutex<HashMap<String, (String, Timestamp)>>,
     /// Changes whenever the kubeconfig has another certificate.
@@ -107,6 +111,17 @@ impl Agent {
     /// The pod network if it is up.
     pub fn network_now(&self) -> Option<Arc<PodNetwork>> {
         self.network.borrow().clone()
+    }
+
+    /// What the machine has, with no more pods than the node has addresses for.
+    pub fn usable_capacity(&self) -> node::Capacity {
+        let addresses = self
+            .network_now()
+            .map_or(u32::MAX, |network| network.pod_capacity());
+        node::Capacity {
+            pods: self.capacity.pods.min(addresses),
+            ..self.capacity
+        }
     }
 
     /// The proxy if it is up.
@@ -226,7 +241,7 @@ pub(crate) async fn run(
         .parse()
         .context("our own address")?;
     let client = identity.client(&api)?;
-    let authorities = servers.authorities();
+    let (authorities, node_count) = (servers.authorities(), servers.node_count());
     tokio::spawn(servers.follow(client.clone(), stop.clone()));
     let images = ImageStore::open(crate::image_config(&config, entered)).context("open the image store")?;
     // The first look compiles the grammar of references, which the first pod need not wait for.
@@ -242,9 +257,10 @@ pub(crate) async fn run(
         is_shutting_down: watch::Sender::new(false),
         services: services::Table::default(),
         ingress: ingress::State::default(),
-        kubelet: kubelet::State::default(),
+        kubelet: kubelet::State::bind(&config)?,
         policies,
         volume_stats: local::stats::Stats::default(),
+        volume_objects: volume::Objects::start(client.clone()),
         tokens: Mutex::default(),
         probe_tls: Arc::new(trusting_tls()?),
         uplink: stream::config((forwarder, identity.tls()), config.node_name.clone()),
@@ -258,6 +274,7 @@ pub(crate) async fn run(
         host_ips: watch::Sender::new(host_ips),
         server,
         forwarder,
+        node_count,
         renewals: identity.renewals(),
         config,
     });

@@ -34,6 +34,7 @@ mod policy;
 mod probe;
 mod quantity;
 mod relay;
+mod retry;
 mod runtime_class;
 mod servers;
 mod services;
@@ -54,7 +55,7 @@ pub use enter::{
 };
 pub use eviction::{EvictionConfig, ThresholdError, Thresholds};
 pub use ingress::IngressConfig;
-pub use kubelet::KubeletConfig;
+pub use kubelet::{KubeletConfig, KubeletPort};
 pub use node::{
     Taint,
     overlay::{OverlayError, check_overlay},

@@ -36,7 +36,12 @@ use tracing::{info, warn};
 
 pub(crate) use self::status::{Capacity, State, proc_bytes};
 pub use self::taint::Taint;
-use crate::{Config, agent::Agent, enter::Entered};
+use crate::{
+    Config,
+    agent::Agent,
+    enter::Entered,
+    retry::{self, Backoff},
+};
 
 /// Pause between two renewals of the lease, and how long one holds. Source: Kubernetes, "Nodes", heartbeats.
 const RENEW: Duration = Duration::from_secs(10);
@@ -67,23 +72,16 @@ pub(crate) fn start(agent: Arc<Agent>, state: watch::Receiver<State>, stop: Canc
 async fn watch_node(agent: Arc<Agent>) {
     let api: Api<Node> = Api::all(agent.client.clone());
     let config = watcher::Config::default().fields(&format!("metadata.name={}", agent.config.node_name));
-    let mut events = std::pin::pin!(watcher::watcher(api, config));
+    let mut events = retry::watch(api, config);
     let is_cordoned = |node: &Node| node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
     while let Some(event) = events.next().await {
-        match event {
-            Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => {
-                let node = Arc::new(node);
-                let before = agent.node.send_replace(Some(Arc::clone(&node)));
-                match (before.as_deref().map(is_cordoned), is_cordoned(&node)) {
-                    (Some(false), true) => is_now(&agent, &node, "NodeNotSchedulable"),
-                    (Some(true), false) => is_now(&agent, &node, "NodeSchedulable"),
-                    _ => {}
-                }
-            }
-            Ok(_) => {}
-            Err(error) => {
-                warn!(%error, "watch this node");
-                tokio::time::sleep(Duration::from_millis(300)).await;
+        if let watcher::Event::Apply(node) | watcher::Event::InitApply(node) = event {
+            let node = Arc::new(node);
+            let before = agent.node.send_replace(Some(Arc::clone(&node)));
+            match (before.as_deref().map(is_cordoned), is_cordoned(&node)) {
+                (Some(false), true) => is_now(&agent, &node, "NodeNotSchedulable"),
+                (Some(true), false) => is_now(&agent, &node, "NodeSchedulable"),
+                _ => {}
             }
         }
     }
@@ -91,7 +89,7 @@ async fn watch_node(agent: Arc<Agent>) {
 
 async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
     let api: Api<Node> = Api::all(agent.client.clone());
-    let mut pause = Duration::from_millis(100);
+    let mut backoff = Backoff::up_to(Duration::from_secs(5));
     let (dir, rootless) = (agent.config.data_dir.clone(), agent.entered.rootless);
     let refusal = tokio::task::spawn_blocking(move || overlay::refusal(&dir, rootless));
     let mut node = loop {
@@ -99,15 +97,15 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
             Ok(node) => break node,
             Err(error) => {
                 warn!(error = format!("{error:#}"), "register the node");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(Duration::from_secs(5));
+                tokio::time::sleep(backoff.delay()).await;
             }
         }
     };
     info!(name = agent.config.node_name, "node registered");
     let mut reported: Option<tokio::time::Instant> = None;
     let mut sent: Option<k8s_openapi::api::core::v1::NodeStatus> = None;
-    let mut pause = Duration::from_millis(200);
+    let mut backoff = Backoff::up_to(Duration::from_secs(10));
+    let mut own = agent.node.subscribe();
     let mut pressure = agent.pressure.subscribe();
     let mut shutting_down = agent.is_shutting_down.subscribe();
     let refusal = refusal.await.ok().flatten().map(|refusal| refusal.to_string());
@@ -143,12 +141,11 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
                     }
                     sent = Some(status);
                     reported = Some(tokio::time::Instant::now());
-                    pause = Duration::from_millis(200);
+                    backoff.reset();
                 }
                 Err(error) => {
                     warn!(%error, "report the node's status");
-                    wait = pause;
-                    pause = (pause * 2).min(Duration::from_secs(10));
+                    wait = backoff.delay();
                     if let kube::Error::Api(answer) = &error
                         && answer.code == 404
                         && let Ok(again) = register(&agent, &api).await
@@ -165,11 +162,32 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
                 // Nobody changes the state any more; heartbeats go on.
                 tokio::time::sleep(MEASURE).await;
             },
+            // The node controller missed our heartbeats. Until this is corrected, pods are on their way to eviction.
+            overwritten = marked_unknown(&mut own) => sent = Some(overwritten),
             Ok(()) = pressure.changed() => {}
             Ok(()) = shutting_down.changed() => {}
             () = tokio::time::sleep(wait) => {}
         }
     }
+}
+
+/// Waits for a new version of the Node whose Ready condition is Unknown, and returns its status.
+async fn marked_unknown(
+    own: &mut watch::Receiver<Option<Arc<Node>>>,
+) -> k8s_openapi::api::core::v1::NodeStatus {
+    while own.changed().await.is_ok() {
+        let node = own.borrow_and_update().clone();
+        if let Some(status) = node.as_ref().and_then(|node| node.status.as_ref())
+            && status
+                .conditions
+                .iter()
+                .flatten()
+                .any(|one| one.type_ == "Ready" && one.status == "Unknown")
+        {
+            return status.clone();
+        }
+    }
+    std::future::pending().await
 }
 
 fn announce(
@@ -321,13 +339,17 @@ async fn keep_lease(agent: Arc<Agent>) {
     let mut ticks = tokio::time::interval(RENEW);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut owned = false;
+    let mut is_failing = false;
     loop {
         ticks.tick().await;
         if let Err(error) = renew(&agent, &api, &mut owned).await {
             warn!(error = format!("{error:#}"), "renew the node lease");
-            owned = false;
+            (owned, is_failing) = (false, true);
             // The namespace may be seconds away on a new cluster; heartbeats must not wait a whole period.
-            ticks.reset_after(Duration::from_secs(1));
+            ticks.reset_after(retry::jittered(Duration::from_secs(2)));
+        } else if std::mem::take(&mut is_failing) {
+            // After an outage, all nodes would otherwise keep renewing in the same second.
+            ticks.reset_after(RENEW.mul_f64(rand::random()));
         }
     }
 }

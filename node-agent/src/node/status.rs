@@ -139,7 +139,7 @@ pub(super) fn status(
     machine: &Machine,
     now: Timestamp,
 ) -> NodeStatus {
-    let capacity = agent.capacity;
+    let capacity = agent.usable_capacity();
     let quantity = |value: i64| Quantity(value.to_string());
     let resources: BTreeMap<String, Quantity> = [
         (
@@ -239,7 +239,9 @@ pub(super) fn status(
             }
         }))),
         daemon_endpoints: Some(NodeDaemonEndpoints {
-            kubelet_endpoint: Some(DaemonEndpoint { port: 0 }),
+            kubelet_endpoint: Some(DaemonEndpoint {
+                port: agent.kubelet.port().into(),
+            }),
         }),
         images: Some(machine.images.iter().take(50).map(container_image).collect()),
         ..NodeStatus::default()

@@ -90,7 +90,7 @@ fn fit(agent: &Agent, pod: &Pod, node: Option<&Node>) -> Result<(), Refusal> {
     let advertised = node.and_then(|node| node.status.as_ref()?.capacity.as_ref());
     let advertised = advertised.into_iter().flatten();
     let advertised = advertised.filter_map(|(name, amount)| Some((name.clone(), quantity::value(amount)?)));
-    let allocatable = advertised.chain(agent.capacity.amounts()).collect();
+    let allocatable = advertised.chain(agent.usable_capacity().amounts()).collect();
     agent.allocations.admit(pod, &allocatable).map_err(|conflict| {
         let reason = match &conflict {
             Conflict::Capacity { name, .. } | Conflict::Resource { name, .. } => format!("OutOf{name}"),

@@ -16,8 +16,11 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use parking_lot::RwLock;
-use tokio::sync::mpsc;
-use tracing::{debug, warn};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep_until},
+};
+use tracing::debug;
 
 use super::{
     admit,
@@ -28,6 +31,9 @@ use super::{
     worker::{self, Msg, Running},
 };
 use crate::{agent::Agent, container::Places, enter};
+
+/// This long after the last change of a pod, freed memory goes back to the kernel. glibc would keep what a burst of starts used.
+const TRIM_AFTER: Duration = Duration::from_secs(3);
 
 /// The pods of this node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -105,28 +111,28 @@ impl Manager {
         let selector = format!("spec.nodeName={}", agent.config.node_name);
         // A watch with a list in it: one round trip until the first pod.
         let config = watcher::Config::default().fields(&selector);
-        let mut events = std::pin::pin!(watcher::watcher(api, config));
+        let mut events = crate::retry::watch(api, config);
         let mut listing: Vec<Pod> = Vec::new();
-        let mut pause = Duration::from_millis(50);
+        let mut trim_at = None;
         loop {
             let event = tokio::select! {
+                () = sleep_until(trim_at.unwrap_or_else(Instant::now)), if trim_at.is_some() => {
+                    trim_at = None;
+                    tokio::task::spawn_blocking(skiff_sys::process::trim_heap);
+                    continue;
+                }
                 Some(uid) = finished.recv() => {
                     self.pods.write().remove(&uid);
                     continue;
                 }
                 event = events.next() => event,
             };
+            trim_at = Some(Instant::now() + TRIM_AFTER);
             match event {
                 None => return,
-                Some(Err(error)) => {
-                    warn!(%error, "watch pods");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(Duration::from_secs(2));
-                    continue;
-                }
-                Some(Ok(Event::Init)) => listing.clear(),
-                Some(Ok(Event::InitApply(pod))) => listing.push(pod),
-                Some(Ok(Event::InitDone)) => {
+                Some(Event::Init) => listing.clear(),
+                Some(Event::InitApply(pod)) => listing.push(pod),
+                Some(Event::InitDone) => {
                     let mut listed = listing.iter().map(|pod| uid(pod).to_owned()).collect();
                     self.sweep(&agent, &listed);
                     self.take(&agent, std::mem::take(&mut listing), &done).await;
@@ -135,15 +141,14 @@ impl Manager {
                     listed.extend(self.pods.read().keys().cloned());
                     tokio::spawn(old.remove_unknown(Arc::clone(&agent), listed));
                 }
-                Some(Ok(Event::Apply(pod))) => self.take(&agent, vec![pod], &done).await,
-                Some(Ok(Event::Delete(pod))) => {
+                Some(Event::Apply(pod)) => self.take(&agent, vec![pod], &done).await,
+                Some(Event::Delete(pod)) => {
                     agent.allocations.release(uid(&pod));
                     if let Some(running) = self.pods.read().get(uid(&pod)) {
                         let _ = running.sender.send(Msg::Gone);
                     }
                 }
             }
-            pause = Duration::from_millis(50);
         }
     }
 

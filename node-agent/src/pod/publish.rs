@@ -15,7 +15,7 @@ use super::{
     model::{name, namespace, uid},
     status,
 };
-use crate::agent::Agent;
+use crate::{agent::Agent, retry::Backoff};
 
 /// What the API should show.
 #[derive(Clone, Debug, Default)]
@@ -77,7 +77,7 @@ pub(crate) fn start(agent: Arc<Agent>) -> watch::Sender<Wanted> {
     tokio::spawn(async move {
         let mut sent: Option<Value> = None;
         let mut overruled = None;
-        let mut delay = Duration::from_millis(100);
+        let mut backoff = Backoff::up_to(Duration::from_secs(10));
         while receiver.changed().await.is_ok() {
             loop {
                 if receiver.borrow_and_update().is_passing() {
@@ -93,15 +93,15 @@ pub(crate) fn start(agent: Arc<Agent>) -> watch::Sender<Wanted> {
                     overruled = wanted.overruled;
                     sent = None;
                 }
-                match send(&agent, &pod, &status, &mut sent, wanted.finalize).await {
+                // Boxed, so that the task is small while it waits.
+                match Box::pin(send(&agent, &pod, &status, &mut sent, wanted.finalize)).await {
                     Ok(()) => {
-                        delay = Duration::from_millis(100);
+                        backoff.reset();
                         break;
                     }
                     Err(error) => {
                         warn!(pod = name(&pod), %error, "publish pod status");
-                        tokio::time::sleep(delay).await;
-                        delay = (delay * 2).min(Duration::from_secs(10));
+                        tokio::time::sleep(backoff.delay()).await;
                     }
                 }
             }

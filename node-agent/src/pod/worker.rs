@@ -81,7 +81,7 @@ pub(crate) struct Shared {
     pub view: RwLock<View>,
     /// Its supervisor.
     pub handle: RwLock<Option<Arc<Handle>>>,
-    /// Counts changes of the view.
+    /// Counts changes of the view, and the API showing that the pod has ended.
     pub changed: watch::Sender<u64>,
 }
 
@@ -200,7 +200,8 @@ struct Worker {
 
 impl Worker {
     async fn run(mut self, mut messages: mpsc::UnboundedReceiver<Msg>) {
-        self.restore().await;
+        // Boxed, so that the task is small for the rest of its life.
+        Box::pin(self.restore()).await;
         let mut addresses = self.agent.addresses();
         let mut freed = self.agent.allocations.freed();
         loop {
@@ -209,7 +210,7 @@ impl Worker {
             self.allocate_resize();
             let plan = plan::plan(&self.pod, &self.view, now);
             if plan.actions.contains(&Action::Forget) {
-                return self.forget().await;
+                return Box::pin(self.forget()).await;
             }
             for action in plan.actions.clone() {
                 self.perform(action, now);
@@ -313,9 +314,12 @@ impl Worker {
                 let meta = |pod: &Pod| (pod.metadata.labels.clone(), pod.metadata.annotations.clone());
                 let relabelled = meta(&pod) != meta(&self.pod);
                 let resized = self.note_resources(&pod);
+                let has_ended = model::ended(&pod).is_some() != model::ended(&self.pod).is_some();
                 self.pod = pod;
                 *self.shared.pod.write() = Arc::clone(&self.pod);
-                self.shared.changed.send_modify(|count| *count += 1);
+                if has_ended {
+                    self.shared.changed.send_modify(|count| *count += 1);
+                }
                 if relabelled {
                     let _ = self.agent.policies.send(policy::News::Relabelled);
                 }
@@ -323,7 +327,7 @@ impl Worker {
                     // Files with labels, annotations and resources follow at once.
                     if let Some(refresh) = self.refresh.take() {
                         refresh.abort();
-                        self.refresh = volume::refresh(&self.agent, &self.pod, true);
+                        self.refresh = volume::refresh(&self.agent, &self.shared, true);
                     }
                 }
             }
@@ -358,7 +362,7 @@ impl Worker {
                 debug!("volumes are there");
                 self.mounted = Some(mounted);
                 self.view.volumes = Step::Ready;
-                self.refresh = volume::refresh(&self.agent, &self.pod, false);
+                self.refresh = volume::refresh(&self.agent, &self.shared, false);
                 self.usage = volume::usage::watch(&self.agent, &self.pod, &self.sender);
             }
             Msg::Volumes(Err(failed)) => {
@@ -448,6 +452,9 @@ impl Worker {
                 wanted.status = Some((Arc::clone(&self.pod), status));
                 wanted.finalize = finalize;
                 wanted.overruled = overruled.or(wanted.overruled.take());
+            } else if let Some((pod, _)) = &mut wanted.status {
+                // Frees the earlier version.
+                *pod = Arc::clone(&self.pod);
             }
             !same
         });

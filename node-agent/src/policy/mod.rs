@@ -1,28 +1,36 @@
-//! NetworkPolicies: watches them, and namespaces and the pods of other nodes as long as there is any, and tells the pod network what
-//! this node's pods may do: before their first container starts.
+//! NetworkPolicies: watches them, and the namespaces and pods that those of this node's pods name as peers, and gives the pod
+//! network its rules. A pod's rules are in force before its first container starts.
 
+mod scope;
+mod seen;
 mod select;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::{Stream, StreamExt as _, stream};
-use k8s_openapi::api::{core::v1::Namespace, networking::v1::NetworkPolicy};
-use kube::{
-    Api, Client, Resource, ResourceExt as _,
-    runtime::watcher::{self, Event},
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, select_all},
 };
-use serde::de::DeserializeOwned;
+use k8s_openapi::api::{
+    core::v1::{Namespace, Pod},
+    networking::v1::NetworkPolicy,
+};
+use kube::{Api, Client, runtime::watcher::Config};
 use skiff_pod_network::{PodAddress, policy::Rules};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
 };
-use tracing::{debug, warn};
+use tracing::warn;
 
 pub(crate) use self::select::selects;
-use self::select::{PodFacts, World};
+use self::{
+    scope::{Needs, Scope},
+    seen::Seen,
+    select::{PodFacts, World},
+};
 use crate::{
     agent::Agent,
     causes::chain,
@@ -34,82 +42,95 @@ const GATHER: Duration = Duration::from_millis(50);
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
-type Events<K> = Pin<Box<dyn Stream<Item = Result<Event<K>, watcher::Error>> + Send>>;
-
-/// Objects of a kind as last seen, by namespace and name.
-struct Seen<K, V> {
-    events: Events<K>,
-    objects: BTreeMap<String, V>,
-    listing: BTreeMap<String, V>,
-    listed: bool,
-    /// What is kept of an object; none: nothing.
-    keep: fn(&K) -> Option<V>,
+/// The watches that rules are made from.
+struct Watches {
+    client: Client,
+    node: String,
+    policies: Seen<NetworkPolicy, NetworkPolicy>,
+    namespaces: Option<Seen<Namespace, Namespace>>,
+    pods: BTreeMap<Scope, Seen<Pod, PodFacts>>,
 }
 
-impl<K, V: PartialEq> Seen<K, V>
-where
-    K: Resource + Clone + DeserializeOwned + std::fmt::Debug + Send + 'static,
-    K::DynamicType: Default,
-{
-    /// Watches nothing yet.
-    fn new(keep: fn(&K) -> Option<V>) -> Self {
+impl Watches {
+    fn new(client: Client, node: &str) -> Self {
+        let keep = |policy: &NetworkPolicy| Some(policy.clone());
         Self {
-            events: Box::pin(stream::pending()),
-            objects: BTreeMap::new(),
-            listing: BTreeMap::new(),
-            listed: false,
-            keep,
+            policies: Seen::watch(Api::all(client.clone()), Config::default(), keep),
+            client,
+            node: node.to_owned(),
+            namespaces: None,
+            pods: BTreeMap::new(),
         }
     }
 
-    fn watch(&mut self, api: Api<K>, config: watcher::Config) {
-        self.events = Box::pin(watcher::watcher(api, config));
+    fn are_listed(&self) -> bool {
+        self.policies.is_listed
+            && self.namespaces.iter().all(|seen| seen.is_listed)
+            && self.pods.values().all(|seen| seen.is_listed)
     }
 
-    /// Takes the next event; true when something is different.
+    /// Takes the next event of any; true when something is different. Safe to cancel.
     async fn next(&mut self) -> bool {
-        let key = |object: &K| {
-            let namespace = object.namespace().unwrap_or_default();
-            if namespace.is_empty() {
-                object.name_any()
-            } else {
-                format!("{namespace}/{}", object.name_any())
-            }
-        };
-        match self.events.next().await {
-            Some(Ok(Event::Init)) => self.listing.clear(),
-            Some(Ok(Event::InitApply(object))) => {
-                if let Some(kept) = (self.keep)(&object) {
-                    self.listing.insert(key(&object), kept);
-                }
-            }
-            Some(Ok(Event::InitDone)) => {
-                let new = std::mem::take(&mut self.listing);
-                let changed = !self.listed || new != self.objects;
-                self.objects = new;
-                self.listed = true;
-                return changed;
-            }
-            Some(Ok(Event::Apply(object))) => {
-                let key = key(&object);
-                return match (self.keep)(&object) {
-                    Some(kept) if self.objects.get(&key) == Some(&kept) => false,
-                    Some(kept) => {
-                        self.objects.insert(key, kept);
-                        true
-                    }
-                    None => self.objects.remove(&key).is_some(),
-                };
-            }
-            Some(Ok(Event::Delete(object))) => return self.objects.remove(&key(&object)).is_some(),
-            Some(Err(error)) => {
-                debug!(%error, kind = std::any::type_name::<K>(), "watch for network policies");
-                tokio::time::sleep(Duration::from_millis(300)).await;
-            }
-            None => self.events = Box::pin(stream::pending()),
+        let mut all: Vec<BoxFuture<'_, bool>> = vec![self.policies.next().boxed()];
+        all.extend(self.namespaces.as_mut().map(|seen| seen.next().boxed()));
+        for seen in self.pods.values_mut() {
+            all.push(seen.next().boxed());
         }
-        false
+        select_all(all).await.0
     }
+
+    /// Starts and ends watches as the pods of this node need, and returns their rules; `None` until new watches have listed,
+    /// because rules from a part of the peers would deny the rest.
+    fn rules(&mut self, own: &[PodFacts]) -> Option<Rules> {
+        let needs = Needs::of(self.policies.objects.values(), own);
+        if !needs.has_namespace_selectors() {
+            self.namespaces = None;
+        } else if self.namespaces.is_none() {
+            let keep = |namespace: &Namespace| Some(namespace.clone());
+            self.namespaces = Some(Seen::watch(
+                Api::all(self.client.clone()),
+                Config::default(),
+                keep,
+            ));
+            return None;
+        }
+        let none = BTreeMap::new();
+        let namespaces = self.namespaces.as_ref().map_or(&none, |seen| &seen.objects);
+        let scopes = needs.scopes(namespaces);
+        self.pods.retain(|scope, _| scopes.contains(scope));
+        for scope in scopes {
+            let watch = |scope: &Scope| watch_pods(self.client.clone(), scope, self.node.clone());
+            self.pods.entry(scope).or_insert_with_key(watch);
+        }
+        let others: Vec<_> = self
+            .pods
+            .values()
+            .flat_map(|seen| seen.objects.values())
+            .collect();
+        let world = World {
+            policies: &self.policies.objects,
+            own,
+            others: &others,
+            namespaces,
+        };
+        self.are_listed().then(|| world.rules())
+    }
+}
+
+/// Watches the pods of a scope that are not on `node`. They are filtered here, so that the server can share one watch among nodes.
+fn watch_pods(client: Client, scope: &Scope, node: String) -> Seen<Pod, PodFacts> {
+    let api = match &scope.namespace {
+        Some(namespace) => Api::namespaced(client, namespace),
+        None => Api::all(client),
+    };
+    let config = Config {
+        label_selector: Some(scope.labels.clone()).filter(|labels| !labels.is_empty()),
+        ..Config::default()
+    };
+    Seen::watch(api, config, move |pod: &Pod| {
+        let is_own = pod.spec.as_ref()?.node_name.as_ref() == Some(&node);
+        PodFacts::of(pod).filter(|_| !is_own)
+    })
 }
 
 /// What is to be known of the pods of this node.
@@ -163,24 +184,16 @@ async fn follow(
     set: impl AsyncFn(Rules) -> Result<(), String>,
     mut news: mpsc::UnboundedReceiver<News>,
 ) {
-    let everything = watcher::Config::default;
-    let mut policies = Seen::new(|policy: &NetworkPolicy| Some(policy.clone()));
-    policies.watch(Api::all(client.clone()), everything());
-    let mut others = Seen::new(PodFacts::of);
-    let mut namespaces = Seen::new(|namespace: &Namespace| Some(namespace.clone()));
-    // Most clusters have no policies: nothing else is watched until there is one.
-    let mut watching = false;
+    let mut watches = Watches::new(client, node);
     let mut due = None;
     let mut waiting = Vec::new();
     let mut in_force = None;
     loop {
-        let complete = policies.listed && (!watching || others.listed && namespaces.listed);
+        let complete = watches.are_listed();
         let changed = tokio::select! {
             // What is there already goes into the same rules.
             biased;
-            changed = policies.next() => changed,
-            changed = others.next() => changed,
-            changed = namespaces.next() => changed,
+            changed = watches.next() => changed,
             Some(news) = news.recv() => match news {
                 News::Attached(address, answer) => {
                     waiting.push((address, answer));
@@ -190,13 +203,8 @@ async fn follow(
                 News::Relabelled => true,
             },
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if complete && due.is_some() => {
-                let world = World {
-                    policies: &policies.objects,
-                    own: &own().await,
-                    others: &others.objects,
-                    namespaces: &namespaces.objects,
-                };
-                let rules = world.rules();
+                let own = own().await;
+                let Some(rules) = watches.rules(&own) else { continue };
                 let outcome = if in_force.as_ref() == Some(&rules) {
                     Ok(())
                 } else {
@@ -214,12 +222,6 @@ async fn follow(
                 false
             }
         };
-        if !watching && !policies.objects.is_empty() {
-            watching = true;
-            let elsewhere = everything().fields(&format!("spec.nodeName!={node}"));
-            others.watch(Api::all(client.clone()), elsewhere);
-            namespaces.watch(Api::all(client.clone()), everything());
-        }
         if changed {
             due.get_or_insert_with(|| Instant::now() + GATHER);
         }

@@ -112,8 +112,8 @@ pub(super) struct World<'w> {
     pub policies: &'w BTreeMap<String, NetworkPolicy>,
     /// The pods of this node.
     pub own: &'w [PodFacts],
-    /// Those of all other nodes.
-    pub others: &'w BTreeMap<String, PodFacts>,
+    /// Those of other nodes that may be their peers.
+    pub others: &'w [&'w PodFacts],
     pub namespaces: &'w BTreeMap<String, Namespace>,
 }
 
@@ -126,7 +126,7 @@ enum Direction {
 
 impl World<'_> {
     fn pods(&self) -> impl Iterator<Item = &PodFacts> {
-        self.own.iter().chain(self.others.values())
+        self.own.iter().chain(self.others.iter().copied())
     }
 
     /// The rules of the pods of this node.

@@ -45,8 +45,8 @@ fn rules(spec: Value) -> Rules {
         pod("b", "web", "10.0.0.3", 8081),
     ];
     let others = [
-        ("a/client".to_owned(), pod("a", "client", "10.0.1.2", 9090)),
-        ("b/other".to_owned(), pod("b", "other", "10.0.1.3", 8082)),
+        pod("a", "client", "10.0.1.2", 9090),
+        pod("b", "other", "10.0.1.3", 8082),
     ];
     let namespaces: BTreeMap<String, Namespace> = ["a", "b"]
         .map(|name| {
@@ -60,7 +60,7 @@ fn rules(spec: Value) -> Rules {
     let world = World {
         policies: &policies,
         own: &own,
-        others: &others.into(),
+        others: &others.each_ref(),
         namespaces: &namespaces,
     };
     world.rules()
@@ -206,7 +206,7 @@ fn a_pod_of_two_families_has_its_rules_in_both_and_is_meant_with_both() {
     let rules = World {
         policies: &[("a/p".to_owned(), policy)].into(),
         own: &pods,
-        others: &BTreeMap::new(),
+        others: &[],
         namespaces: &BTreeMap::new(),
     }
     .rules();
@@ -227,13 +227,19 @@ fn a_pod_of_two_families_has_its_rules_in_both_and_is_meant_with_both() {
     );
 }
 
-/// An API server that has one policy, nothing else and no news.
+/// An API server that has one policy, one pod in the namespace `a`, and no news.
 fn api_with(policy: Value) -> Client {
     let answer = move |request: Request<Body>| {
         let is_watch = request.uri().query().unwrap_or_default().contains("watch=true");
-        let is_policies = request.uri().path().ends_with("networkpolicies");
-        let items = Some(policy.clone()).filter(|_| is_policies);
-        let list = json!({"metadata": {"resourceVersion": "1"}, "items": Vec::from_iter(items)});
+        let item = match request.uri().path() {
+            "/apis/networking.k8s.io/v1/networkpolicies" => policy.clone(),
+            "/api/v1/namespaces/a/pods" => {
+                json!({"metadata": {"name": "far", "namespace": "a", "labels": {"app": "far"}},
+                "spec": {"nodeName": "m", "containers": []}, "status": {"podIP": "10.0.1.2"}})
+            }
+            other => panic!("no policy needs {other}"),
+        };
+        let list = json!({"metadata": {"resourceVersion": "1"}, "items": [item]});
         let body: BoxStream<'_, Result<_, Infallible>> = if is_watch {
             stream::pending().boxed()
         } else {
@@ -248,7 +254,8 @@ fn api_with(policy: Value) -> Client {
 /// the rules that the kernel has been given until then.
 async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<Rules>) {
     let api = api_with(json!({"metadata": {"name": "p", "namespace": "a"},
-        "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}}));
+        "spec": {"podSelector": {}, "policyTypes": ["Ingress"],
+            "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "far"}}}]}]}}));
     let own = async || vec![pod("a", "web", "10.0.0.2", 80), pod("b", "web", "10.0.0.3", 80)];
     let (given, mut taken) = mpsc::unbounded_channel();
     let set = async |rules| {
@@ -280,7 +287,8 @@ async fn a_pod_starts_when_its_rules_are_in_force_whatever_the_api_knows_of_it()
     assert_eq!(answers, [Ok(()), Ok(())]);
     assert_eq!(given.len(), 1, "both at once: {given:?}");
     assert_eq!(given[0].keys().collect::<Vec<_>>(), [&WEB]);
-    assert_eq!(given[0][&WEB].ingress, Some(Vec::new()));
+    let (others, ports) = (hosts(&[[10, 0, 1, 2]]), None);
+    assert_eq!(given[0][&WEB].ingress, Some(vec![Allow { others, ports }]));
 }
 
 #[tokio::test]

@@ -25,13 +25,16 @@ use rustls::{
     ClientConfig,
     pki_types::{CertificateDer, pem::PemObject as _},
 };
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 /// How often is looked whether the certificate is due: clocks jump, and machines sleep for weeks.
 const LOOK: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(3);
+
+/// Each concurrent request takes a connection, with its buffers here and on the server, and many pods may start at once.
+const MAX_REQUESTS: usize = 16;
 
 /// The TLS to connect with now.
 #[derive(Clone)]
@@ -89,9 +92,20 @@ impl Renewing {
         let first = Client::try_from(config.clone()).context("make the API client")?;
         *self.present.write() = Some(first);
         let present = Arc::clone(&self.present);
+        let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let service = tower::service_fn(move |request: Request<Body>| {
             let client = present.read().clone();
+            let uri = request.uri();
+            let is_urgent = uri.path().starts_with("/apis/coordination.k8s.io/")
+                || uri.query().is_some_and(|query| query.contains("watch=true"));
+            let permits = Arc::clone(&permits);
             async move {
+                // Leases and watches never queue behind pods.
+                let _permit = if is_urgent {
+                    None
+                } else {
+                    permits.acquire().await.ok()
+                };
                 let client = client.ok_or_else(|| kube::Error::Service("no client".into()))?;
                 let answer: Result<Response<Body>, kube::Error> = client.send(request).await;
                 answer
@@ -118,7 +132,7 @@ impl Renewing {
                     Ok(pause) => pause,
                     Err(error) => {
                         warn!(error = format!("{error:#}"), "renew this node's certificate");
-                        RETRY
+                        crate::retry::jittered(RETRY)
                     }
                 };
                 tokio::select! {

@@ -19,10 +19,9 @@ use std::{
     net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
-use futures::TryStreamExt as _;
+use futures::StreamExt as _;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Api, Client, runtime::watcher};
 use parking_lot::Mutex;
@@ -32,7 +31,7 @@ use tokio::{
     sync::{Notify, watch},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 pub(crate) use client::{Renewing, TlsSource};
 pub(crate) use forward::listen;
@@ -41,7 +40,6 @@ pub(crate) use forward::listen;
 const SERVER_NAME: &str = "kubernetes";
 /// Annotation of the slices: the CAs to be believed.
 const AUTHORITIES: &str = "skiff.dev/authorities";
-const RETRY: Duration = Duration::from_millis(200);
 
 /// Who the API servers are, and which one is used.
 pub(crate) struct Servers {
@@ -62,6 +60,7 @@ pub(crate) struct Servers {
     /// There are others than before.
     learned: Notify,
     cache: PathBuf,
+    node_count: watch::Sender<u32>,
 }
 
 impl Servers {
@@ -92,6 +91,7 @@ impl Servers {
             authorities: watch::Sender::new(None),
             doubt: Notify::new(),
             learned: Notify::new(),
+            node_count: watch::Sender::new(1),
             cache,
         });
         let accepting = forward::accept(Arc::clone(&servers), listener);
@@ -106,38 +106,35 @@ impl Servers {
         self.authorities.subscribe()
     }
 
+    /// Takes the size of the cluster, which spaces the health checks.
+    pub(crate) fn node_count(&self) -> watch::Sender<u32> {
+        self.node_count.clone()
+    }
+
     /// Follows which servers there are.
     pub(crate) async fn follow(self: Arc<Self>, client: Client, stop: CancellationToken) {
         let slices: Api<EndpointSlice> = Api::namespaced(client, "default");
         let config = watcher::Config::default().labels("kubernetes.io/service-name=kubernetes");
         let work = async {
-            let mut slices = std::pin::pin!(watcher::watcher(slices, config));
+            let mut slices = crate::retry::watch(slices, config);
             let mut by_name = std::collections::BTreeMap::new();
             let mut listing = None;
-            loop {
-                let event = slices.try_next().await;
-                if let Ok(Some(watcher::Event::InitApply(slice) | watcher::Event::Apply(slice))) = &event {
+            while let Some(event) = slices.next().await {
+                if let watcher::Event::InitApply(slice) | watcher::Event::Apply(slice) = &event {
                     self.note_authorities(slice);
                 }
                 match event {
-                    Ok(Some(watcher::Event::Init)) => listing = Some(std::collections::BTreeMap::new()),
-                    Ok(Some(watcher::Event::InitApply(slice))) => {
+                    watcher::Event::Init => listing = Some(std::collections::BTreeMap::new()),
+                    watcher::Event::InitApply(slice) => {
                         let list = listing.get_or_insert_default();
                         list.insert(slice.metadata.name.clone(), addresses(&slice));
-                        continue;
                     }
-                    Ok(Some(watcher::Event::InitDone)) => by_name = listing.take().unwrap_or_default(),
-                    Ok(Some(watcher::Event::Apply(slice))) => {
+                    watcher::Event::InitDone => by_name = listing.take().unwrap_or_default(),
+                    watcher::Event::Apply(slice) => {
                         by_name.insert(slice.metadata.name.clone(), addresses(&slice));
                     }
-                    Ok(Some(watcher::Event::Delete(slice))) => {
+                    watcher::Event::Delete(slice) => {
                         by_name.remove(&slice.metadata.name);
-                    }
-                    Ok(None) => return,
-                    Err(error) => {
-                        debug!(%error, "watch the API servers");
-                        tokio::time::sleep(RETRY).await;
-                        continue;
                     }
                 }
                 if listing.is_none() {

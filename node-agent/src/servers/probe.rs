@@ -18,6 +18,10 @@ use super::{Servers, client::TlsSource};
 
 /// Between two questions to a server that answers.
 const EVERY: Duration = Duration::from_millis(300);
+/// In a large cluster it is this much per node, so that all agents together ask about 500 times a second.
+const EVERY_PER_NODE: Duration = Duration::from_millis(2);
+/// Failover must leave time to renew the node's lease.
+const EVERY_AT_MOST: Duration = Duration::from_secs(10);
 /// How long an answer may take before the others are asked too. Late is not dead: the present server takes part.
 const PATIENCE: Duration = Duration::from_millis(400);
 /// How long the first answer of anybody may take.
@@ -44,7 +48,7 @@ pub(super) async fn run(servers: Arc<Servers>) {
             continue;
         }
         tokio::select! {
-            () = watch(&servers.probe, &present, &servers.doubt) => {}
+            () = watch(&servers, &present, &servers.doubt) => {}
             home = is_back(&servers, &present) => {
                 servers.use_server(home);
                 continue;
@@ -87,7 +91,7 @@ pub(super) async fn mind(servers: Arc<Servers>, server: String, way: Way<()>) {
     // Doubts are about the present one.
     let doubt = Notify::new();
     tokio::select! {
-        () = watch(&servers.probe, &server, &doubt) => servers.lose(&server),
+        () = watch(&servers, &server, &doubt) => servers.lose(&server),
         () = way.closed() => servers.ways.lock().retain(|_, way| way.receiver_count() > 0),
         _ = present.wait_for(|present| *present == server) => {}
     }
@@ -112,8 +116,8 @@ async fn is_back<'a>(servers: &'a Servers, present: &str) -> &'a str {
 }
 
 /// Returns when a server does not answer in time, or that it is not ready. In doubt it is asked at once.
-async fn watch(identity: &Identity, server: &str, doubt: &Notify) {
-    let connecting = tokio::time::timeout(PATIENCE, connect(server, identity));
+async fn watch(servers: &Servers, server: &str, doubt: &Notify) {
+    let connecting = tokio::time::timeout(PATIENCE, connect(server, &servers.probe));
     let Ok(Some(mut asking)) = connecting.await else {
         return;
     };
@@ -124,8 +128,9 @@ async fn watch(identity: &Identity, server: &str, doubt: &Notify) {
         ) {
             return;
         }
+        let every = EVERY_PER_NODE * *servers.node_count.borrow();
         tokio::select! {
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(every.clamp(EVERY, EVERY_AT_MOST)) => {}
             () = doubt.notified() => {}
         }
     }

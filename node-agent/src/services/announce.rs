@@ -185,7 +185,7 @@ struct Node<'a> {
 impl Node<'_> {
     /// Works until `stop`, or until nothing is wanted and nothing held.
     async fn follow(&self, wanted: &mut watch::Receiver<Wanted>, stop: &CancellationToken) {
-        let mut events = std::pin::pin!(watcher::watcher(self.leases.clone(), watcher::Config::default()));
+        let mut events = crate::retry::watch(self.leases.clone(), watcher::Config::default());
         let mut known = Known::default();
         let mut is_listed = false;
         let mut looks = tokio::time::interval(LOOK);
@@ -199,14 +199,10 @@ impl Node<'_> {
                 changed = wanted.changed() => if changed.is_err() { return },
                 _ = looks.tick() => {}
                 Some(event) = events.next() => match event {
-                    Ok(Event::Init) => known.leases.clear(),
-                    Ok(Event::InitDone) => is_listed = true,
-                    Ok(Event::InitApply(lease) | Event::Apply(lease)) => known.hear(lease),
-                    Ok(Event::Delete(lease)) => known.forget(&lease),
-                    Err(error) => {
-                        debug!(%error, "watch the leases of addresses");
-                        tokio::time::sleep(LOOK).await;
-                    }
+                    Event::Init => known.leases.clear(),
+                    Event::InitDone => is_listed = true,
+                    Event::InitApply(lease) | Event::Apply(lease) => known.hear(lease),
+                    Event::Delete(lease) => known.forget(&lease),
                 },
             }
             let now = wanted.borrow_and_update().clone();

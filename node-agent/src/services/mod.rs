@@ -6,6 +6,7 @@ mod convert;
 mod health;
 pub(crate) mod host_network;
 mod retry;
+pub(crate) mod subscription;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,6 +56,7 @@ pub(crate) struct Table {
     services: RwLock<BTreeMap<String, Arc<Service>>>,
     synced: watch::Sender<bool>,
     host_pods: host_network::Requests,
+    pub subscription: subscription::Subscription,
 }
 
 impl Default for Table {
@@ -63,6 +65,7 @@ impl Default for Table {
             services: RwLock::default(),
             synced: watch::Sender::new(false),
             host_pods: host_network::Requests::default(),
+            subscription: subscription::Subscription::default(),
         }
     }
 }
@@ -148,9 +151,9 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
     let services: Api<Service> = Api::all(agent.client.clone());
     let slices: Api<EndpointSlice> = Api::all(agent.client.clone());
     let config = || watcher::Config::default();
-    let mut services = std::pin::pin!(watcher::watcher(services, config()));
+    let mut services = crate::retry::watch(services, config());
     let slice_config = config().labels(SERVICE_NAME);
-    let mut slices = std::pin::pin!(watcher::watcher(slices, slice_config));
+    let mut slices = crate::retry::watch(slices, slice_config);
     let mut own = agent.node.subscribe();
     own.mark_changed();
     let mut known = Known::default();
@@ -180,11 +183,11 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
         let due = retries.next();
         tokio::select! {
             Some(event) = services.next() => match event {
-                Ok(Event::Init) => listing_services.clear(),
-                Ok(Event::InitApply(service)) => {
+                Event::Init => listing_services.clear(),
+                Event::InitApply(service) => {
                     listing_services.insert(key(&service), Arc::new(service));
                 }
-                Ok(Event::InitDone) => {
+                Event::InitDone => {
                     dirty.extend(known.services.keys().cloned());
                     known.services = std::mem::take(&mut listing_services);
                     dirty.extend(known.services.keys().cloned());
@@ -192,28 +195,24 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
                     agent.services.services.write().clone_from(&known.services);
                     agent.services.synced.send_replace(true);
                 }
-                Ok(Event::Apply(service)) => {
+                Event::Apply(service) => {
                     let key = key(&service);
                     let service = Arc::new(service);
                     agent.services.services.write().insert(key.clone(), Arc::clone(&service));
                     known.services.insert(key.clone(), service);
                     dirty.insert(key);
                 }
-                Ok(Event::Delete(service)) => {
+                Event::Delete(service) => {
                     let key = key(&service);
                     agent.services.services.write().remove(&key);
                     known.services.remove(&key);
                     dirty.insert(key);
                 }
-                Err(error) => {
-                    warn!(%error, "watch services");
-                    tokio::time::sleep(Duration::from_millis(300)).await;
-                }
             },
             Some(event) = slices.next() => match event {
-                Ok(Event::Init) => listing_slices.clear(),
-                Ok(Event::InitApply(slice)) => listing_slices.push(slice),
-                Ok(Event::InitDone) => {
+                Event::Init => listing_slices.clear(),
+                Event::InitApply(slice) => listing_slices.push(slice),
+                Event::InitDone => {
                     dirty.extend(known.slices.keys().cloned());
                     known.slices.clear();
                     for slice in std::mem::take(&mut listing_slices) {
@@ -221,12 +220,8 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
                     }
                     known.slices_listed = true;
                 }
-                Ok(Event::Apply(slice)) => dirty.extend(known.add(slice)),
-                Ok(Event::Delete(slice)) => dirty.extend(known.remove(&slice)),
-                Err(error) => {
-                    warn!(%error, "watch endpoint slices");
-                    tokio::time::sleep(Duration::from_millis(300)).await;
-                }
+                Event::Apply(slice) => dirty.extend(known.add(slice)),
+                Event::Delete(slice) => dirty.extend(known.remove(&slice)),
             },
             Ok(()) = own.changed() => {
                 let Some(node) = own.borrow_and_update().clone() else { continue };
@@ -246,12 +241,14 @@ async fn run(agent: Arc<Agent>, mut outputs: watch::Receiver<Option<Outputs>>, a
                 dirty.extend(retries.due(tokio::time::Instant::now()));
             }
             () = agent.services.host_pods.arrived.notified() => {}
+            () = agent.services.subscription.requested.notified() => {}
             changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
         }
         let ready = known.services_listed && known.slices_listed;
         let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
             continue;
         };
+        agent.services.subscription.publish(&known, &dirty);
         if is_first {
             // In one step: a name that is missing would be taken for one that does not exist.
             outputs.dns.replace(known.records());

@@ -13,6 +13,7 @@ mod hostpath;
 mod image;
 pub(crate) mod local;
 mod nested;
+mod objects;
 mod payload;
 mod plugin;
 mod projected;
@@ -40,6 +41,7 @@ use self::{
 };
 pub(crate) use self::{
     nested::make_mount_points,
+    objects::Objects,
     projected::refresh,
     remove::{remove, unmount, unmount_all},
 };

@@ -1,12 +1,12 @@
 //! The files of volumes that are made from API objects: configMap, secret, downwardAPI, projected.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::{
     authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec},
     core::v1::{
-        ConfigMap, Container, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, ServiceAccount,
-        ServiceAccountTokenProjection, Volume,
+        Container, DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccount, ServiceAccountTokenProjection,
+        Volume,
     },
 };
 use kube::{Api, api::PostParams};
@@ -15,6 +15,7 @@ use super::{
     Error,
     atomic::{File, Files},
     fsgroup::FsGroup,
+    objects::{Data, Freshness, Objects, Source},
 };
 use crate::{
     agent::Agent,
@@ -36,9 +37,14 @@ pub(super) fn is_secret(volume: &Volume) -> bool {
     volume.secret.is_some() || volume.projected.is_some()
 }
 
-/// The files of a volume as its objects are now.
-pub(super) async fn collect(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<Files, Error> {
-    let files = files(agent, pod, volume).await?;
+/// The files of a volume.
+pub(super) async fn collect(
+    agent: &Agent,
+    pod: &Pod,
+    volume: &Volume,
+    freshness: Freshness,
+) -> Result<Files, Error> {
+    let files = files(agent, pod, volume, freshness).await?;
     for owner in files
         .values()
         .filter_map(|file| file.owner)
@@ -52,31 +58,26 @@ pub(super) async fn collect(agent: &Agent, pod: &Pod, volume: &Volume) -> Result
         .collect())
 }
 
-async fn files(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<Files, Error> {
+async fn files(agent: &Agent, pod: &Pod, volume: &Volume, freshness: Freshness) -> Result<Files, Error> {
+    let reader = &Reader {
+        objects: &agent.volume_objects,
+        namespace: namespace(pod),
+        freshness,
+    };
     if let Some(source) = &volume.config_map {
         let defaults = DEFAULTS.with(source.default_mode, source.default_user);
-        return config_map(
-            agent,
-            pod,
-            &source.name,
-            source.items.as_deref(),
-            source.optional,
-            defaults,
-        )
-        .await;
+        let items = source.items.as_deref();
+        return reader
+            .files(Kind::ConfigMap, &source.name, items, source.optional, defaults)
+            .await;
     }
     if let Some(source) = &volume.secret {
         let name = source.secret_name.as_deref().unwrap_or_default();
         let defaults = DEFAULTS.with(source.default_mode, source.default_user);
-        return secret(
-            agent,
-            pod,
-            name,
-            source.items.as_deref(),
-            source.optional,
-            defaults,
-        )
-        .await;
+        let items = source.items.as_deref();
+        return reader
+            .files(Kind::Secret, name, items, source.optional, defaults)
+            .await;
     }
     if let Some(source) = &volume.downward_api {
         let defaults = DEFAULTS.with(source.default_mode, source.default_user);
@@ -88,26 +89,16 @@ async fn files(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<Files, Error
     let defaults = DEFAULTS.with(projected.default_mode, projected.default_user);
     let parts = projected.sources.iter().flatten().map(|source| async move {
         if let Some(part) = &source.config_map {
-            return config_map(
-                agent,
-                pod,
-                &part.name,
-                part.items.as_deref(),
-                part.optional,
-                defaults,
-            )
-            .await;
+            let items = part.items.as_deref();
+            return reader
+                .files(Kind::ConfigMap, &part.name, items, part.optional, defaults)
+                .await;
         }
         if let Some(part) = &source.secret {
-            return secret(
-                agent,
-                pod,
-                &part.name,
-                part.items.as_deref(),
-                part.optional,
-                defaults,
-            )
-            .await;
+            let items = part.items.as_deref();
+            return reader
+                .files(Kind::Secret, &part.name, items, part.optional, defaults)
+                .await;
         }
         if let Some(part) = &source.downward_api {
             return downward(agent, pod, part.items.as_deref(), defaults);
@@ -125,8 +116,18 @@ async fn files(agent: &Agent, pod: &Pod, volume: &Volume) -> Result<Files, Error
             return Ok([(part.path.clone(), file)].into());
         }
         if let Some(part) = &source.cluster_trust_bundle {
-            let content = super::trust_bundle::content(agent, part).await?;
-            return Ok([(part.path.clone(), defaults.with(None, part.user).file(content))].into());
+            let data = reader
+                .objects
+                .get(Source::TrustBundles(part.clone()), freshness)
+                .await?;
+            let ownership = defaults.with(None, part.user);
+            return select(
+                &data.unwrap_or_default(),
+                None,
+                false,
+                ownership,
+                "clustertrustbundle",
+            );
         }
         Err(Error::UnsupportedProjection)
     });
@@ -182,76 +183,50 @@ fn sole_user(pod: &Pod) -> Option<u32> {
         .then(|| first.try_into().ok())?
 }
 
-async fn config_map(
-    agent: &Agent,
-    pod: &Pod,
-    name: &str,
-    items: Option<&[KeyToPath]>,
-    optional: Option<bool>,
-    defaults: Ownership,
-) -> Result<Files, Error> {
-    let optional = optional == Some(true);
-    let api: Api<ConfigMap> = Api::namespaced(agent.client.clone(), namespace(pod));
-    match api.get_opt(name).await? {
-        Some(object) => {
-            let text = object
-                .data
-                .into_iter()
-                .flatten()
-                .map(|(key, value)| (key, value.into_bytes()));
-            let binary = object
-                .binary_data
-                .into_iter()
-                .flatten()
-                .map(|(key, value)| (key, value.0));
-            let what = format!("configmap {}/{name}", namespace(pod));
-            select(text.chain(binary).collect(), items, optional, defaults, &what)
-        }
-        None if optional => Ok(Files::new()),
-        None => Err(Error::NotFound {
-            kind: "configmap",
-            name: name.into(),
-        }),
-    }
+#[derive(Clone, Copy)]
+enum Kind {
+    ConfigMap,
+    Secret,
 }
 
-async fn secret(
-    agent: &Agent,
-    pod: &Pod,
-    name: &str,
-    items: Option<&[KeyToPath]>,
-    optional: Option<bool>,
-    defaults: Ownership,
-) -> Result<Files, Error> {
-    let optional = optional == Some(true);
-    let api: Api<Secret> = Api::namespaced(agent.client.clone(), namespace(pod));
-    match api.get_opt(name).await? {
-        Some(object) => {
-            let data = object
-                .data
-                .into_iter()
-                .flatten()
-                .map(|(key, value)| (key, value.0))
-                .collect();
-            select(
-                data,
-                items,
-                optional,
-                defaults,
-                &format!("secret {}/{name}", namespace(pod)),
-            )
+/// Reads the ConfigMaps and Secrets of one pod.
+struct Reader<'a> {
+    objects: &'a Objects,
+    namespace: &'a str,
+    freshness: Freshness,
+}
+
+impl Reader<'_> {
+    async fn files(
+        &self,
+        kind: Kind,
+        name: &str,
+        items: Option<&[KeyToPath]>,
+        optional: Option<bool>,
+        defaults: Ownership,
+    ) -> Result<Files, Error> {
+        let optional = optional == Some(true);
+        let (kind, source) = match (kind, self.namespace.to_owned(), name.to_owned()) {
+            (Kind::ConfigMap, namespace, name) => ("configmap", Source::ConfigMap { namespace, name }),
+            (Kind::Secret, namespace, name) => ("secret", Source::Secret { namespace, name }),
+        };
+        match self.objects.get(source, self.freshness).await? {
+            Some(data) => {
+                let what = format!("{kind} {}/{name}", self.namespace);
+                select(&data, items, optional, defaults, &what)
+            }
+            None if optional => Ok(Files::new()),
+            None => Err(Error::NotFound {
+                kind,
+                name: name.into(),
+            }),
         }
-        None if optional => Ok(Files::new()),
-        None => Err(Error::NotFound {
-            kind: "secret",
-            name: name.into(),
-        }),
     }
 }
 
 /// All keys under their names, or the chosen ones under theirs.
 fn select(
-    data: BTreeMap<String, Vec<u8>>,
+    data: &Data,
     items: Option<&[KeyToPath]>,
     optional: bool,
     defaults: Ownership,
@@ -259,8 +234,8 @@ fn select(
 ) -> Result<Files, Error> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         return Ok(data
-            .into_iter()
-            .map(|(key, value)| (key, defaults.file(value)))
+            .iter()
+            .map(|(key, value)| (key.clone(), defaults.file(value.clone())))
             .collect());
     };
     let mut files = Files::new();
@@ -371,22 +346,15 @@ mod tests {
 
     #[test]
     fn items_choose_keys_paths_and_modes() {
-        let data = || [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
-        let all = select(data(), None, false, DEFAULTS, "x").expect("all");
+        let data = &[("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
+        let all = select(data, None, false, DEFAULTS, "x").expect("all");
         assert_eq!(all.len(), 2);
-        let one = select(
-            data(),
-            Some(&[item("a", "d/f", Some(0o400))]),
-            false,
-            DEFAULTS,
-            "x",
-        )
-        .expect("one");
+        let one = select(data, Some(&[item("a", "d/f", Some(0o400))]), false, DEFAULTS, "x").expect("one");
         assert_eq!(one["d/f"], File::new(b"1".to_vec(), 0o400));
         let missing = [item("z", "z", None)];
-        assert!(select(data(), Some(&missing), false, DEFAULTS, "configmap n/m").is_err());
+        assert!(select(data, Some(&missing), false, DEFAULTS, "configmap n/m").is_err());
         assert!(
-            select(data(), Some(&missing), true, DEFAULTS, "x")
+            select(data, Some(&missing), true, DEFAULTS, "x")
                 .expect("optional")
                 .is_empty()
         );

@@ -1,14 +1,14 @@
 //! The `clusterTrustBundle` source of a projected volume.
 
 use k8s_openapi::api::{certificates::v1::ClusterTrustBundle, core::v1::ClusterTrustBundleProjection};
-use kube::{Api, ResourceExt as _, api::ListParams};
+use kube::{Api, Client, ResourceExt as _, api::ListParams};
 
 use super::Error;
-use crate::{agent::Agent, policy::selects};
+use crate::policy::selects;
 
 /// Returns the certificates of the selected bundles in PEM; none if the source is optional and selects nothing.
-pub(super) async fn content(agent: &Agent, source: &ClusterTrustBundleProjection) -> Result<Vec<u8>, Error> {
-    let api: Api<ClusterTrustBundle> = Api::all(agent.client.clone());
+pub(super) async fn content(client: Client, source: &ClusterTrustBundleProjection) -> Result<Vec<u8>, Error> {
+    let api: Api<ClusterTrustBundle> = Api::all(client);
     let signer = source.signer_name.as_deref().unwrap_or_default();
     let bundles = match (&source.name, &source.label_selector) {
         (Some(name), _) => Vec::from_iter(api.get_opt(name).await?),

@@ -11,10 +11,7 @@ use futures::StreamExt as _;
 use k8s_openapi::{api::core::v1::PersistentVolume, apimachinery::pkg::api::resource::Quantity};
 use kube::{
     Api, Resource as _, ResourceExt as _,
-    runtime::{
-        WatchStreamExt as _,
-        watcher::{self, Event},
-    },
+    runtime::watcher::{self, Event},
 };
 use serde_json::json;
 use tokio::sync::watch;
@@ -39,20 +36,19 @@ const LONGEST_RETRY: Duration = Duration::from_secs(30);
 pub(crate) async fn run(agent: Arc<Agent>) {
     let api: Api<PersistentVolume> = Api::all(agent.client.clone());
     let config = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", agent.config.node_name));
-    let mut events = std::pin::pin!(watcher::watcher(api, config).default_backoff());
+    let mut events = crate::retry::watch(api, config);
     // By UID. Dropping a sender ends its task.
     let mut tasks: BTreeMap<Option<String>, watch::Sender<PersistentVolume>> = BTreeMap::new();
     let mut listed = BTreeSet::new();
     while let Some(event) = events.next().await {
         match event {
-            Err(error) => debug!(%error, "watch volumes"),
-            Ok(Event::Init) => listed.clear(),
-            Ok(Event::InitDone) => tasks.retain(|uid, _| listed.contains(uid)),
-            Ok(Event::Delete(volume)) => {
+            Event::Init => listed.clear(),
+            Event::InitDone => tasks.retain(|uid, _| listed.contains(uid)),
+            Event::Delete(volume) => {
                 listed.remove(&volume.uid());
                 tasks.remove(&volume.uid());
             }
-            Ok(Event::InitApply(volume) | Event::Apply(volume)) => {
+            Event::InitApply(volume) | Event::Apply(volume) => {
                 listed.insert(volume.uid());
                 if let Some(task) = tasks.get(&volume.uid()) {
                     task.send_replace(volume);

@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use super::{StoreError, Usage, Volume};
 
 /// One measurement.
-#[derive(Debug)]
-pub(super) struct Sample {
+#[derive(Clone, Debug)]
+pub(crate) struct Sample {
     /// The metrics' labels, which name the claim.
     labels: String,
-    usage: Usage,
-    capacity: u64,
+    pub usage: Usage,
+    pub capacity: u64,
     /// Bytes left of the capacity, or on the disk if that is less.
-    available: u64,
+    pub available: u64,
 }
 
 impl Sample {
@@ -27,7 +27,7 @@ impl Sample {
         let [namespace, name] =
             [&claim.namespace, &claim.name].map(|text| text.as_deref().unwrap_or_default());
         Ok(Self {
-            labels: format!("namespace={namespace:?},persistentvolumeclaim={name:?}"),
+            labels: labels(namespace, name),
             usage,
             capacity,
             available: capacity
@@ -39,6 +39,10 @@ impl Sample {
     pub fn is_over_capacity(&self) -> bool {
         self.usage.bytes > self.capacity
     }
+}
+
+fn labels(namespace: &str, claim: &str) -> String {
+    format!("namespace={namespace:?},persistentvolumeclaim={claim:?}")
 }
 
 /// The samples by volume name.
@@ -58,6 +62,16 @@ impl Stats {
         let mut samples = self.samples.lock();
         samples.remove(volume);
         samples.extend(sample.map(|sample| (volume.to_owned(), sample)));
+    }
+
+    /// Returns the latest sample of the volume that is bound to a claim.
+    pub fn of_claim(&self, namespace: &str, name: &str) -> Option<Sample> {
+        let labels = labels(namespace, name);
+        self.samples
+            .lock()
+            .values()
+            .find(|sample| sample.labels == labels)
+            .cloned()
     }
 
     /// Renders the samples in Prometheus text format.
