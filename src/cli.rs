@@ -7,6 +7,7 @@ mod install;
 mod join_token;
 mod kubelet;
 mod oidc;
+mod pod_range;
 mod token;
 
 use std::{ffi::OsString, net::IpAddr, path::PathBuf};
@@ -20,6 +21,7 @@ pub use self::{
     dashboard::DashboardArgs,
     install::{InstallArgs, InstallCommand, UninstallArgs},
     join_token::JoinTokenArgs,
+    pod_range::PodRangeAction,
     token::{TokenAction, TokenArgs, TokenKind},
 };
 
@@ -84,6 +86,9 @@ pub enum Command {
     Kubeconfig(KubeconfigArgs),
     /// Print the permanent join token, or manage tokens that expire
     Token(TokenArgs),
+    /// Pod ranges of the cluster: add one when nodes run out of addresses, list, remove
+    #[command(subcommand)]
+    PodRange(PodRangeAction),
     /// Save the control plane, with its keys and settings, to one file
     Backup(BackupArgs),
     /// Rebuild the control plane from a backup, in a data directory without a cluster
@@ -338,10 +343,13 @@ pub struct ServerArgs {
     /// Additional DNS name or IP address for the server's certificate; may be repeated
     #[arg(long, value_name = "NAME")]
     pub tls_san: Vec<String>,
-    /// Pod CIDR, with a second one for dual-stack; each node gets a /24 and a /64 [default: the cluster's; for a new one
+    /// Pod CIDR, with a second one for dual-stack; each node gets a /24 (see --node-cidr-mask-size) and a /64 [default: the cluster's; for a new one
     /// 10.244.0.0/16, unless the host uses that]
     #[arg(long, value_name = "CIDR[,IPV6-CIDR]")]
     pub cluster_cidr: Option<DualRange>,
+    /// Prefix length of the IPv4 podCIDR that a new node gets from --cluster-cidr, 16 to 28; the same on every server [default: 24]
+    #[arg(long, value_name = "BITS")]
+    pub node_cidr_mask_size: Option<u8>,
     /// Service CIDR, with a second one for dual-stack [default: the cluster's; for a new one 10.96.0.0/16, unless the host uses that]
     #[arg(long, value_name = "CIDR[,IPV6-CIDR]")]
     pub service_cidr: Option<DualRange>,

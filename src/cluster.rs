@@ -10,6 +10,7 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use skiff_control::{
     DualRange, Pool,
+    pod_ranges::PodRange,
     versioned::{Format, FormatError},
 };
 use skiff_node_agent::HostRoutes;
@@ -51,6 +52,10 @@ impl Fixed {
             cluster_domain: args.cluster_domain.clone().unwrap_or(known.cluster_domain),
         };
         now.are_sound()?;
+        if let Some(mask) = args.node_cidr_mask_size {
+            PodRange::new(&now.cluster_cidr.to_string(), mask)
+                .with_context(|| format!("--node-cidr-mask-size {mask}"))?;
+        }
         for range in args.load_balancer_pool.iter().flat_map(Pool::ranges) {
             ensure!(
                 !meets(range, now.cluster_cidr.v4) && !meets(range, now.service_cidr.v4),

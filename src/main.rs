@@ -80,6 +80,7 @@ fn main() -> ExitCode {
         Command::Uninstall(args) => install::uninstall(&paths, args),
         Command::Kubectl { args } => kubectl::run(&paths, args),
         Command::Token(args) => token::run(&paths, args),
+        Command::PodRange(action) => commands::pod_range::run(&paths, action),
         Command::Backup(args) => backup::save(&paths, args),
         Command::Restore(args) => backup::restore(&paths, args),
         Command::StopPods => {

@@ -10,6 +10,7 @@ pub mod install;
 pub mod kubectl;
 pub mod manual;
 pub mod members;
+pub mod pod_range;
 pub mod recover;
 pub mod server;
 pub mod services;

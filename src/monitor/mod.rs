@@ -406,6 +406,10 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
             .map(|pool| format!("--load-balancer-pool={pool}")),
     );
     out.extend(args.disable.iter().map(|off| format!("--disable={}", off.name())));
+    out.extend(
+        args.node_cidr_mask_size
+            .map(|mask| format!("--node-cidr-mask-size={mask}")),
+    );
     out.extend(args.oidc.arguments());
     out.extend(args.advertise.map(|a| format!("--advertise={a}")));
     out.extend(args.tls_san.iter().map(|n| format!("--tls-san={n}")));

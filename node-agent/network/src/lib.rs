@@ -9,6 +9,7 @@
 //! (`pod`, with an address from `address`), `egress` carries what leaves the cluster, `tunnel` what goes to other nodes.
 //! `hold` keeps a pod's connect(2) waiting until its real destination has accepted.
 
+mod added_ranges;
 mod address;
 mod announce;
 mod between;
@@ -37,6 +38,7 @@ use std::{
     sync::Arc,
 };
 
+use added_ranges::AddedRanges;
 use address::Addresses;
 use egress::Egress;
 use hold::{Hold, HoldSockets};
@@ -145,6 +147,7 @@ type Pods = Arc<RwLock<HashMap<Ipv4Addr, Arc<Namespace>>>>;
 /// The pod network of this node. Needs a running tokio runtime.
 pub struct PodNetwork {
     config: Config,
+    added: AddedRanges,
     node: Arc<Namespace>,
     host: Arc<Namespace>,
     node_address: PodAddress,
@@ -205,14 +208,15 @@ impl PodNetwork {
             );
         });
         let groups = sockets.as_ref().ok().map(|sockets| sockets.groups);
-        let egress = Egress::start(&config, &node, &host, &rules, groups).await?;
+        let added = AddedRanges::load(&config.dir);
+        let egress = Egress::start(&config, &added, &node, &host, &rules, groups).await?;
         let proxy = watch::Sender::new(None);
         let hold = sockets
             .ok()
             .map(|sockets| Hold::start(sockets, &config, &egress, proxy.subscribe()));
         let pods = Pods::default();
         let ranges = [config.pod_cidr.v4, config.cluster_cidr.v4];
-        let started = Translation::start(&node, ranges, &rules, Arc::clone(&pods));
+        let started = Translation::start(&node, ranges, &added, &rules, Arc::clone(&pods));
         let translation = match started.await {
             Ok(translation) => Some(Arc::new(translation)),
             Err(refused) => {
@@ -228,6 +232,7 @@ impl PodNetwork {
         let (dialers, builders) = (hopper("pods")?, hopper("attach")?);
         let is_world_routed = egress.status().borrow().way != EgressWay::Sockets;
         let network = Self {
+            added,
             node,
             host,
             node_address,
@@ -245,6 +250,10 @@ impl PodNetwork {
             proxy,
             config,
         };
+        let added = network.added_ranges();
+        if !added.is_empty() {
+            network.apply_ranges(&[], &added).await?;
+        }
         let kept = Arc::clone(&network.rules.read());
         if !kept.is_empty() {
             // The node namespace may be a new one.
@@ -300,6 +309,12 @@ impl PodNetwork {
     /// The node's own addresses in the pod ranges: where connections of [`PodNetwork::connect`] come from.
     pub fn node_address(&self) -> PodAddress {
         self.node_address
+    }
+
+    /// How many pods this node has addresses for.
+    pub fn pod_capacity(&self) -> u32 {
+        // Without the first and last address of the range, and the node's own.
+        self.config.pod_cidr.v4.hostmask().to_bits().saturating_sub(2)
     }
 
     /// Connects a pod's network namespace; returns its addresses. Attaching an attached pod again returns the
@@ -436,7 +451,7 @@ impl PodNetwork {
     /// # Errors
     /// As connect(2). Waits as long as the kernel does: bound it.
     pub async fn connect(&self, to: SocketAddr) -> io::Result<tokio::net::TcpStream> {
-        let namespace = if self.config.is_inside(to.ip()) {
+        let namespace = if self.is_inside(to.ip()) {
             &self.node
         } else {
             &self.host
@@ -471,7 +486,12 @@ impl PodNetwork {
             .map_err(|source| Error::new("enter the node namespace", source));
         outcome = outcome.and(removed.and_then(|removed| removed));
         *addresses = Addresses::new(self.config.pod_cidr.v4);
-        for file in [ADDRESSES, policy_file::NAME, policy_file::UNREADABLE] {
+        for file in [
+            ADDRESSES,
+            added_ranges::FILE,
+            policy_file::NAME,
+            policy_file::UNREADABLE,
+        ] {
             let forgotten = match std::fs::remove_file(self.config.dir.join(file)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 _ => Ok(()),
@@ -480,6 +500,10 @@ impl PodNetwork {
         }
         let kept = node::forget(&self.config.dir);
         outcome.and(kept.map_err(|source| Error::new("remove the node namespace", source)))
+    }
+
+    fn is_inside(&self, address: IpAddr) -> bool {
+        self.config.is_inside(address) || self.added.contains(address)
     }
 
     fn save(&self, addresses: &Addresses) -> Result<(), Error> {
@@ -498,7 +522,7 @@ impl Dialer for PodNetwork {
     fn namespace(&self, backend: IpAddr) -> Arc<Namespace> {
         match self.pod(backend) {
             Some(pod) => pod,
-            None if self.config.is_inside(backend) => self.node(),
+            None if self.is_inside(backend) => self.node(),
             None => self.host(),
         }
     }

@@ -125,12 +125,6 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
         link::add_address(LOOPBACK, GATEWAY.into(), 32, AddressScope::Link),
     ];
     requests.extend(node.all().map(own_address));
-    // Pods that are gone, or of nodes there is no way to: refused at once instead of going out to the world.
-    let nowhere = |range: IpNet| Route {
-        kind: RouteType::Unreachable,
-        metric: Some(LAST_RESORT),
-        ..Route::new(range.trunc())
-    };
     let services = |range: IpNet| Route {
         kind: RouteType::Local,
         device: Some(LOOPBACK),
@@ -139,8 +133,17 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
     };
     requests.extend(config.service_cidr.all().map(|range| services(range).request()));
     let pods = config.pod_cidr.all().chain(config.cluster_cidr.all());
-    requests.extend(pods.map(|range| nowhere(range).request()));
+    requests.extend(pods.map(|range| unreachable(range).request()));
     link::ensure(&requests)
+}
+
+/// The route of pods that are gone, or on nodes without a tunnel: refused at once instead of going out to the world.
+pub(crate) fn unreachable(range: IpNet) -> Route {
+    Route {
+        kind: RouteType::Unreachable,
+        metric: Some(LAST_RESORT),
+        ..Route::new(range.trunc())
+    }
 }
 
 fn own_address(address: IpAddr) -> Request {

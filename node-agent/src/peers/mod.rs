@@ -4,6 +4,7 @@
 
 mod carry;
 mod key;
+mod ranges;
 mod roster;
 
 use std::{
@@ -28,7 +29,12 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use self::{key::Key, roster::Roster};
-use crate::{agent::Agent, node, relay::Ways};
+use crate::{
+    agent::Agent,
+    node,
+    relay::Ways,
+    retry::{self, Backoff},
+};
 
 /// Annotation of a Node: public key of its tunnel, base64.
 const TUNNEL_KEY: &str = "skiff.dev/tunnel-key";
@@ -41,8 +47,11 @@ const RELAY_ENDPOINT: &str = "skiff.dev/relay-endpoint";
 const LOOK: Duration = Duration::from_secs(2);
 /// Pause between two looks at the ways to the others, which may have become narrower.
 const LOOK_AT_WAYS: Duration = Duration::from_secs(60);
-/// Pause after a failure.
-const RETRY: Duration = Duration::from_secs(1);
+const RANGES_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest pause after a failure.
+const MAX_RETRY: Duration = Duration::from_secs(5);
+/// A reconfiguration visits every node, so the next one waits this long per node, and changes meanwhile are applied together.
+const REST_PER_NODE: Duration = Duration::from_micros(500);
 
 /// What is open for other nodes.
 struct Open {
@@ -61,7 +70,7 @@ pub(crate) async fn follow(
 ) {
     let mut tried = Some(tried);
     let api: Api<Node> = Api::all(agent.client.clone());
-    let mut nodes = std::pin::pin!(watcher::watcher(api, watcher::Config::default()));
+    let mut nodes = retry::watch(api, watcher::Config::default());
     let mut roster = Roster::new(&agent.config.node_name);
     let mut open: Option<Open> = None;
     let mut renewals = agent.renewals.clone();
@@ -72,17 +81,13 @@ pub(crate) async fn follow(
     looks_at_ways.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // What could not be carried out, or has changed, is due.
     let mut due = None;
+    let mut rested_at = tokio::time::Instant::now();
+    let mut backoff = Backoff::up_to(MAX_RETRY);
     loop {
         tokio::select! {
-            Some(event) = nodes.next() => match event {
-                Ok(event) => {
-                    if roster.take(event) {
-                        due = Some(tokio::time::Instant::now());
-                    }
-                }
-                Err(error) => {
-                    warn!(%error, "watch nodes");
-                    tokio::time::sleep(Duration::from_millis(300)).await;
+            Some(event) = nodes.next() => {
+                if roster.take(event) {
+                    due.get_or_insert(rested_at);
                 }
             },
             Ok(()) = renewals.changed() => {
@@ -95,7 +100,7 @@ pub(crate) async fn follow(
             _ = looks.tick() => {
                 streams.look(&agent, &network);
                 if open.is_some() {
-                    say(&state, &network, &ways, &roster);
+                    say(&state, &network, &ways);
                 }
                 if !agent.look_at_address() {
                     continue;
@@ -111,17 +116,28 @@ pub(crate) async fn follow(
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
                 due = None;
                 let _tried = tried.take();
-                if roster.is_alone() && open.is_none() {
-                    continue;
+                // The peers in known ranges are set even if the API does not answer.
+                let ranges = tokio::time::timeout(RANGES_TIMEOUT, ranges::read(&agent, &network, &roster)).await;
+                let mut outcome = match ranges.context("read the cluster's pod ranges") {
+                    Ok(Ok(ranges)) => ranges::apply(&network, ranges).await,
+                    Ok(Err(error)) | Err(error) => Err(error),
+                };
+                if !roster.is_alone() || open.is_some() {
+                    outcome = outcome.and(carry_over(&agent, &network, &ways, &roster, &mut open).await);
                 }
-                if let Err(error) = carry_over(&agent, &network, &ways, &roster, &mut open).await {
+                agent.node_count.send_replace(roster.size());
+                rested_at = tokio::time::Instant::now() + REST_PER_NODE * roster.size();
+                if let Err(error) = outcome {
                     let message = format!("{error:#}");
                     warn!(error = message, "ways to other nodes");
                     state.send_modify(|state| state.tunnel = Some(Err(message)));
-                    due = Some(tokio::time::Instant::now() + RETRY);
+                    due = Some(tokio::time::Instant::now() + backoff.delay());
                 } else {
+                    backoff.reset();
                     state.send_if_modified(|state| state.tunnel.take_if(|tunnel| tunnel.is_err()).is_some());
-                    say(&state, &network, &ways, &roster);
+                    if open.is_some() {
+                        say(&state, &network, &ways);
+                    }
                 }
             }
         }
@@ -129,8 +145,8 @@ pub(crate) async fn follow(
 }
 
 /// Has the Node say how its ways to others are, unless they are in trouble.
-fn say(state: &watch::Sender<node::State>, network: &PodNetwork, ways: &Ways, roster: &Roster) {
-    let mut text = describe(network, roster.peers().len());
+fn say(state: &watch::Sender<node::State>, network: &PodNetwork, ways: &Ways) {
+    let mut text = describe(network);
     text.push_str(&besides(
         "UDP",
         "a server relays the packets",
@@ -153,15 +169,14 @@ fn say(state: &watch::Sender<node::State>, network: &PodNetwork, ways: &Ways, ro
     });
 }
 
-/// What the Node says of its ways to others.
-fn describe(network: &PodNetwork, peers: usize) -> String {
+/// What the Node says of its ways to others. It has no count of peers: each join would make every node write its status.
+fn describe(network: &PodNetwork) -> String {
     let device = match network.tunnel_kind() {
         Some(TunnelKind::Tun) => "a TUN device".to_owned(),
         Some(TunnelKind::Veth(reason)) => format!("a veth pair and a packet socket ({reason})"),
         None => "nothing yet".to_owned(),
     };
-    let nodes = if peers == 1 { "node" } else { "nodes" };
-    format!("WireGuard tunnel to {peers} other {nodes} by {device}")
+    format!("WireGuard tunnel to other nodes by {device}")
 }
 
 /// What is said if a protocol does not get through to some nodes.

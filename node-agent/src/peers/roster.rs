@@ -82,6 +82,16 @@ impl Roster {
         }
     }
 
+    /// The number of nodes.
+    pub fn size(&self) -> u32 {
+        self.nodes.len().try_into().unwrap_or(u32::MAX)
+    }
+
+    /// The podCIDRs of all nodes, this one too.
+    pub fn ranges(&self) -> impl Iterator<Item = DualRange> {
+        self.nodes.values().filter_map(|entry| entry.range)
+    }
+
     /// Whether there is no other node.
     pub fn is_alone(&self) -> bool {
         self.others().next().is_none()

@@ -19,6 +19,7 @@ pub fn start_controllers(cluster: &Cluster) -> DropGuard {
         root_ca,
         certificate_authority: None,
         pod_cidr: "10.244.0.0/16".into(),
+        node_cidr_mask_size: 24,
         node_grace_seconds: 40,
         load_balancer_pool: None,
     };

@@ -1,85 +1,47 @@
-//! A /24 of the pod range for every node, and a /64 of the IPv6 range where there is one.
+//! Gives each node its podCIDRs.
 
-use std::{
-    collections::{HashMap, HashSet},
-    net::{Ipv4Addr, Ipv6Addr},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::Node;
 
+use super::ranges::{MASK_V6, PodRange};
 use crate::machinery::Object;
 
-const NODE_PREFIX: u8 = 24;
-const NODE_PREFIX_V6: u8 = 64;
-
-/// The ranges, with those given out in this process that the cache may not show yet.
-pub struct Ranges {
-    /// First address and prefix length of the whole.
-    whole: Option<(u32, u8)>,
-    /// First address of the IPv6 range, whose /64 go with the /24 by their number.
-    second: Option<u128>,
-    given: HashMap<String, u32>,
+/// Remembers what this process gave out, because the cache may not show it yet.
+#[derive(Default)]
+pub struct Allocator {
+    given: HashMap<String, Vec<IpNet>>,
 }
 
-impl Ranges {
-    /// Of a range such as `10.42.0.0/16`, or of two such as `10.42.0.0/16,fd00:42::/56`; anything else is refused in the log,
-    /// and no ranges are given out.
-    pub fn new(cidr: &str) -> Self {
-        let (first, second) = match cidr.split_once(',') {
-            Some((first, second)) => (first, Some(second)),
-            None => (cidr, None),
-        };
-        let whole = parse(first).filter(|(_, prefix)| *prefix <= NODE_PREFIX);
-        if whole.is_none() {
-            tracing::error!(
-                cidr,
-                "pod range is no IPv4 range with room for a /24: nodes get none"
-            );
-        }
-        Self {
-            whole,
-            second: second
-                .and_then(|text| text.split_once('/')?.0.parse::<Ipv6Addr>().ok())
-                .map(u128::from),
-            given: HashMap::new(),
-        }
-    }
-
-    /// The lowest free range, for `node`, and the one beside it; the same ones when asked again. `nodes`: all there are.
-    pub fn take(&mut self, node: &str, nodes: &[Arc<Node>]) -> Option<Vec<String>> {
-        let (first, prefix) = self.whole?;
-        let taken: HashSet<u32> = nodes
+impl Allocator {
+    /// Returns the lowest free podCIDRs of the first range with room, IPv4 first; the same ones when asked again.
+    pub fn take(&mut self, node: &str, ranges: &[PodRange], nodes: &[Arc<Node>]) -> Option<Vec<String>> {
+        let specs = nodes
             .iter()
             .filter(|n| n.name() != node)
-            .filter_map(|n| n.spec.as_ref()?.pod_cidr.as_deref().and_then(parse))
-            .map(|(base, _)| base)
-            .chain(
-                self.given
+            .filter_map(|n| n.spec.as_ref());
+        let stored = specs.flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
+        let given = self
+            .given
+            .iter()
+            .filter(|(name, _)| *name != node)
+            .flat_map(|(_, cidrs)| cidrs);
+        let taken = Taken::new(stored.filter_map(|text| text.parse().ok()).chain(given.copied()));
+        let is_usable = |cidrs: &Vec<IpNet>| {
+            let is_listed = |cidr| {
+                ranges
                     .iter()
-                    .filter(|(n, _)| *n != node)
-                    .map(|(_, base)| *base),
-            )
-            .collect();
-        let known = self.given.get(node).copied().filter(|base| !taken.contains(base));
-        let count = 1_u32 << (NODE_PREFIX - prefix);
-        let free = known.or_else(|| {
-            (0..count)
-                .map(|i| first + (i << 8))
-                .find(|base| !taken.contains(base))
-        });
-        let Some(base) = free else {
-            tracing::error!(node, "the pod range has no /24 left");
-            return None;
+                    .flat_map(PodRange::networks)
+                    .any(|range| range.contains(cidr))
+            };
+            cidrs.iter().all(|cidr| taken.is_free(*cidr) && is_listed(cidr))
         };
-        self.given.insert(node.to_owned(), base);
-        let mut ranges = vec![format!("{}/{NODE_PREFIX}", Ipv4Addr::from(base))];
-        ranges.extend(self.second.map(|second| {
-            let number = u128::from((base - first) >> (32 - NODE_PREFIX));
-            let beside = Ipv6Addr::from(second + (number << (128 - NODE_PREFIX_V6)));
-            format!("{beside}/{NODE_PREFIX_V6}")
-        }));
-        Some(ranges)
+        let known = self.given.remove(node).filter(is_usable);
+        let cidrs = known.or_else(|| ranges.iter().find_map(|range| taken.first_free(range)))?;
+        let texts = cidrs.iter().map(IpNet::to_string).collect();
+        self.given.insert(node.to_owned(), cidrs);
+        Some(texts)
     }
 
     /// The node is gone.
@@ -88,12 +50,39 @@ impl Ranges {
     }
 }
 
-/// First address and prefix length.
-fn parse(cidr: &str) -> Option<(u32, u8)> {
-    let (address, prefix) = cidr.split_once('/')?;
-    let (address, prefix) = (address.parse::<Ipv4Addr>().ok()?, prefix.parse::<u8>().ok()?);
-    let mask = u32::MAX
-        .checked_shl(32_u32.checked_sub(prefix.into())?)
-        .unwrap_or(0);
-    Some((u32::from(address) & mask, prefix))
+/// Networks in use, sorted and disjoint. They may have any size, because the mask can change and users can set podCIDRs.
+struct Taken(Vec<IpNet>);
+
+impl Taken {
+    fn new(networks: impl Iterator<Item = IpNet>) -> Self {
+        let mut networks: Vec<IpNet> = networks.map(|network| network.trunc()).collect();
+        // Wider ones come first, and two networks are either nested or disjoint.
+        networks.sort_unstable_by_key(|network| (network.network(), network.prefix_len()));
+        networks.dedup_by(|later, earlier| earlier.contains(&*later));
+        Self(networks)
+    }
+
+    fn is_free(&self, wanted: IpNet) -> bool {
+        let next = self
+            .0
+            .partition_point(|taken| taken.broadcast() < wanted.network());
+        self.0
+            .get(next)
+            .is_none_or(|taken| taken.network() > wanted.broadcast())
+    }
+
+    fn first_free(&self, range: &PodRange) -> Option<Vec<IpNet>> {
+        let v4 = |cidr: &Ipv4Net| self.is_free((*cidr).into());
+        let mut cidrs = vec![range.v4.subnets(range.mask).ok()?.find(v4)?.into()];
+        if let Some(range) = range.v6 {
+            // Bounded, because one hand-made podCIDR can cover more /64 than could ever be counted.
+            let mut subnets = range.subnets(MASK_V6).ok()?.take(1 << 20);
+            cidrs.push(
+                subnets
+                    .find(|cidr: &Ipv6Net| self.is_free((*cidr).into()))?
+                    .into(),
+            );
+        }
+        Some(cidrs)
+    }
 }

@@ -1,7 +1,9 @@
 //! Node: its pod range, whether it is alive, taints, and the marks on the pods of one that is not.
 
 mod cidr;
+mod disruption;
 mod plan;
+pub mod ranges;
 #[cfg(test)]
 mod tests;
 
@@ -16,14 +18,23 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::machinery::{self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, pods};
-use cidr::Ranges;
-use plan::{Observed, Plan, plan, ready};
+use cidr::Allocator;
+use disruption::{Limiter, Verdict};
+use plan::{Observed, Plan, is_evicting, plan, ready};
+use ranges::PodRange;
+
+/// How often a tainted node is checked, whose taint goes if all nodes become unhealthy.
+const RECHECK: Duration = Duration::from_secs(10);
+/// How often a node without a podCIDR gets an event.
+const WARN_EVERY: Duration = Duration::from_secs(300);
 
 /// Settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Ranges of nodes are taken from here.
     pub pod_cidr: String,
+    /// The prefix length of those.
+    pub node_cidr_mask_size: u8,
     /// Silent for longer than this: not ready.
     pub grace: Duration,
 }
@@ -33,7 +44,10 @@ pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
     grace: Duration,
-    ranges: Mutex<Ranges>,
+    /// `None` if the settings are invalid.
+    first_range: Option<PodRange>,
+    allocator: Mutex<Allocator>,
+    limiter: Mutex<Limiter>,
     pulse: Mutex<HashMap<String, Pulse>>,
 }
 
@@ -45,6 +59,10 @@ struct Pulse {
     at: Instant,
     /// Its pods have been marked not ready since it was last ready.
     marked: bool,
+    /// The rate limit has let it be tainted since it was last ready; the write may have failed.
+    had_turn: bool,
+    /// When it was told that no podCIDR is free.
+    warned_at: Option<Instant>,
 }
 
 impl machinery::Controller for Controller {
@@ -60,26 +78,33 @@ impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client, settings: Settings) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
-        let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
+        let q = queue.clone();
         client.caches.nodes.listen(move |old, new| {
             new.or(old).into_iter().for_each(|n| q.add(n.key()));
-            // Whether any node is ready decides about evictions on all of them.
-            let ready = |n: Option<&Arc<Node>>| n.is_some_and(|n| ready(n) == Some("True"));
-            if ready(old) != ready(new) {
-                let all = caches.upgrade().map(|c| c.nodes.keys()).unwrap_or_default();
-                all.into_iter().for_each(|key| q.add(key));
+        });
+        let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
+        client.caches.namespaces.listen(move |_, new| {
+            if new.is_some_and(|namespace| namespace.name() == ranges::NAMESPACE) {
+                let nodes = caches.upgrade().map(|c| c.nodes.all()).unwrap_or_default();
+                nodes
+                    .iter()
+                    .filter(|n| lacks_cidr(n))
+                    .for_each(|n| q.add(n.key()));
             }
         });
         let q = queue.clone();
         client.caches.leases.listen(move |_, new| {
             new.into_iter().for_each(|l| q.add(Key::new("", l.name())));
         });
-        let ranges = Mutex::new(Ranges::new(&settings.pod_cidr));
+        let first_range = PodRange::new(&settings.pod_cidr, settings.node_cidr_mask_size)
+            .inspect_err(|error| tracing::error!(%error, "invalid pod range"));
         Self {
             client,
             queue,
             grace: settings.grace,
-            ranges,
+            first_range: first_range.ok(),
+            allocator: Mutex::default(),
+            limiter: Mutex::new(Limiter::new(settings.grace)),
             pulse: Mutex::default(),
         }
     }
@@ -88,7 +113,7 @@ impl Controller {
         let caches = &self.client.caches;
         let Some(node) = caches.nodes.get_key(&key) else {
             let gone = self.pulse.lock().remove(&key.name);
-            self.ranges.lock().release(&key.name);
+            self.allocator.lock().release(&key.name);
             if let Some(pulse) = gone {
                 self.tell_removed(&key.name, pulse.uid);
             }
@@ -106,16 +131,10 @@ impl Controller {
                 .event(&*node, EventType::Normal, "RegisteredNode", text);
         }
         let is_silent = silent_for >= self.grace;
-        let any_ready = self.any_ready();
-        let ranges = match node
-            .spec
-            .as_ref()
-            .and_then(|s| s.pod_cidr.as_deref())
-            .filter(|c| !c.is_empty())
-        {
-            Some(_) => None,
-            None => self.ranges.lock().take(&key.name, &caches.nodes.all()),
-        };
+        // A node that has said nothing yet is new: it has no pods to lose.
+        let is_unhealthy = is_silent || ready(&node).is_some_and(|status| status != "True");
+        let verdict = is_unhealthy.then(|| self.limit_eviction(&node));
+        let ranges = lacks_cidr(&node).then(|| self.allocate(&node)).flatten();
         let now = self.client.now();
         let Plan {
             spec,
@@ -126,7 +145,7 @@ impl Controller {
             &Observed {
                 node: &node,
                 is_silent,
-                any_ready,
+                may_evict: verdict == Some(Verdict::Taint),
                 ranges,
             },
             now,
@@ -157,8 +176,14 @@ impl Controller {
         }
         if let Some(pulse) = self.pulse.lock().get_mut(&key.name) {
             pulse.marked = !is_ready;
+            pulse.had_turn = verdict == Some(Verdict::Taint);
         }
-        Ok((!is_silent).then(|| self.grace.saturating_sub(silent_for)))
+        let silent_in = (!is_silent).then(|| self.grace.saturating_sub(silent_for));
+        let recheck_in = verdict.map(|verdict| match verdict {
+            Verdict::Taint => RECHECK,
+            Verdict::Wait(delay) => delay,
+        });
+        Ok(silent_in.into_iter().chain(recheck_in).min())
     }
 
     /// The last event of a node, of which only the name and the uid are left.
@@ -195,6 +220,8 @@ impl Controller {
             heartbeat: None,
             at: now,
             marked: false,
+            had_turn: false,
+            warned_at: None,
         });
         if pulse.uid != node.uid() || pulse.lease < lease || pulse.heartbeat < heartbeat {
             pulse.uid = node.uid().to_owned();
@@ -204,21 +231,61 @@ impl Controller {
         (now.duration_since(pulse.at), pulse.marked)
     }
 
-    /// Whether some node is ready and not about to be found silent: when all fall silent for one reason, the first to
-    /// be found must not count on the others.
-    fn any_ready(&self) -> bool {
-        let pulses = self.pulse.lock();
-        let alive = |n: &Node| {
-            pulses
-                .get(n.name())
-                .is_none_or(|p| p.at.elapsed() < self.grace / 2)
-        };
-        self.client
-            .caches
-            .nodes
-            .all()
-            .iter()
-            .any(|n| ready(n) == Some("True") && alive(n))
+    /// Decides whether an unhealthy node may have its NoExecute taint.
+    fn limit_eviction(&self, node: &Node) -> Verdict {
+        let (mut limiter, mut pulses, now) = (self.limiter.lock(), self.pulse.lock(), Instant::now());
+        if limiter.needs_count(now) {
+            // Nodes that are about to be found silent count as unhealthy: when all fall silent for one reason, the first to be
+            // found must not count on the others.
+            let is_healthy = |n: &Node| {
+                ready(n) == Some("True") && pulses.get(n.name()).is_none_or(|p| now - p.at < self.grace / 2)
+            };
+            let nodes = self.client.caches.nodes.all();
+            limiter.count(nodes.iter().map(|n| (&**n, is_healthy(n))), now);
+        }
+        let pulse = pulses.get_mut(node.name());
+        let had_turn = pulse.as_ref().is_some_and(|pulse| pulse.had_turn);
+        let verdict = limiter.admit(node, had_turn || is_evicting(node), now);
+        if let Some(pulse) = pulse {
+            pulse.had_turn = verdict == Verdict::Taint;
+        }
+        verdict
+    }
+
+    /// Returns podCIDRs for a node, or records an event that says why there are none.
+    fn allocate(&self, node: &Node) -> Option<Vec<String>> {
+        let caches = &self.client.caches;
+        let mut all = Vec::from_iter(self.first_range);
+        let mut problems = Vec::new();
+        let namespace = caches.namespaces.get("", ranges::NAMESPACE);
+        let added = namespace.map_or(Ok(Vec::new()), |namespace| ranges::added(&namespace));
+        for range in added.map_err(|error| problems.push(error)).unwrap_or_default() {
+            match range.check_beside(&all) {
+                Ok(()) => all.push(range),
+                Err(error) => problems.push(error),
+            }
+        }
+        if let Some(cidrs) = self.allocator.lock().take(node.name(), &all, &caches.nodes.all()) {
+            return Some(cidrs);
+        }
+        let mut pulses = self.pulse.lock();
+        let warned_at = &mut pulses.get_mut(node.name())?.warned_at;
+        if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            *warned_at = Some(Instant::now());
+            let all: Vec<String> = all.iter().map(|range| range.v4.to_string()).collect();
+            let problems: String = problems
+                .iter()
+                .map(|error| format!(" Ignored: {error}."))
+                .collect();
+            let text = format!(
+                "No podCIDR is free in {}, so this node cannot become ready. Run `skiff pod-range add CIDR` on a server, \
+                 or delete Nodes that are gone.{problems}",
+                all.join(", ")
+            );
+            self.client
+                .event(node, EventType::Warning, "CIDRNotAvailable", text);
+        }
+        None
     }
 
     /// The pods of a node that is not ready are not ready.
@@ -250,4 +317,9 @@ impl Controller {
         self.client.event(&*pod, EventType::Warning, "NodeNotReady", text);
         Ok(())
     }
+}
+
+fn lacks_cidr(node: &Node) -> bool {
+    let cidr = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_deref());
+    cidr.is_none_or(str::is_empty)
 }

@@ -22,8 +22,8 @@ pub struct Observed<'a> {
     pub node: &'a Node,
     /// No sign of life for longer than the grace period.
     pub is_silent: bool,
-    /// Some node is ready. If none is, the fault is likelier ours, or the network's, and nobody is evicted.
-    pub any_ready: bool,
+    /// The eviction rate limit allows a NoExecute taint.
+    pub may_evict: bool,
     /// The pod ranges to give it, IPv4 first.
     pub ranges: Option<Vec<String>>,
 }
@@ -41,6 +41,12 @@ pub struct Plan {
 /// The status of its Ready condition.
 pub fn ready(node: &Node) -> Option<&str> {
     condition(node.status.as_ref()?, "Ready")
+}
+
+/// Whether it has a NoExecute taint for not being ready.
+pub fn is_evicting(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|t| t.effect == "NoExecute" && (t.key == NOT_READY || t.key == UNREACHABLE))
 }
 
 fn condition<'a>(status: &'a NodeStatus, type_: &str) -> Option<&'a str> {
@@ -78,8 +84,7 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
     };
     if let Some(key) = away {
         wanted.push((key, "NoSchedule"));
-        // A node that has said nothing yet is new: it has no pods to lose.
-        if observed.any_ready && ready.is_some() {
+        if observed.may_evict {
             wanted.push((key, "NoExecute"));
         }
     }

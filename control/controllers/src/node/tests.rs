@@ -3,7 +3,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use serde_json::{Value, json};
 
-use super::cidr::Ranges;
+use super::{cidr::Allocator, plan::is_evicting, ranges::PodRange};
 use crate::{
     machinery::{Object, pods},
     testing::Cluster,
@@ -44,27 +44,95 @@ async fn pass(cluster: &Cluster, seconds: u64, beating: &[&str]) {
 
 #[test]
 fn every_node_gets_a_range_of_its_own_and_keeps_it() {
-    let mut ranges = Ranges::new("10.42.0.0/22");
-    let node = |name: &str, cidr: &str| {
-        std::sync::Arc::new(
-            serde_json::from_value::<Node>(json!({"metadata": {"name": name}, "spec": {"podCIDR": cidr}}))
-                .unwrap(),
-        )
+    let node = |cidrs: &[&str]| {
+        let node = json!({"metadata": {"name": "old"}, "spec": {"podCIDR": cidrs[0], "podCIDRs": cidrs}});
+        std::sync::Arc::new(serde_json::from_value::<Node>(node).unwrap())
     };
-    let known = [node("old", "10.42.0.0/24")];
-    assert_eq!(ranges.take("a", &known).unwrap(), ["10.42.1.0/24"]);
-    assert_eq!(ranges.take("a", &known).unwrap(), ["10.42.1.0/24"]);
-    assert_eq!(ranges.take("b", &known).unwrap(), ["10.42.2.0/24"]);
-    assert_eq!(ranges.take("c", &known).unwrap(), ["10.42.3.0/24"]);
-    assert_eq!(ranges.take("d", &known), None);
-    ranges.release("b");
-    assert_eq!(ranges.take("d", &known).unwrap(), ["10.42.2.0/24"]);
+    let range = |cidr, mask| PodRange::new(cidr, mask).unwrap();
+    let (mut allocator, known) = (Allocator::default(), [node(&["10.42.0.64/26"])]);
+    let ranges = [range("10.42.0.0/22", 24), range("10.50.0.0/24", 26)];
+    for (name, cidr) in [("a", "1"), ("a", "1"), ("b", "2"), ("c", "3")] {
+        assert_eq!(
+            allocator.take(name, &ranges[..1], &known).unwrap(),
+            [format!("10.42.{cidr}.0/24")]
+        );
+    }
+    assert_eq!(allocator.take("d", &ranges[..1], &known), None);
+    assert_eq!(allocator.take("d", &ranges, &known).unwrap(), ["10.50.0.0/26"]);
+    allocator.release("b");
+    assert_eq!(allocator.take("e", &ranges, &known).unwrap(), ["10.42.2.0/24"]);
 
-    let mut both = Ranges::new("10.42.0.0/22,fd00:42:0:4000::/62");
-    assert_eq!(
-        both.take("a", &known).unwrap(),
-        ["10.42.1.0/24", "fd00:42:0:4001::/64"]
-    );
+    // The mask was changed from 24 to 26.
+    let both = [range("10.42.0.0/22,fd00:42:0:4000::/60", 26)];
+    let known = [node(&["10.42.0.0/24", "fd00:42:0:4000::/64"])];
+    let cidrs = Allocator::default().take("a", &both, &known);
+    assert_eq!(cidrs.unwrap(), ["10.42.1.0/26", "fd00:42:0:4001::/64"]);
+}
+
+/// Starts a cluster of nodes `n0`, `n1`, ..., and returns their names.
+fn nodes(count: usize) -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::new();
+    let names: Vec<String> = (0..count).map(|number| format!("n{number}")).collect();
+    names.iter().for_each(|name| cluster.node(name, "8"));
+    cluster.start();
+    (cluster, names)
+}
+
+/// Lets time pass in which `alive` renew their leases, and returns how many nodes have a NoExecute taint then.
+async fn evicting_after(cluster: &Cluster, seconds: u64, alive: &[String]) -> usize {
+    for _ in 0..seconds / 5 {
+        alive.iter().for_each(|name| cluster.beat(name));
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    }
+    cluster
+        .api
+        .all::<Node>()
+        .iter()
+        .filter(|node| is_evicting(node))
+        .count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_nodes_are_tainted_at_a_rate_that_falls_when_most_have_failed() {
+    let (mut cluster, names) = nodes(60);
+    assert_eq!(evicting_after(&cluster, 45, &names[10..]).await, 1);
+    assert_eq!(evicting_after(&cluster, 40, &names[10..]).await, 5);
+    assert_eq!(evicting_after(&cluster, 50, &names[10..]).await, 10);
+    assert_eq!(evicting_after(&cluster, 250, &names[40..]).await, 12);
+    assert_eq!(evicting_after(&cluster, 60, &[]).await, 0);
+    // The first node to return does not have the others evicted.
+    cluster.api.change::<Node>("", "n59", |n| {
+        n["status"]["conditions"] = json!([{"type": "Ready", "status": "True", "reason": "KubeletReady"}]);
+    });
+    assert_eq!(evicting_after(&cluster, 35, &names[59..]).await, 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_cluster_stops_evicting_when_most_nodes_fail_unless_they_are_a_whole_zone() {
+    let (mut cluster, names) = nodes(5);
+    assert_eq!(evicting_after(&cluster, 200, &names[3..]).await, 0);
+    for name in &names[..3] {
+        cluster.api.change::<Node>("", name, |n| {
+            n["metadata"]["labels"]["topology.kubernetes.io/zone"] = json!("a")
+        });
+    }
+    assert_eq!(evicting_after(&cluster, 45, &names[3..]).await, 3);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_gives_every_node_the_whole_grace_period() {
+    let (mut cluster, names) = nodes(3);
+    cluster.api.put::<Pod>(pod("a", "n0", json!([])));
+    evicting_after(&cluster, 10, &names).await;
+    cluster.stop().await;
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    cluster.start();
+    assert_eq!(evicting_after(&cluster, 35, &names[1..]).await, 0);
+    assert_eq!(evicting_after(&cluster, 60, &names).await, 0);
+    assert!(pods::is_ready(&cluster.api.one::<Pod>("default", "a").unwrap()));
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -65,6 +65,45 @@ pub(super) async fn let_in(
         .map_err(|source| Error::new("enter the host namespace", source))??)
 }
 
+/// Adds the host's routes to the added pod ranges, and removes those to ranges that are `gone`.
+pub(super) async fn update_ranges(
+    config: &Config,
+    names: &Names,
+    host: &Namespace,
+    wanted: Vec<IpNet>,
+    gone: Vec<IpNet>,
+) -> Result<(), Error> {
+    let (own, name) = (address(config), names.host.clone());
+    let services: Vec<IpNet> = config.service_cidr.all().collect();
+    let routed = host.run(move || -> Result<(), Refused> {
+        let index = link::index_of(&name)?;
+        for (own, services) in own.all().zip(services) {
+            let is_of_family = |range: &&IpNet| Family::of(range.addr()) == Family::of(own);
+            for range in gone.iter().filter(is_of_family) {
+                link::remove_route(&route(index, own, *range))?;
+            }
+            for range in wanted.iter().filter(is_of_family) {
+                lead_in(index, own, [*range, services.trunc()])?;
+            }
+        }
+        Ok(())
+    });
+    Ok(routed
+        .await
+        .map_err(|source| Error::new("enter the host namespace", source))??)
+}
+
+/// The host's route to a range of the cluster.
+fn route(index: u32, own: IpAddr, range: IpNet) -> Route {
+    Route {
+        device: Some(index),
+        via: Some(pod::gateway(Family::of(own))),
+        is_via_on_link: true,
+        source: Some(own),
+        ..Route::new(range)
+    }
+}
+
 /// Drops what would begin a connection to the host's address. A chain for address translation sees such packets only: all others cost nothing.
 fn one_way(own: IpAddr) -> Table<'static> {
     let to_host = Rule::new().to(own).drop();
@@ -89,15 +128,8 @@ fn lead_in(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refused> {
             return Ok(());
         }
     }
-    let route = |range: IpNet| Route {
-        device: Some(index),
-        via: Some(pod::gateway(Family::of(own))),
-        is_via_on_link: true,
-        source: Some(own),
-        ..Route::new(range)
-    };
     // Of the link: nobody shall take it for an address of the host by which others reach it.
     let address = link::add_address(index, own, IpNet::from(own).prefix_len(), AddressScope::Link);
-    let routes = ranges.map(|range| route(range).offer());
+    let routes = ranges.map(|range| route(index, own, range).offer());
     link::ensure(&[address].into_iter().chain(routes).collect::<Vec<_>>())
 }

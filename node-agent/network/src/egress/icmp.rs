@@ -196,7 +196,7 @@ pub(super) async fn start(family: Family, relay: &Relay) -> Result<AbortOnDropHa
         log: opened.watched().map_err(at("watch for echo requests"))?,
         node: Arc::clone(&relay.node),
         host: Arc::clone(&relay.host),
-        inside: relay.inside,
+        inside: relay.inside.clone(),
         rules: Arc::clone(&relay.rules),
         flows: Flows::default(),
         shares: Shares::new(MOST_FLOWS, MOST_FLOWS_OF_A_POD),

@@ -19,12 +19,13 @@ mod tcp;
 mod udp;
 
 use std::{
+    collections::HashMap,
     fmt, io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::route::RouteType;
 use skiff_netns_proxy::netns::Namespace;
 use socket2::Socket;
@@ -34,6 +35,7 @@ use tracing::warn;
 
 use crate::{
     Config, DualRange, Error, GATEWAY,
+    added_ranges::AddedRanges,
     hold::Groups,
     link::{self, LOOPBACK, Route},
     netlink::Refused,
@@ -87,7 +89,7 @@ pub(crate) struct Egress {
     families: &'static [Family],
     /// Of the link by which root's host comes in.
     way_in: Option<masquerade::Names>,
-    outbound: Arc<Outbound>,
+    relay: Relay,
     _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
@@ -104,6 +106,7 @@ impl Egress {
     /// forward it would have the host take no more routes from its routers.
     pub async fn start(
         config: &Config,
+        added: &AddedRanges,
         node: &Arc<Namespace>,
         host: &Arc<Namespace>,
         rules: &policy::Shared,
@@ -111,11 +114,13 @@ impl Egress {
     ) -> Result<Self, Error> {
         let inside = Inside {
             ranges: config.ranges(),
+            added: added.clone(),
         };
         let relay = Relay {
             node: Arc::clone(node),
             host: Arc::clone(host),
-            inside,
+            inside: inside.clone(),
+            installed: Arc::default(),
             rules: Arc::clone(rules),
             outbound: Arc::new(Outbound::new(host, inside, rules, config.families().len())),
             hold,
@@ -152,14 +157,33 @@ impl Egress {
             watcher,
             families,
             way_in,
-            outbound: relay.outbound,
+            relay,
             _tasks: tasks,
         })
     }
 
+    /// Follows a change of the added pod ranges: `wanted` are all of them, `gone` those that were removed.
+    pub async fn update_ranges(
+        &self,
+        config: &Config,
+        wanted: Vec<IpNet>,
+        gone: Vec<IpNet>,
+    ) -> Result<(), Error> {
+        for (family, (prerouting, is_wanted)) in &*self.relay.installed.lock().await {
+            self.relay.install(*family, prerouting, *is_wanted).await?;
+        }
+        if let Some(names) = &self.way_in
+            && let Err(error) = host::update_ranges(config, names, &self.relay.host, wanted, gone).await
+        {
+            let cause = std::error::Error::source(&error).map(ToString::to_string);
+            warn!(%error, cause, "the host's own processes do not reach the added pod ranges");
+        }
+        Ok(())
+    }
+
     /// The TCP half of egress by sockets.
     pub fn outbound(&self) -> Arc<Outbound> {
-        Arc::clone(&self.outbound)
+        Arc::clone(&self.relay.outbound)
     }
 
     /// Follows how IPv4 leaves.
@@ -277,12 +301,16 @@ impl First {
     }
 }
 
+/// The last arguments of [`Relay::hand_over`], to install them again when the pod ranges change.
+type Installed = HashMap<Family, (Vec<Rule>, bool)>;
+
 /// Egress through sockets, as it is to be.
 #[derive(Clone)]
 struct Relay {
     node: Arc<Namespace>,
     host: Arc<Namespace>,
     inside: Inside,
+    installed: Arc<tokio::sync::Mutex<Installed>>,
     rules: policy::Shared,
     outbound: Arc<Outbound>,
     /// `None` if the kernel cannot hold SYNs.
@@ -306,7 +334,7 @@ impl Relay {
         let (tcp_port, tcp) = tcp::start(family, self)
             .await
             .map_err(at("listen for outbound TCP connections"))?;
-        let (udp_port, udp) = udp::start(family, &self.node, &self.host, self.inside, &self.rules)
+        let (udp_port, udp) = udp::start(family, &self.node, &self.host, self.inside.clone(), &self.rules)
             .await
             .map_err(at("listen for outbound UDP datagrams"))?;
         let echo = icmp::start(family, self).await.inspect_err(|error| {
@@ -324,6 +352,19 @@ impl Relay {
 
     /// Has `prerouting` decide about what leaves by a family, and, if `is_wanted`, all of it delivered here.
     async fn hand_over(&self, family: Family, prerouting: Vec<Rule>, is_wanted: bool) -> Result<(), Error> {
+        let mut installed = self.installed.lock().await;
+        self.install(family, &prerouting, is_wanted).await?;
+        installed.insert(family, (prerouting, is_wanted));
+        Ok(())
+    }
+
+    /// The cluster's own traffic passes before `prerouting` sees it.
+    async fn install(&self, family: Family, prerouting: &[Rule], is_wanted: bool) -> Result<(), Error> {
+        let prerouting = self
+            .inside
+            .pass(family)
+            .chain(prerouting.iter().cloned())
+            .collect();
         let table = table(
             family,
             Chain::at(Hook::Prerouting, "prerouting", prerouting),
@@ -338,8 +379,7 @@ impl Relay {
     /// IPv4.
     async fn start(&self) -> Result<Vec<AbortOnDropHandle<()>>, Error> {
         let (taken, tasks) = self.listen(Family::V4).await?;
-        self.hand_over(Family::V4, carried(self.inside, taken), true)
-            .await?;
+        self.hand_over(Family::V4, carried(taken), true).await?;
         Ok(tasks)
     }
 }
@@ -374,9 +414,10 @@ fn set_transparent(socket: &Socket, address: SocketAddr) -> io::Result<()> {
 }
 
 /// Addresses that never leave the node by egress.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Inside {
     ranges: [DualRange; 3],
+    added: AddedRanges,
 }
 
 impl Inside {
@@ -393,26 +434,30 @@ impl Inside {
             || address.is_loopback()
             || address.is_unspecified()
             || address.is_multicast()
+            || self.added.contains(address)
             || self.ranges.iter().any(|range| range.contains(address)))
     }
 
     /// Lets the cluster's own traffic of a family pass.
     fn pass(&self, family: Family) -> impl Iterator<Item = Rule> {
-        let ranges = self.ranges.into_iter().flat_map(DualRange::all);
+        let ranges = self
+            .ranges
+            .into_iter()
+            .chain(self.added.get())
+            .flat_map(DualRange::all);
         ranges
             .filter(move |range| Family::of(range.addr()) == family)
             .map(|range| Rule::new().to(range.trunc()).accept())
     }
 }
 
-/// The cluster's own traffic passes; the rest goes to our sockets, or is lost.
-fn carried(inside: Inside, taken: Taken) -> Vec<Rule> {
+/// What leaves the cluster goes to our sockets, or is lost.
+fn carried(taken: Taken) -> Vec<Rule> {
     let none = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8);
     let local = Ipv4Net::new_assert(Ipv4Addr::LOCALHOST, 8);
     let multicast = Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4);
     let broadcast = Ipv4Net::from(Ipv4Addr::BROADCAST);
-    let mut rules: Vec<Rule> = inside.pass(Family::V4).collect();
-    rules.push(Rule::new().to(IpAddr::V4(GATEWAY)).accept());
+    let mut rules = vec![Rule::new().to(IpAddr::V4(GATEWAY)).accept()];
     rules.extend([none, local, multicast, broadcast].map(|range| Rule::new().to(range).drop()));
     rules.extend(to_sockets(Family::V4, taken));
     rules
@@ -449,7 +494,10 @@ mod tests {
             "10.43.0.0/16,fd00:43::/112",
         ];
         let ranges = ranges.map(|range| range.parse().unwrap());
-        let inside = Inside { ranges };
+        let inside = Inside {
+            ranges,
+            added: AddedRanges::default(),
+        };
         for address in [
             "127.0.0.1",
             "127.8.9.1",

@@ -12,7 +12,7 @@ use skiff_netns_proxy::netns::Namespace;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::{Inside, Relay, Taken, to_sockets};
+use super::{Relay, Taken, to_sockets};
 use crate::{
     Error, LINK_LOCAL,
     nftables::{Family, Rule},
@@ -45,7 +45,7 @@ struct Second {
 impl Second {
     /// Opens the way of pods to the world, or closes it.
     async fn set(&self, has_way: bool) -> Result<(), Error> {
-        let rules = carried(self.relay.inside, has_way.then_some(self.taken));
+        let rules = carried(has_way.then_some(self.taken));
         self.relay.hand_over(Family::V6, rules, has_way).await
     }
 
@@ -79,12 +79,10 @@ async fn has_way(host: &Namespace) -> bool {
     matches!(looked.await, Ok(Ok(())))
 }
 
-/// The cluster's own traffic passes. The rest goes to our sockets; without those TCP is reset, which a client sees sooner than the
+/// What leaves the cluster goes to our sockets; without those TCP is reset, which a client sees sooner than the
 /// kernel's word that there is no route.
-fn carried(inside: Inside, taken: Option<Taken>) -> Vec<Rule> {
-    let mut rules: Vec<Rule> = inside.pass(Family::V6).collect();
-    rules.push(Rule::new().to(LINK_LOCAL).accept());
-    rules.push(Rule::new().to(MAPPED).drop());
+fn carried(taken: Option<Taken>) -> Vec<Rule> {
+    let mut rules = vec![Rule::new().to(LINK_LOCAL).accept(), Rule::new().to(MAPPED).drop()];
     match taken {
         Some(taken) => rules.extend(to_sockets(Family::V6, taken)),
         None => rules.push(Rule::new().protocol(libc::IPPROTO_TCP as u8).reset()),

@@ -23,7 +23,7 @@ mod packet;
 mod table;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     io,
     net::{IpAddr, SocketAddrV4},
     sync::{
@@ -42,6 +42,7 @@ use tracing::{debug, warn};
 
 use crate::{
     Pods,
+    added_ranges::AddedRanges,
     log::{Log, Seen},
     netlink::Refused,
     policy::{self, Flow},
@@ -70,6 +71,7 @@ pub struct Translation {
     pods: Ipv4Net,
     /// Of the cluster.
     all_pods: Ipv4Net,
+    added: AddedRanges,
     rules: policy::Shared,
     log: Log,
     /// Where connections begin anew.
@@ -89,6 +91,7 @@ impl Translation {
     pub(crate) async fn start(
         node: &Arc<Namespace>,
         [pods, all_pods]: [Ipv4Net; 2],
+        added: &AddedRanges,
         rules: &policy::Shared,
         clients: Pods,
     ) -> Result<Self, Refused> {
@@ -107,6 +110,7 @@ impl Translation {
             node: Arc::clone(node),
             pods,
             all_pods,
+            added: added.clone(),
             rules: Arc::clone(rules),
             log: log.watched().map_err(Refused::of("watch logged packets"))?,
             clients,
@@ -129,6 +133,14 @@ impl Translation {
         for (front, translated) in all.into_values() {
             outcome = outcome.and(self.change(&mut fronts, front, &translated.turns).await);
         }
+        // A UDP flow never ends by itself, so it must not stay pinned to a backend that is no longer translated to.
+        let kept: HashSet<_> = fronts
+            .iter()
+            .flat_map(|(number, (_, known))| known.turns.backends.iter().map(|backend| (*number, *backend)))
+            .collect();
+        let is_stale =
+            move |flow: &conntrack::Entry| flow.is_udp && !kept.contains(&(flow.mark, flow.backend));
+        outcome = outcome.and(self.in_node(move || conntrack::forget(is_stale)).await);
         if let Err(error) = outcome {
             warn!(%error, "the kernel does not carry all services");
         }
@@ -230,13 +242,15 @@ impl Translation {
 #[async_trait]
 impl Translator for Translation {
     fn reaches(&self, protocol: Protocol, backend: IpAddr) -> bool {
-        let range = match protocol {
+        let IpAddr::V4(v4) = backend else { return false };
+        match protocol {
             // Streams between the agents cost less than packets in the tunnel.
-            Protocol::Tcp => self.pods,
+            Protocol::Tcp => self.pods.contains(&v4),
             // These take the tunnel in any case, and from here with the address of their pod, by which policies know it.
-            Protocol::Udp => self.all_pods,
-        };
-        matches!(backend, IpAddr::V4(backend) if range.contains(&backend))
+            Protocol::Udp => {
+                self.pods.contains(&v4) || self.all_pods.contains(&v4) || self.added.contains(backend)
+            }
+        }
     }
 
     async fn set(&self, front: Front, turns: &Turns) -> io::Result<()> {

@@ -211,7 +211,6 @@ impl Drop for Attached {
 
 #[cfg(test)]
 mod tests {
-    use boringtun::x25519::StaticSecret;
     use tokio::io::DuplexStream;
 
     use super::{
@@ -304,7 +303,7 @@ mod tests {
             endpoint: "127.0.0.1:1".parse().unwrap(),
             range: "10.244.1.0/24".parse().unwrap(),
         };
-        let peers = Peers::default().with(&StaticSecret::from([7; 32]), &[peer]);
+        let peers = Peers::default().with(&[peer]);
         Arc::clone(peers.by_key(&[1; 32]).unwrap())
     }
 

@@ -17,6 +17,7 @@ mod peers;
 mod socket;
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
     os::fd::{AsFd, OwnedFd},
@@ -64,6 +65,8 @@ const TIMERS: Timespec = Timespec {
 };
 /// Packets taken from the device before what was collected is sent.
 const BURST: usize = 64;
+/// Routes per netlink call, whose answers must fit the socket's buffer.
+const ROUTES_AT_ONCE: usize = 64;
 
 /// What both threads share.
 struct Shared {
@@ -80,7 +83,7 @@ struct Shared {
 pub(crate) struct Tunnel {
     shared: Arc<Shared>,
     node: Arc<Namespace>,
-    routes: tokio::sync::Mutex<Vec<IpNet>>,
+    routes: tokio::sync::Mutex<BTreeSet<IpNet>>,
 }
 
 impl Tunnel {
@@ -135,14 +138,10 @@ impl Tunnel {
     pub async fn set_peers(&self, wanted: &[Peer]) -> Result<(), Error> {
         let mut routes = self.routes.lock().await;
         let old = Arc::clone(&self.shared.peers.read());
-        *self.shared.peers.write() = Arc::new(old.with(&self.shared.secret, wanted));
-        let ranges: Vec<IpNet> = wanted.iter().flat_map(|peer| peer.range.all()).collect();
-        let gone: Vec<IpNet> = routes
-            .iter()
-            .filter(|range| !ranges.contains(range))
-            .copied()
-            .collect();
-        let kept = ranges.clone();
+        *self.shared.peers.write() = Arc::new(old.with(wanted));
+        let ranges: BTreeSet<IpNet> = wanted.iter().flat_map(|peer| peer.range.all()).collect();
+        let gone: Vec<IpNet> = routes.difference(&ranges).copied().collect();
+        let new: Vec<IpNet> = ranges.difference(&routes).copied().collect();
         self.node
             .run(move || -> Result<(), Refused> {
                 let device = Some(link::index_of(device::INTERFACE)?);
@@ -153,8 +152,8 @@ impl Tunnel {
                 for range in &gone {
                     link::remove_route(&route(range))?;
                 }
-                let requests: Vec<_> = kept.iter().map(|range| route(range).request()).collect();
-                link::ensure(&requests)
+                let requests: Vec<_> = new.iter().map(|range| route(range).request()).collect();
+                requests.chunks(ROUTES_AT_ONCE).try_for_each(link::ensure)
             })
             .await
             .map_err(|source| Error::new("enter the node namespace", source))??;
@@ -164,12 +163,13 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Sends a word to every peer, so that each learns where we are now.
+    /// Sends a keepalive to every peer that is kept alive, so that each learns where we are now.
     pub fn greet(&self) {
         let peers = Arc::clone(&self.shared.peers.read());
         let mut buffer = [0; HANDSHAKE_BYTES];
-        for peer in peers.all() {
-            let mut tunnel = peer.tunnel.lock();
+        let now = Instant::now();
+        for peer in peers.all().filter(|peer| peers.keeps_alive(peer, now)) {
+            let mut tunnel = peer.tunnel(&self.shared.secret);
             if let TunnResult::WriteToNetwork(packet) = tunnel.encapsulate(&[], &mut buffer) {
                 self.shared.send(peer, packet, None);
             }
@@ -205,7 +205,8 @@ impl Tunnel {
         links.map(|link| link.peer.name.clone()).collect()
     }
 
-    /// Has `stream` carry the packets of a peer until it ends, the peer goes, or, with `until_direct`, UDP gets through.
+    /// Has `stream` carry the packets of a peer until it ends, the peer goes, or, with `until_direct`, UDP gets through or the
+    /// peer is idle.
     pub async fn carry(
         &self,
         name: &str,
@@ -217,8 +218,9 @@ impl Tunnel {
         let link = link.ok_or(io::ErrorKind::NotFound)?;
         let mut attached = Carriers::attach(&link);
         let mut buffer = [0; HANDSHAKE_BYTES];
-        if let TunnResult::WriteToNetwork(packet) =
-            link.tunnel.lock().format_handshake_initiation(&mut buffer, true)
+        if let TunnResult::WriteToNetwork(packet) = link
+            .tunnel(&shared.secret)
+            .format_handshake_initiation(&mut buffer, true)
         {
             shared.send(&link, packet, None);
         }
@@ -226,12 +228,12 @@ impl Tunnel {
             let mut looks = tokio::time::interval(Duration::from_secs(1));
             loop {
                 looks.tick().await;
-                let is_known = shared
-                    .peers
-                    .read()
-                    .by_name(name)
+                let peers = Arc::clone(&shared.peers.read());
+                let is_known = peers
+                    .by_key(&link.peer.key)
                     .is_some_and(|now| Arc::ptr_eq(now, &link));
-                if !is_known || until_direct && link.carriers.is_settled() {
+                let is_needless = link.carriers.is_settled() || !peers.keeps_alive(&link, Instant::now());
+                if !is_known || until_direct && is_needless {
                     return Ok(());
                 }
             }
@@ -299,7 +301,8 @@ impl Shared {
                     continue;
                 };
                 let (carrier, to) = (peer.carriers.present(), peer.endpoint());
-                let mut tunnel = peer.tunnel.lock();
+                peer.note_traffic();
+                let mut tunnel = peer.tunnel(&self.secret);
                 offload::split(&header, packet, &mut scratch, |packet| {
                     let room = (packet.len() + WIREGUARD_BYTES).max(HANDSHAKE_BYTES);
                     if let Some(carrier) = &carrier {
@@ -384,10 +387,11 @@ impl Shared {
         let mut deliver = |inner: &mut [u8], source: IpAddr| {
             // A peer speaks for its own pods only.
             if peer.peer.range.contains(source) {
+                peer.note_traffic();
                 merger.push(inner, emit);
             }
         };
-        let mut tunnel = peer.tunnel.lock();
+        let mut tunnel = peer.tunnel(&self.secret);
         let outcome = tunnel.decapsulate(from.map(|from| from.ip()), packet, plain);
         if let Some(from) = from
             && is_authentic(packet, &outcome)
@@ -446,9 +450,21 @@ impl Shared {
     /// Handshakes that are due or have to be tried again, and words that keep a way open.
     fn tick(&self, peers: &Peers, buffer: &mut [u8]) {
         self.limiter.reset_count();
+        let now = Instant::now();
         for peer in peers.all() {
-            let mut tunnel = peer.tunnel.lock();
+            let is_kept_alive = peers.keeps_alive(peer, now);
+            if !is_kept_alive && !peer.is_used() {
+                continue;
+            }
+            let mut tunnel = peer.tunnel(&self.secret);
             if let TunnResult::WriteToNetwork(packet) = tunnel.update_timers(buffer) {
+                self.send(peer, packet, None);
+            }
+            if !is_kept_alive {
+                peer.give_up();
+            } else if peer.is_keepalive_due(now)
+                && let TunnResult::WriteToNetwork(packet) = tunnel.encapsulate(&[], buffer)
+            {
                 self.send(peer, packet, None);
             }
             // Only within a session: a handshake goes one way at a time.

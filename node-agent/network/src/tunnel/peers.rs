@@ -3,7 +3,10 @@
 use std::{
     collections::{BTreeMap, HashMap},
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -11,14 +14,18 @@ use boringtun::{
     noise::Tunn,
     x25519::{PublicKey, StaticSecret},
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::carrier::Carriers;
 use crate::DualRange;
 
-/// Sent to every peer this often when there is nothing else to send: keeps the mappings of address translators, and what
-/// the peers know of our address.
-const KEEPALIVE_SECONDS: u16 = 25;
+/// Time between keepalives, which preserve NAT mappings and what the peer knows of our address.
+const KEEPALIVE: Duration = Duration::from_secs(25);
+/// With up to this many peers, all are kept alive: the first packet to one never waits, even behind NAT. With more, only those
+/// with recent traffic are, because a full mesh grows with the square of the cluster.
+const FULL_MESH_PEERS: usize = 16;
+/// How long traffic counts as recent.
+const IDLE_AFTER: Duration = Duration::from_secs(300);
 
 /// Type of a packet that asks for a handshake.
 const HANDSHAKE: u8 = 1;
@@ -41,7 +48,13 @@ pub struct Peer {
 /// A peer with what is going on with it.
 pub(crate) struct Link {
     pub peer: Peer,
-    pub tunnel: Mutex<Tunn>,
+    index: u32,
+    /// Made on first use.
+    tunnel: OnceLock<Box<Mutex<Tunn>>>,
+    /// A pod's packet has passed since the last [`Link::is_active`].
+    has_traffic: AtomicBool,
+    traffic_at: Mutex<Option<Instant>>,
+    keepalive_at: Mutex<Option<Instant>>,
     /// Where it says it is.
     announced: Mutex<SocketAddr>,
     /// Where it was heard of last, or said it would be.
@@ -52,6 +65,55 @@ pub(crate) struct Link {
 }
 
 impl Link {
+    /// Locks the WireGuard state, which is made now if this is its first use.
+    pub fn tunnel(&self, secret: &StaticSecret) -> MutexGuard<'_, Tunn> {
+        let new = || {
+            let key = PublicKey::from(self.peer.key);
+            Box::new(Mutex::new(Tunn::new(
+                secret.clone(),
+                key,
+                None,
+                None,
+                self.index,
+                None,
+            )))
+        };
+        self.tunnel.get_or_init(new).lock()
+    }
+
+    /// Whether anything was ever sent to it or received from it.
+    pub fn is_used(&self) -> bool {
+        self.tunnel.get().is_some()
+    }
+
+    /// A pod's packet goes to it or comes from it.
+    pub fn note_traffic(&self) {
+        self.has_traffic.store(true, Relaxed);
+    }
+
+    fn is_active(&self, now: Instant) -> bool {
+        let mut traffic_at = self.traffic_at.lock();
+        if self.has_traffic.swap(false, Relaxed) {
+            *traffic_at = Some(now);
+        }
+        traffic_at.is_some_and(|at| now.duration_since(at) < IDLE_AFTER)
+    }
+
+    /// Whether a keepalive is to be sent now; true once per [`KEEPALIVE`].
+    pub fn is_keepalive_due(&self, now: Instant) -> bool {
+        let mut sent_at = self.keepalive_at.lock();
+        let is_due = sent_at.is_none_or(|at| now.duration_since(at) >= KEEPALIVE);
+        if is_due {
+            *sent_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Forgets an unanswered handshake.
+    pub fn give_up(&self) {
+        *self.asked.lock() = None;
+    }
+
     pub fn endpoint(&self) -> SocketAddr {
         *self.endpoint.lock()
     }
@@ -84,7 +146,7 @@ impl Link {
 
     /// How long ago the last handshake was, if there has been one that still counts.
     pub fn last_handshake(&self) -> Option<Duration> {
-        self.tunnel.lock().stats().0
+        self.tunnel.get()?.lock().stats().0
     }
 }
 
@@ -99,7 +161,7 @@ pub(crate) struct Peers {
 
 impl Peers {
     /// The same with these peers: those that stay keep their sessions.
-    pub fn with(&self, secret: &StaticSecret, wanted: &[Peer]) -> Self {
+    pub fn with(&self, wanted: &[Peer]) -> Self {
         let mut new = Self {
             next_index: self.next_index,
             ..Self::default()
@@ -117,7 +179,7 @@ impl Peers {
                 }
                 None => {
                     new.next_index = (new.next_index + 1) & 0x00ff_ffff;
-                    (new.next_index, Arc::new(new_link(secret, peer, new.next_index)))
+                    (new.next_index, Arc::new(new_link(peer, new.next_index)))
                 }
             };
             new.by_index.insert(index, Arc::clone(&link));
@@ -148,22 +210,23 @@ impl Peers {
         self.all().find(|link| link.peer.name == name)
     }
 
+    /// Whether a peer gets keepalives, and a stream if UDP does not reach it.
+    pub fn keeps_alive(&self, link: &Link, now: Instant) -> bool {
+        link.is_active(now) || self.by_index.len() <= FULL_MESH_PEERS
+    }
+
     pub fn all(&self) -> impl Iterator<Item = &Arc<Link>> {
         self.by_index.values()
     }
 }
 
-fn new_link(secret: &StaticSecret, peer: &Peer, index: u32) -> Link {
-    let tunnel = Tunn::new(
-        secret.clone(),
-        PublicKey::from(peer.key),
-        None,
-        Some(KEEPALIVE_SECONDS),
-        index,
-        None,
-    );
+fn new_link(peer: &Peer, index: u32) -> Link {
     Link {
-        tunnel: Mutex::new(tunnel),
+        index,
+        tunnel: OnceLock::new(),
+        has_traffic: AtomicBool::new(false),
+        traffic_at: Mutex::default(),
+        keepalive_at: Mutex::default(),
         announced: Mutex::new(peer.endpoint),
         endpoint: Mutex::new(peer.endpoint),
         asked: Mutex::default(),
@@ -189,8 +252,7 @@ mod tests {
 
     #[test]
     fn a_peer_is_found_by_its_pods_addresses_and_by_nothing_beside_them() {
-        let secret = StaticSecret::from([7; 32]);
-        let peers = Peers::default().with(&secret, &[peer(1, "1.1.1.1:1"), peer(3, "3.3.3.3:3")]);
+        let peers = Peers::default().with(&[peer(1, "1.1.1.1:1"), peer(3, "3.3.3.3:3")]);
         let at = |address: &str| peers.at(address.parse().unwrap()).map(|link| link.peer.key[0]);
         assert_eq!(at("10.244.1.0"), Some(1));
         assert_eq!(at("10.244.1.255"), Some(1));
@@ -211,16 +273,15 @@ mod tests {
 
     #[test]
     fn a_peer_that_stays_keeps_its_sessions_and_where_it_was_heard_of() {
-        let secret = StaticSecret::from([7; 32]);
-        let first = Peers::default().with(&secret, &[peer(1, "1.1.1.1:1"), peer(2, "2.2.2.2:2")]);
+        let first = Peers::default().with(&[peer(1, "1.1.1.1:1"), peer(2, "2.2.2.2:2")]);
         let link = Arc::clone(first.by_key(&[1; 32]).unwrap());
         let roamed = "9.9.9.9:9".parse().unwrap();
         link.heard_from(roamed);
-        let second = first.with(&secret, &[peer(1, "1.1.1.1:1"), peer(3, "3.3.3.3:3")]);
+        let second = first.with(&[peer(1, "1.1.1.1:1"), peer(3, "3.3.3.3:3")]);
         assert!(Arc::ptr_eq(second.by_key(&[1; 32]).unwrap(), &link));
         assert_eq!(link.endpoint(), roamed, "it says nothing new");
         assert!(second.by_key(&[2; 32]).is_none());
-        let third = second.with(&secret, &[peer(1, "1.1.1.7:1")]);
+        let third = second.with(&[peer(1, "1.1.1.7:1")]);
         assert!(Arc::ptr_eq(third.by_key(&[1; 32]).unwrap(), &link));
         assert_eq!(link.endpoint(), "1.1.1.7:1".parse().unwrap());
         let index = |peers: &Peers, key: u8| peers.by_key[&[key; 32]].0;
@@ -228,5 +289,22 @@ mod tests {
             index(&second, 3) > index(&first, 2),
             "an index is never another peer's"
         );
+    }
+
+    #[test]
+    fn a_large_cluster_keeps_only_peers_with_recent_traffic_alive() {
+        let all: Vec<Peer> = (0..=FULL_MESH_PEERS as u8)
+            .map(|number| peer(number, "1.1.1.1:1"))
+            .collect();
+        let alive = |peers: &Peers, now| peers.all().filter(|link| peers.keeps_alive(link, now)).count();
+        let now = Instant::now();
+        let small = Peers::default().with(&all[1..]);
+        assert_eq!(alive(&small, now), FULL_MESH_PEERS);
+        let large = small.with(&all);
+        assert_eq!(alive(&large, now), 0);
+        large.by_name("n3").unwrap().note_traffic();
+        assert_eq!(alive(&large, now), 1);
+        assert_eq!(alive(&large, now + IDLE_AFTER / 2), 1);
+        assert_eq!(alive(&large, now + IDLE_AFTER), 0);
     }
 }

@@ -128,7 +128,7 @@ impl Pair {
 }
 
 /// A pod of the web server on a node, which says "Hello from NAME" on port 8080.
-fn web(server: &Host, name: &str, host: &Host) -> Result<Value> {
+pub(crate) fn web(server: &Host, name: &str, host: &Host) -> Result<Value> {
     Ok(pod(
         name,
         json!({
@@ -140,7 +140,7 @@ fn web(server: &Host, name: &str, host: &Host) -> Result<Value> {
     ))
 }
 
-fn address_of(ns: &Namespace<'_>, name: &str) -> Result<String> {
+pub(crate) fn address_of(ns: &Namespace<'_>, name: &str) -> Result<String> {
     ns.wait_ready(name)?
         .status
         .and_then(|status| status.pod_ip)
@@ -148,7 +148,7 @@ fn address_of(ns: &Namespace<'_>, name: &str) -> Result<String> {
 }
 
 /// What a command says inside a pod.
-fn inside(ns: &Namespace<'_>, pod: &str, script: &str) -> Result<String> {
+pub(crate) fn inside(ns: &Namespace<'_>, pod: &str, script: &str) -> Result<String> {
     ns.kubectl(["exec", pod, "--", "sh", "-c", script]).ok()
 }
 
@@ -229,10 +229,10 @@ fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -
     for host in [server, far] {
         let node = server.wait_node(host.name(), "to be there", |_| true)?;
         let text = serde_json::to_string(&node.status.and_then(|status| status.conditions))?;
-        has(&text, &["NodeTunnel", "WireGuard tunnel to 1 other node by"])?;
+        has(&text, &["NodeTunnel", "WireGuard tunnel to other nodes by"])?;
     }
     let status = server.skiff("status").ok()?;
-    has(&status, &["NodeTunnel: WireGuard tunnel to 1 other node by"])?;
+    has(&status, &["NodeTunnel: WireGuard tunnel to other nodes by"])?;
 
     // Whoever comes while the agent is started again waits, also for a backend of the other node.
     let agents = server.processes_with(Role::Agent);

@@ -1,0 +1,149 @@
+//! How fast unhealthy nodes get their NoExecute taint. Pure.
+//!
+//! When many nodes fail at once, the network or the control plane is the likelier cause, and evicting would overload the rest.
+//! Source of the rules and numbers: Kubernetes, "Nodes", rate limits on eviction.
+//!
+//! | zone | time between two nodes |
+//! | --- | --- |
+//! | mostly healthy, or all unhealthy while another zone is not | [`NORMAL`] |
+//! | 55% and at least three nodes unhealthy | [`SLOW`] if it is large, else none is tainted |
+//! | no healthy node in any zone | none is tainted, and the taints are removed |
+
+use std::{collections::HashMap, time::Duration};
+
+use k8s_openapi::api::core::v1::Node;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+const NORMAL: Duration = Duration::from_secs(10);
+const SLOW: Duration = Duration::from_secs(100);
+const UNHEALTHY_PERCENT: usize = 55;
+/// A zone with more nodes is large.
+const LARGE: usize = 50;
+/// Counting visits all nodes, so a count is used for this long.
+const RECOUNT: Duration = Duration::from_secs(1);
+
+/// Nodes with this label are not counted.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
+
+/// Region and zone; empty without the labels.
+type ZoneName = [String; 2];
+
+#[derive(Clone, Copy, Default)]
+struct Count {
+    all: usize,
+    unhealthy: usize,
+}
+
+impl Count {
+    /// `None`: no node is tainted.
+    fn interval(self) -> Option<Duration> {
+        let Self { all, unhealthy } = self;
+        if unhealthy == all || unhealthy < 3 || unhealthy * 100 < all * UNHEALTHY_PERCENT {
+            Some(NORMAL)
+        } else {
+            (all > LARGE).then_some(SLOW)
+        }
+    }
+}
+
+/// Whether an unhealthy node may have a NoExecute taint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Taint,
+    /// Not now; ask again after this time.
+    Wait(Duration),
+}
+
+/// The limiter of all zones.
+pub struct Limiter {
+    /// How long nodes have to report again after all were unhealthy.
+    grace: Duration,
+    counts: HashMap<ZoneName, Count>,
+    counted_at: Option<Instant>,
+    tainted_at: HashMap<ZoneName, Instant>,
+    is_all_unhealthy: bool,
+    /// When that last ended.
+    recovered_at: Option<Instant>,
+}
+
+impl Limiter {
+    pub fn new(grace: Duration) -> Self {
+        Self {
+            grace,
+            counts: HashMap::new(),
+            counted_at: None,
+            tainted_at: HashMap::new(),
+            is_all_unhealthy: false,
+            recovered_at: None,
+        }
+    }
+
+    pub fn needs_count(&self, now: Instant) -> bool {
+        self.counted_at.is_none_or(|at| now - at >= RECOUNT)
+    }
+
+    /// Takes all nodes, each with whether it is healthy.
+    pub fn count<'a>(&mut self, nodes: impl Iterator<Item = (&'a Node, bool)>, now: Instant) {
+        let mut counts: HashMap<ZoneName, Count> = HashMap::new();
+        for (node, is_healthy) in nodes.filter(|(node, _)| label(node, EXCLUDED).is_none()) {
+            let count = counts.entry(zone(node)).or_default();
+            count.all += 1;
+            count.unhealthy += usize::from(!is_healthy);
+        }
+        for (zone, count) in &counts {
+            let before = self.counts.get(zone).copied().unwrap_or_default();
+            let (zone, nodes, unhealthy) = (&zone[1], count.all, count.unhealthy);
+            match count.interval() {
+                same if same == before.interval() => {}
+                None => warn!(
+                    zone,
+                    nodes, unhealthy, "most nodes are unhealthy; evictions are paused"
+                ),
+                Some(SLOW) => warn!(
+                    zone,
+                    nodes, unhealthy, "most nodes are unhealthy; evictions are slowed"
+                ),
+                Some(_) => info!(zone, nodes, unhealthy, "evictions run at the normal rate"),
+            }
+        }
+        let is_all_unhealthy =
+            !counts.is_empty() && counts.values().all(|count| count.unhealthy == count.all);
+        if self.is_all_unhealthy && !is_all_unhealthy {
+            self.recovered_at = Some(now);
+        }
+        self.tainted_at.retain(|zone, _| counts.contains_key(zone));
+        (self.counts, self.counted_at, self.is_all_unhealthy) = (counts, Some(now), is_all_unhealthy);
+    }
+
+    /// Decides for an unhealthy node. One that `is_tainted` has had its turn.
+    pub fn admit(&mut self, node: &Node, is_tainted: bool, now: Instant) -> Verdict {
+        if self.is_all_unhealthy {
+            return Verdict::Wait(NORMAL);
+        }
+        if is_tainted {
+            return Verdict::Taint;
+        }
+        let zone = zone(node);
+        let Some(interval) = self.counts.get(&zone).copied().unwrap_or_default().interval() else {
+            return Verdict::Wait(NORMAL);
+        };
+        let turn = self.tainted_at.get(&zone).map(|at| *at + interval);
+        match turn.max(self.recovered_at.map(|at| at + self.grace)) {
+            Some(turn) if turn > now => Verdict::Wait((turn - now).min(NORMAL)),
+            _ => {
+                self.tainted_at.insert(zone, now);
+                Verdict::Taint
+            }
+        }
+    }
+}
+
+fn label<'a>(node: &'a Node, key: &str) -> Option<&'a String> {
+    node.metadata.labels.as_ref()?.get(key)
+}
+
+fn zone(node: &Node) -> ZoneName {
+    ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"]
+        .map(|key| label(node, key).cloned().unwrap_or_default())
+}
