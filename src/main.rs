@@ -135,7 +135,7 @@ fn exit_with_usage(error: &clap::Error) -> ! {
 
 /// Prints the whole chain of an error once, here where it is handled.
 fn failed(error: &anyhow::Error) -> ExitCode {
-    eprintln!("skiff: {error:#}");
+    eprintln!("skiff: {}", output::error_chain(error));
     ExitCode::FAILURE
 }
 
