@@ -44,8 +44,9 @@ def isolate(logs=None):
     def stop(number, _):
         signals.append(number)
         with contextlib.suppress(OSError):
-            # unshare returns only after every process in the namespace of its child has ended.
-            os.kill((children(child.pid) or [child.pid])[0], signal.SIGKILL)
+            # The script, or whichever of its ancestors has started. unshare then waits until the namespace is empty.
+            shell = (children(child.pid) or [child.pid])[0]
+            os.kill((children(shell) or [shell])[0], signal.SIGKILL)
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, stop)

@@ -1,0 +1,93 @@
+//! Counters over all nodes, and the latency of their single-object calls.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicI64, Ordering},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+/// Errors that are printed; later ones are only counted.
+const PRINTED_ERRORS: i64 = 10;
+
+/// A counter or gauge.
+#[derive(Default)]
+pub struct Counter(AtomicI64);
+
+impl Counter {
+    /// Adds `amount`, and returns the previous value.
+    pub fn add(&self, amount: i64) -> i64 {
+        self.0.fetch_add(amount, Ordering::Relaxed)
+    }
+
+    fn get(&self) -> i64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// The numbers that a benchmark reads.
+#[derive(Default)]
+pub struct Stats {
+    pub registered_nodes: Counter,
+    /// Nodes that have also listed everything they watch.
+    pub ready_nodes: Counter,
+    /// Pods that are bound to a node, and not deleted yet.
+    pub pods: Counter,
+    /// Those whose status was reported as Running.
+    pub running_pods: Counter,
+    /// Lists that were repeated because a watch had expired.
+    pub relists: Counter,
+    /// Responses with status 429.
+    pub throttled: Counter,
+    errors: Counter,
+    /// Bytes of lists and events, by the name of the watch.
+    watch_bytes: Mutex<BTreeMap<&'static str, usize>>,
+    latencies_us: Mutex<Vec<u32>>,
+}
+
+impl Stats {
+    /// Counts a failed request.
+    pub fn error(&self, path: &str, error: &anyhow::Error) {
+        if self.errors.add(1) < PRINTED_ERRORS {
+            eprintln!("skiff-hollow: {path}: {error:#}");
+        }
+    }
+
+    /// Counts bytes that a watch has received.
+    pub fn received(&self, watch: &'static str, bytes: usize) {
+        *self.watch_bytes.lock().entry(watch).or_default() += bytes;
+    }
+
+    /// Records the duration of a single-object call.
+    pub fn called(&self, latency: Duration) {
+        self.latencies_us
+            .lock()
+            .push(latency.as_micros().try_into().unwrap_or(u32::MAX));
+    }
+
+    /// Forgets the calls so far.
+    pub fn reset_latencies(&self) {
+        self.latencies_us.lock().clear();
+    }
+
+    /// Returns all numbers. `p99_ms` is null before the first call.
+    pub fn report(&self) -> Value {
+        let mut latencies = self.latencies_us.lock();
+        let calls = latencies.len();
+        let p99 = (calls > 0).then(|| f64::from(*latencies.select_nth_unstable(calls * 99 / 100).1) / 1e3);
+        json!({
+            "registered_nodes": self.registered_nodes.get(),
+            "ready_nodes": self.ready_nodes.get(),
+            "pods": self.pods.get(),
+            "running_pods": self.running_pods.get(),
+            "relists": self.relists.get(),
+            "throttled": self.throttled.get(),
+            "errors": self.errors.get(),
+            "watch_bytes": *self.watch_bytes.lock(),
+            "calls": calls,
+            "p99_ms": p99,
+        })
+    }
+}
