@@ -624,7 +624,7 @@ fn wrong_namespace(world: &World) -> Outcome {
             }
         }
     })?;
-    ensure!(text.contains("is no uts namespace"), "{text}");
+    ensure!(text.contains("is not a uts namespace"), "{text}");
     let text = refused(world, |v| {
         for namespace in v["linux"]["namespaces"].as_array_mut().expect("namespaces") {
             if namespace["type"] == "ipc" {
@@ -632,7 +632,7 @@ fn wrong_namespace(world: &World) -> Outcome {
             }
         }
     })?;
-    ensure!(text.contains("is no ipc namespace"), "{text}");
+    ensure!(text.contains("is not a ipc namespace"), "{text}");
     let text = refused(world, |v| {
         let namespaces = v["linux"]["namespaces"].as_array_mut().expect("namespaces");
         namespaces.push(json!({"type": "ipc"}));

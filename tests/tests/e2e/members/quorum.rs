@@ -132,7 +132,7 @@ fn recovers(members: &Members, last: usize, gone: &[usize]) -> Result<()> {
     let refused = run_with_input(&mut on_a_terminal(&members.server(last, "--recover")), b"n\n")?;
     ensure!(refused.code == 1, "{refused}");
     has(&refused.stdout, &shown)?;
-    has(&refused.stdout, &["Go on? [y/N]", "nothing was changed"])?;
+    has(&refused.stdout, &["Continue? [y/N]", "nothing was changed"])?;
 
     members.launch(last, "--recover --yes")?;
     members.serves(last)?;
