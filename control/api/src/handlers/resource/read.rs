@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use http::Response;
 use skiff_resources::Resource;
+use tokio::sync::Semaphore;
 
 use super::exchange::{target, view};
 use crate::{
@@ -47,7 +48,10 @@ fn stale(app: &App, at_least: Option<skiff_store::Revision>) -> Vec<String> {
 /// Lists from this size on are sent piece by piece.
 const PIECES_FROM: usize = 256 << 10;
 
-pub(super) async fn list(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
+/// Bounds the large lists that are being converted or compressed, which takes several times their size in memory.
+static RENDERING: Semaphore = Semaphore::const_new(2);
+
+pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Result<Response<Body>, Status> {
     let (accepted, mut view) = view(&call, resource)?;
     let options = ListOptions::from_query(&call.query, false)?;
     view.redacted = redact::applies(
@@ -64,7 +68,8 @@ pub(super) async fn list(app: &App, call: Call, resource: &Resource) -> Result<R
     let mut warnings = stale(app, options.resource_version);
     warnings.extend(list.warning());
     let headers = call.request.headers();
-    if list.item_bytes() >= PIECES_FROM
+    let is_large = list.item_bytes() >= PIECES_FROM;
+    if is_large
         && accepted.format == Format::Json
         && view.is_plain()
         && response::is_sent_as_it_is(headers, &call.query)
@@ -72,10 +77,23 @@ pub(super) async fn list(app: &App, call: Call, resource: &Resource) -> Result<R
         let (size, pieces) = list.into_pieces(&api_version_of(resource), &resource.list_kind);
         return Ok(response::warned(response::pieces(size, pieces), &warnings));
     }
-    let bytes = view.list(&app.registry, resource, list)?;
-    let mut answer = Answer::new(200, bytes, accepted);
-    answer.warnings = warnings;
-    Ok(answer.into_response(call.request.headers(), &call.query))
+    let (storage, resource) = ((*app.registry).clone(), resource.clone());
+    let (headers, query) = (call.request.into_parts().0.headers, call.query);
+    let render = move || {
+        let mut answer = Answer::new(200, view.list(&storage, &resource, list)?, accepted);
+        answer.warnings = warnings;
+        Ok(answer.into_response(&headers, &query))
+    };
+    if !is_large {
+        return render();
+    }
+    // It may take seconds, for which Raft's tasks on this runtime must not wait.
+    let permit = RENDERING.acquire().await;
+    let rendered = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        render()
+    });
+    rendered.await.map_err(Status::internal)?
 }
 
 pub(super) async fn watch(
