@@ -75,7 +75,8 @@ impl Wanted {
 pub(crate) fn start(agent: Arc<Agent>) -> watch::Sender<Wanted> {
     let (sender, mut receiver) = watch::channel(Wanted::default());
     tokio::spawn(async move {
-        let mut sent: Option<Value> = None;
+        // As JSON text, which takes a tenth of the memory of its tree.
+        let mut sent: Option<Box<str>> = None;
         let mut overruled = None;
         let mut backoff = Backoff::up_to(Duration::from_secs(10));
         while receiver.changed().await.is_ok() {
@@ -114,15 +115,16 @@ async fn send(
     agent: &Agent,
     pod: &Pod,
     status: &PodStatus,
-    sent: &mut Option<Value>,
+    sent: &mut Option<Box<str>>,
     finalize: bool,
 ) -> Result<(), kube::Error> {
     let api: Api<Pod> = Api::namespaced(agent.client.clone(), namespace(pod));
     let wanted = serde_json::to_value(status).map_err(kube::Error::SerdeError)?;
     let observed = serde_json::to_value(&pod.status).unwrap_or_default();
     let is_shown = shows(&observed, &wanted) && over(&observed, &wanted).is_empty();
-    if sent.as_ref() != Some(&wanted) && (sent.is_some() || !is_shown) {
-        let before = sent.as_ref().unwrap_or(&observed);
+    let previous: Option<Value> = sent.as_ref().and_then(|text| serde_json::from_str(text).ok());
+    if previous.as_ref() != Some(&wanted) && (previous.is_some() || !is_shown) {
+        let before = previous.as_ref().unwrap_or(&observed);
         let body = json!({ "metadata": { "uid": uid(pod) }, "status": patch(before, &wanted) });
         match api
             .patch_status(name(pod), &PatchParams::default(), &Patch::Strategic(body))
@@ -136,7 +138,7 @@ async fn send(
             Err(kube::Error::Api(answer)) if answer.code == 404 || is_other_uid(&answer) => {}
             Err(error) => return Err(error),
         }
-        *sent = Some(wanted);
+        *sent = Some(wanted.to_string().into());
     }
     if finalize {
         let parameters = DeleteParams {

@@ -3,7 +3,9 @@
 //! Serde derives the format from the names in [`View`], so renaming one needs `#[serde(rename)]` or a new [`VERSION`].
 
 use std::{
-    fs, io,
+    fs,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -113,12 +115,13 @@ fn load(dir: &Path) -> Result<Option<Saved>, Error> {
         .map_err(|source| Error::Corrupt { path, source })
 }
 
-/// Writes the file in the pod's run directory unless it equals `last`; returns what was written. There is no fsync: the
+/// Writes the file in the pod's run directory unless its hash is `last`; returns the hash of what was written. There is no fsync: the
 /// processes that it describes do not survive the machine either.
-pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Option<u64> {
     let version = VERSION;
     let bytes = serde_json::to_vec(&Saving { version, pod, view }).ok()?;
-    if bytes == last {
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&bytes);
+    if last == Some(hash) {
         return None;
     }
     let temporary = dir.join("pod.json.tmp");
@@ -126,7 +129,7 @@ pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: &[u8]) -> Option<Ve
         .and_then(|()| fs::write(&temporary, &bytes))
         .and_then(|()| fs::rename(&temporary, dir.join(FILE)));
     match written {
-        Ok(()) => Some(bytes),
+        Ok(()) => Some(hash),
         Err(error) => {
             warn!(%error, "save the state of a pod");
             None
@@ -179,7 +182,8 @@ mod tests {
         for golden in [RUNNING, STOPPING] {
             let (run, path) = run_dir(golden);
             let saved = load_all(run.path()).unwrap().pop().unwrap();
-            let written = save(path.parent().unwrap(), &saved.pod, &saved.view, &[]).unwrap();
+            save(path.parent().unwrap(), &saved.pod, &saved.view, None).unwrap();
+            let written = fs::read(&path).unwrap();
             let parse = |bytes| serde_json::from_slice::<Value>(bytes).unwrap();
             assert_eq!(parse(&written), parse(golden.as_bytes()));
             states.extend(saved.view.containers.into_values().map(|instance| instance.state));

@@ -134,7 +134,7 @@ pub(crate) fn start(
         unprobed: Vec::new(),
         seen: Arc::default(),
         leaving: CancellationToken::new(),
-        saved: Vec::new(),
+        saved: None,
         sender: sender.clone(),
         publisher,
         shared: Arc::clone(&shared),
@@ -192,7 +192,8 @@ struct Worker {
     seen: Arc<container::Seen>,
     /// Cancelled when no sandbox is wanted any more.
     leaving: CancellationToken,
-    saved: Vec<u8>,
+    /// The hash of the state file.
+    saved: Option<u64>,
     sender: mpsc::UnboundedSender<Msg>,
     publisher: watch::Sender<Wanted>,
     shared: Arc<Shared>,
@@ -461,8 +462,8 @@ impl Worker {
     }
 
     fn save(&mut self) {
-        if let Some(bytes) = saved::save(&self.places.run, &self.pod, &self.view, &self.saved) {
-            self.saved = bytes;
+        if let Some(hash) = saved::save(&self.places.run, &self.pod, &self.view, self.saved) {
+            self.saved = Some(hash);
         }
     }
 
