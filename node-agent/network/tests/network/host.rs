@@ -136,6 +136,37 @@ pub async fn as_root_processes_of_the_host_reach_pods_of_other_nodes() -> Result
     Ok(())
 }
 
+/// Also by the next agent, which has not heard from the API.
+pub async fn as_root_an_added_range_is_routed_until_it_is_removed() -> Result<()> {
+    let added: DualRange = "10.50.0.0/16".parse()?;
+    for egress in [EgressWay::Masquerade, EgressWay::Sockets] {
+        let dir = tempfile::tempdir()?;
+        let config = Config {
+            egress: Some(egress),
+            pod_cidr: "10.50.3.0/26".parse()?,
+            ..of_root(dir.path())
+        };
+        let network = PodNetwork::start(config.clone()).await?;
+        network.set_added_ranges(vec![added]).await?;
+        let one = pod(&network, "one").await?;
+        one.serve_tcp(80, "one").await?;
+        ensure!(ask((one.address, 80)).await? == "one 10.50.3.0", "{egress}");
+        drop(network);
+        let network = PodNetwork::start(config).await?;
+        ensure!(network.added_ranges() == [added], "{egress}");
+        let nowhere = timeout(SOON, network.connect("10.50.9.9:80".parse()?)).await?;
+        let kind = nowhere.err().map(|error| error.kind());
+        ensure!(
+            kind == Some(std::io::ErrorKind::HostUnreachable),
+            "{egress}: {kind:?}"
+        );
+        network.set_added_ranges(Vec::new()).await?;
+        ensure!(!ip("route")?.contains("10.50.0.0/16"), "{egress}");
+        network.destroy().await?;
+    }
+    Ok(())
+}
+
 pub async fn as_root_a_route_that_the_host_has_is_left_alone() -> Result<()> {
     ip("link add lan type veth peer name far")?;
     ip("link set far up")?;

@@ -105,6 +105,7 @@ fn main() -> ExitCode {
         host:
             as_root_processes_of_the_host_reach_pods_and_services needs Root,
             as_root_processes_of_the_host_reach_pods_of_other_nodes needs Root,
+            as_root_an_added_range_is_routed_until_it_is_removed needs Root,
             as_root_a_route_that_the_host_has_is_left_alone needs Root,
             as_root_nobody_else_comes_in_or_out_by_the_way_of_the_host needs Root;
         names:
