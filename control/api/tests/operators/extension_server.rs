@@ -145,6 +145,12 @@ async fn answer(mut request: Request<Incoming>) -> Answer {
             let frames = stream::iter([Ok::<_, Infallible>(event)]).chain(stream::pending());
             response.body(StreamBody::new(frames).boxed_unsync())
         }
+        "queue?labelSelector=q%3Djobs"
+            if request.headers()["x-remote-user"]
+                == "system:serviceaccount:kube-system:horizontal-pod-autoscaler" =>
+        {
+            response.body(full(json!({"items": [{"value": "30"}, {"value": "9500m"}]})))
+        }
         "redirect" => response
             .status(302)
             .header("location", "/elsewhere")

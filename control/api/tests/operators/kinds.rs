@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{MERGE, create, support::Cluster};
 
+const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
 const HPAS_V1: &str = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
 const HPAS_V2: &str = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
@@ -16,6 +17,15 @@ fn ingress(name: &str) -> Value {
 async fn an_ingress_gets_the_default_class_or_a_warning() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.admin()?;
+    let built_in = admin.post(INGRESSES, &ingress("built-in")).await?;
+    assert_eq!(built_in.json()["spec"]["ingressClassName"], "skiff");
+    let class = json!({"metadata": {"name": "traefik", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},
+        "spec": {"controller": "traefik.io/ingress-controller"}});
+    create(&admin, CLASSES, class).await?;
+    let third_party = admin.post(INGRESSES, &ingress("third-party")).await?;
+    assert_eq!(third_party.json()["spec"]["ingressClassName"], "traefik");
+    admin.delete(CLASSES, &json!({})).await?;
+
     let first = admin.post(INGRESSES, &ingress("first")).await?;
     assert!(
         first.warnings().contains("no IngressClass exists"),
@@ -24,7 +34,7 @@ async fn an_ingress_gets_the_default_class_or_a_warning() -> anyhow::Result<()> 
     );
     let class = json!({"metadata": {"name": "edge", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},
         "spec": {"controller": "example.com/edge"}});
-    create(&admin, "/apis/networking.k8s.io/v1/ingressclasses", class).await?;
+    create(&admin, CLASSES, class).await?;
     let second = admin.post(INGRESSES, &ingress("second")).await?;
     assert_eq!(second.json()["spec"]["ingressClassName"], "edge");
     assert_eq!(second.warnings(), "");
@@ -44,7 +54,7 @@ async fn an_ingress_gets_the_default_class_or_a_warning() -> anyhow::Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_autoscaler_warns_and_loses_nothing_through_v1() -> anyhow::Result<()> {
+async fn an_autoscaler_loses_nothing_through_v1() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.admin()?;
     let metrics = json!([
@@ -56,11 +66,7 @@ async fn an_autoscaler_warns_and_loses_nothing_through_v1() -> anyhow::Result<()
     let object = json!({"metadata": {"name": "web"}, "spec": {"maxReplicas": 3, "metrics": metrics, "behavior": {},
         "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}});
     let created = admin.post(HPAS_V2, &object).await?;
-    assert!(
-        created.warnings().contains("is stored but has no effect"),
-        "{:?}",
-        created.body
-    );
+    assert_eq!((created.code, created.warnings()), (201, String::new()));
 
     let mut v1 = admin.get(HPAS_V1).await?.json()["items"][0].clone();
     assert_eq!(v1["spec"]["targetCPUUtilizationPercentage"], 60);

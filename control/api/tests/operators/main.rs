@@ -10,6 +10,8 @@ mod extension_server;
 mod in_process;
 mod kinds;
 mod lifecycle;
+mod metrics;
+mod mock_node;
 mod oidc;
 mod policies;
 mod signers;

@@ -22,6 +22,7 @@ pub fn start_controllers(cluster: &Cluster) -> DropGuard {
         node_cidr_mask_size: 24,
         node_grace_seconds: 40,
         load_balancer_pool: None,
+        has_autoscaler: true,
     };
     let (registry, stop) = (cluster.server.registry(), CancellationToken::new());
     let extensions = cluster.server.extensions();

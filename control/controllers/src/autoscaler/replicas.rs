@@ -191,7 +191,8 @@ impl Calculator<'_> {
                 f64::from(self.scale.actual.max(1)),
             );
             current.average_value = Some(quantity((total / pods).ceil()));
-            (total / (goal * pods), total / goal)
+            // The extra pods of a rollout must not move the ratio out of the tolerance.
+            (total / (goal * f64::from(self.scale.desired)), total / goal)
         } else {
             let goal = positive(target.value.as_ref())?;
             let is_serving = |pod: &&Arc<Pod>| {

@@ -10,10 +10,11 @@ use skiff_tests::Cluster;
 pub struct Inventory(BTreeMap<String, Value>);
 
 impl Inventory {
-    /// Lists every kind that the server serves, except events, which expire.
+    /// Lists every kind that the server serves, except events, which expire, and metrics, which are not stored.
     pub fn take(cluster: &Cluster) -> Result<Self> {
         let kinds = cluster.kubectl("api-resources --verbs=list -o name").ok()?;
-        let kinds: Vec<&str> = kinds.lines().filter(|kind| !kind.starts_with("events")).collect();
+        let is_kept = |kind: &&str| !kind.starts_with("events") && !kind.ends_with("metrics.k8s.io");
+        let kinds: Vec<&str> = kinds.lines().filter(is_kept).collect();
         Self::parse(
             &cluster
                 .kubectl(["get", &kinds.join(","), "--all-namespaces", "-o=json"])
