@@ -22,11 +22,21 @@ fn short(value: f64) -> f64 {
     }
 }
 
+/// Formats a value without a unit. A small one keeps its digits.
+pub fn number(value: f64) -> String {
+    if value.abs() < 1.0 {
+        format!("{}", (value * 1000.0).round() / 1000.0)
+    } else {
+        short(value).to_string()
+    }
+}
+
 pub fn cores(cores: f64) -> String {
     if cores < 1.0 {
         format!("{}m", short(cores * 1000.0))
     } else {
-        format!("{} CPU", short(cores))
+        let cores = short(cores);
+        format!("{cores} {}", if cores == 1.0 { "core" } else { "cores" })
     }
 }
 

@@ -228,7 +228,9 @@ impl<'a> Problems<'a> {
             ),
         ] {
             for object in objects.iter() {
-                if let Some(found) = object.condition(condition, status) {
+                // An autoscaler is paused on purpose while its target is scaled to zero.
+                let found = object.condition(condition, status);
+                if let Some(found) = found.filter(|found| found["reason"] != "ScalingDisabled") {
                     self.add(
                         kind,
                         object,

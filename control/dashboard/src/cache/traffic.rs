@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{Cache, Feed};
 use crate::{
     api::{Failure, NODES},
-    object::Object as _,
+    object::{IngressRule, Object as _},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,6 +33,24 @@ pub enum Flow {
         service: String,
         ip: String,
     },
+}
+
+impl Flow {
+    pub fn of_rule(ingress: &Value, rule: &IngressRule) -> Self {
+        match (rule.host, rule.path) {
+            ("", "") => Self::Fallback {
+                ingress: ingress.key(),
+                service: format!("{}/{}", ingress.namespace(), rule.service),
+            },
+            (host, path) => Self::route(ingress.key(), host, path),
+        }
+    }
+
+    /// Nodes report a prefix without its trailing slash, and an empty path as `/`.
+    fn route(ingress: String, host: &str, path: &str) -> Self {
+        let (host, path) = (host.to_owned(), path.trim_end_matches('/').to_owned());
+        Self::Route { ingress, host, path }
+    }
 }
 
 /// Counters as a node reports them, or their rates per second.
@@ -108,10 +126,11 @@ fn counters(services: &Value, ingress: &Value) -> Flows {
         let [ingress, host, path] = ["ingress", "host", "path"].map(|field| route.text(field).to_owned());
         let of_route = ["requests", "errors", "latencyP99"];
         if path.is_empty() {
-            let (ingress, service) = (ingress.clone(), route.text("service").to_owned());
+            let service = route.text("service").to_owned();
             add(Flow::Fallback { ingress, service }, route, of_route);
+        } else {
+            add(Flow::route(ingress, &host, &path), route, of_route);
         }
-        add(Flow::Route { ingress, host, path }, route, of_route);
     }
     flows
 }

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::{
-    Context, FAST_POLL, SLOW_POLL, chart, events, kinds, overview, pod,
+    Context, FAST_POLL, SLOW_POLL, autoscaler, chart, events, kinds, map, overview, pod,
     widgets::{self, badge, card, fact},
     workload::{self, Workload},
 };
@@ -14,6 +14,7 @@ use crate::{
     api::{
         AUTOSCALERS, CONFIG_MAPS, EVENTS, INGRESSES, NAMESPACES, NODE_METRICS, NODES, PODS, SECRETS, SERVICES,
     },
+    cache::traffic::Flow,
     format,
     object::{Object as _, Tone, ingress_rules, plain, pod_state},
     route::{Target, list_path},
@@ -90,6 +91,10 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
         .items("resources")
         .iter()
         .any(|entry| entry["name"] == scale);
+    // Metrics, for example, can only be read.
+    let is_read_only = entry.is_some_and(|entry| entry.items("verbs").iter().all(|verb| verb != "delete"));
+    let buttons =
+        html! { @if can_scale || !is_read_only { (actions(cx, target, kind, object, workload, can_scale)) } };
     let has_logs = workload.is_some() || *resource == PODS;
     let tabs = [
         ("", "Summary"),
@@ -107,7 +112,7 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
         .find(|tab| *tab == cx.route.get("tab"))
         .unwrap_or_default();
     html! {
-        (heading(state, actions(cx, target, kind, object, workload, can_scale)))
+        (heading(state, buttons))
         div.tabs { @for (name, title) in tabs {
             a href=(cx.route.with("tab", name)) data-stay aria-current=[(name == tab).then_some("page")] { (title) }
         } }
@@ -178,7 +183,8 @@ fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workl
         None if *resource == PODS => (pod::facts(cx, object), pod::sections(cx, object)),
         None if *resource == NODES => node(cx, object),
         None if *resource == SERVICES => service(cx, object),
-        None if *resource == INGRESSES => (ingress(cx, object), html! {}),
+        None if *resource == INGRESSES => ingress(cx, object),
+        None if *resource == AUTOSCALERS => autoscaler::detail(cx, object),
         None if *resource == SECRETS => (fact("Type", object.text("type")), data(object, true)),
         None if *resource == CONFIG_MAPS => (html! {}, data(object, false)),
         None => (scalars(object), html! {}),
@@ -250,15 +256,22 @@ fn service(cx: &Context, service: &Value) -> (Markup, Markup) {
     (facts, sections)
 }
 
-fn ingress(cx: &Context, ingress: &Value) -> Markup {
-    html! {
+fn ingress(cx: &Context, ingress: &Value) -> (Markup, Markup) {
+    let facts = html! {
         (fact("Class", ingress.text("spec.ingressClassName")))
         (addresses(ingress))
-        @for rule in ingress_rules(ingress) {
-            (fact("Route", html! { code { (rule.address()) } " → " (cx.link(&SERVICES, ingress.namespace(), rule.service)) }))
-        }
         @for tls in ingress.items("spec.tls") { (fact("TLS Secret", cx.link(&SECRETS, ingress.namespace(), tls.text("secretName")))) }
-    }
+    };
+    let traffic = cx.track(cx.cache.traffic());
+    let rows = html! { @for rule in ingress_rules(ingress) { tr {
+        @let measure = traffic.data.flows.get(&Flow::of_rule(ingress, &rule));
+        td { code { (rule.address()) } }
+        td { (cx.link(&SERVICES, ingress.namespace(), rule.service)) }
+        td { @if let Some(measure) = measure { (map::rates(measure, "req")) } @else { "–" } }
+        td { (measure.and_then(|measure| measure.p99_micros).map_or("–".into(), format::micros)) }
+    } } };
+    let routes = widgets::plain_table(&["Route", "Service", "Requests", "p99 latency"], rows);
+    (facts, card("Routes", routes))
 }
 
 fn addresses(object: &Value) -> Markup {

@@ -91,6 +91,10 @@ pub fn label_text(object: &Value) -> String {
 
 /// Spells a resource's plural with the capitals of its kind: `NetworkPolicies`.
 fn plural_title(kind: &str, plural: &str) -> String {
+    // PodMetrics are served as `pods`.
+    if plural.len() < kind.len() {
+        return kind.to_owned();
+    }
     let mut capitals = kind.chars();
     plural
         .chars()

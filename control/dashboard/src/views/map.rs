@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Context, table, widgets};
+use super::{Context, autoscaler, table, widgets};
 use crate::{
-    api::{INGRESSES, NODES, PODS, SERVICES, SLICES},
+    api::{AUTOSCALERS, INGRESSES, NODES, PODS, SERVICES, SLICES},
     cache::{
         Collection,
         traffic::{Flow, Measure},
@@ -65,7 +65,13 @@ fn lanes<'a>(
         }
     }
     let mut lanes: Vec<_> = lanes.into_iter().collect();
-    lanes.sort_by_key(|(_, lane)| lane.routes.is_empty());
+    // Services without pods, such as the API server's, come last.
+    lanes.sort_by_key(|(_, lane)| {
+        (
+            lane.routes.is_empty(),
+            lane.nodes.keys().all(|node| node.is_empty()),
+        )
+    });
     lanes
 }
 
@@ -80,8 +86,8 @@ fn is_ready(endpoints: &[&Value]) -> bool {
 }
 
 pub fn page(cx: &Context) -> Markup {
-    let [ingresses, services, slices, pods] =
-        [&INGRESSES, &SERVICES, &SLICES, &PODS].map(|resource| cx.list(resource));
+    let [ingresses, services, slices, pods, autoscalers] =
+        [&INGRESSES, &SERVICES, &SLICES, &PODS, &AUTOSCALERS].map(|resource| cx.list(resource));
     let traffic = cx.track(cx.cache.traffic());
     let mut lanes = lanes(&ingresses.data, &services.data, &slices.data);
     lanes.retain(|(key, lane)| {
@@ -101,6 +107,7 @@ pub fn page(cx: &Context) -> Markup {
         cx,
         flows: &traffic.data.flows,
         pods: &pods.data,
+        autoscalers: &autoscalers.data,
         knows_endpoints: slices.loaded,
     };
     html! {
@@ -127,6 +134,7 @@ struct Map<'a> {
     cx: &'a Context<'a>,
     flows: &'a HashMap<Flow, Measure>,
     pods: &'a Collection,
+    autoscalers: &'a Collection,
     knows_endpoints: bool,
 }
 
@@ -164,6 +172,12 @@ impl Map<'_> {
             .then_some("No ready endpoints"),
         };
         let measure = self.flows.get(&Flow::Service(key.to_owned()));
+        let pod = lane
+            .nodes
+            .values()
+            .flat_map(BTreeMap::keys)
+            .find_map(|name| self.pods.get(namespace, name));
+        let autoscaler = pod.and_then(|pod| autoscaler::of_pod(self.autoscalers, pod));
         html! { div.lane data-key=(key) {
             div { @for (route, _) in &routes { (route) } }
             (edges(&routes, true))
@@ -189,22 +203,12 @@ impl Map<'_> {
             } }
             (edges(&nodes, false))
             div { @for (node, _) in &nodes { (node) } }
+            @if let Some(autoscaler) = autoscaler { p.scaling { span.muted { "Autoscaler " } (autoscaler::summary(self.cx, autoscaler)) } }
         } }
     }
 
     fn route_measure(&self, ingress: &Value, rule: &IngressRule) -> Option<&Measure> {
-        let flow = match (rule.host, rule.path) {
-            ("", "") => Flow::Fallback {
-                ingress: ingress.key(),
-                service: format!("{}/{}", ingress.namespace(), rule.service),
-            },
-            (host, path) => Flow::Route {
-                ingress: ingress.key(),
-                host: host.to_owned(),
-                path: path.to_owned(),
-            },
-        };
-        self.flows.get(&flow)
+        self.flows.get(&Flow::of_rule(ingress, rule))
     }
 
     /// Returns a route's box and the class of its edge.
@@ -294,7 +298,7 @@ impl Map<'_> {
     }
 }
 
-fn rates(measure: &Measure, unit: &str) -> Markup {
+pub fn rates(measure: &Measure, unit: &str) -> Markup {
     html! {
         b { (format::rate(measure.count, unit)) }
         @if measure.errors > 0.0 { " · " span.bad { (format::percent(measure.errors / measure.count.max(measure.errors))) " errors" } }

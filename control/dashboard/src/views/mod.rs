@@ -1,5 +1,6 @@
 //! The pages. Each is a function from the cache to HTML; maud escapes every value, and nothing here is `PreEscaped`.
 
+mod autoscaler;
 mod chart;
 mod detail;
 mod events;

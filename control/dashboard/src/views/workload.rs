@@ -1,4 +1,4 @@
-//! Workloads: rollout progress, autoscalers and revisions.
+//! Workloads: rollout progress and revisions.
 
 use std::cmp::Reverse;
 
@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::{
-    Context, chart,
+    Context, autoscaler, chart,
     kinds::label_text,
     pod,
     table::Table,
@@ -19,7 +19,7 @@ use crate::{
     },
     cache::Collection,
     format,
-    object::{Object as _, Tone, plain, selects},
+    object::{Object as _, Tone, selects},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,12 +144,8 @@ impl<'a> Workload<'a> {
     }
 
     pub fn autoscaler(self, autoscalers: &Collection) -> Option<&Value> {
-        autoscalers.iter().find(|autoscaler| {
-            let target = autoscaler.at("spec.scaleTargetRef");
-            target["name"] == self.object.name()
-                && autoscaler.namespace() == self.object.namespace()
-                && target["kind"] == format!("{:?}", self.kind)
-        })
+        let (object, kind) = (self.object, format!("{:?}", self.kind));
+        autoscaler::find(autoscalers, object.namespace(), &kind, object.name())
     }
 
     /// Returns a test for the labels of this workload's pods. A CronJob has those of its Jobs.
@@ -187,10 +183,7 @@ impl<'a> Workload<'a> {
         html! {
             (fact(title, self.progress()))
             @if let Some(autoscaler) = self.autoscaler(&autoscalers.data) {
-                (fact("Autoscaler", html! {
-                    (cx.link_to(&AUTOSCALERS, autoscaler)) ": " (replica_range(autoscaler)) " replicas, wants " (autoscaler.int("status.desiredReplicas")) " "
-                    @for metric in metrics(autoscaler) { span.chip { (metric) } }
-                }))
+                (fact("Autoscaler", autoscaler::summary(cx, autoscaler)))
             }
             (fact("Strategy", strategy))
             (fact("Images", images(self.template())))
@@ -257,48 +250,6 @@ fn images(template: &Value) -> Markup {
     html! { @for container in template.items("spec.containers") { code.chip { (container.text("image")) } } }
 }
 
-fn replica_range(autoscaler: &Value) -> String {
-    format!(
-        "{}–{}",
-        autoscaler.at("spec.minReplicas").as_i64().unwrap_or(1),
-        autoscaler.int("spec.maxReplicas")
-    )
-}
-
-/// Describes each metric of an autoscaler as "name current / target".
-fn metrics(autoscaler: &Value) -> impl Iterator<Item = String> {
-    fn source(metric: &Value) -> Option<(&str, &Value)> {
-        let source = metric.as_object()?.values().find(|value| value.is_object())?;
-        Some((
-            source["name"].as_str().unwrap_or(source.text("metric.name")),
-            source,
-        ))
-    }
-    autoscaler
-        .items("spec.metrics")
-        .iter()
-        .filter_map(source)
-        .filter_map(|(name, spec)| {
-            let fields = [("averageUtilization", "%"), ("averageValue", ""), ("value", "")];
-            let (field, unit) = fields
-                .into_iter()
-                .find(|(field, _)| !spec["target"][field].is_null())?;
-            let status = autoscaler
-                .items("status.currentMetrics")
-                .iter()
-                .filter_map(source)
-                .find(|(other, _)| *other == name);
-            let current = status
-                .map(|(_, status)| &status["current"][field])
-                .filter(|value| !value.is_null());
-            let current = current.map_or("unknown".into(), |value| plain(value) + unit);
-            Some(format!(
-                "{name} {current} / {}{unit}",
-                plain(&spec["target"][field])
-            ))
-        })
-}
-
 pub fn page(cx: &Context) -> Markup {
     let feeds = KINDS.map(|(kind, resource)| (kind, resource, cx.list(resource)));
     let autoscalers = cx.list(&AUTOSCALERS);
@@ -323,8 +274,8 @@ pub fn page(cx: &Context) -> Markup {
     let rows: Vec<_> = all.filter(matches).collect();
     let scaling = |row: Workload| {
         html! { @if let Some(autoscaler) = row.autoscaler(&autoscalers.data) {
-            a href=(cx.href(&AUTOSCALERS, autoscaler)) { (replica_range(autoscaler)) }
-            @if let Some(metric) = metrics(autoscaler).next() { span.muted { " " (metric) } }
+            a href=(cx.href(&AUTOSCALERS, autoscaler)) { (autoscaler::replica_range(autoscaler)) }
+            @if let Some(metric) = autoscaler::metrics(autoscaler).next() { span.muted { " " (metric.progress()) } }
         } }
     };
     let table = Table::new(cx, |row: Workload| row.object)
@@ -390,20 +341,5 @@ mod tests {
                 expected
             );
         }
-    }
-
-    #[test]
-    fn autoscaler_metrics_pair_the_current_value_with_the_target() {
-        let autoscaler = json!({
-            "spec": {"metrics": [
-                {"type": "Pods", "pods": {"metric": {"name": "rps"}, "target": {"averageValue": "10"}}},
-                {"type": "Resource", "resource": {"name": "cpu", "target": {"averageUtilization": 50}}},
-            ]},
-            "status": {"currentMetrics": [{"resource": {"name": "cpu", "current": {"averageUtilization": 80}}}]},
-        });
-        assert_eq!(
-            Vec::from_iter(metrics(&autoscaler)),
-            ["rps unknown / 10", "cpu 80% / 50%"]
-        );
     }
 }

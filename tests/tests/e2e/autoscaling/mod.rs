@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::json;
-use skiff_tests::{Host, Lan, Namespace, User, eventually, need, web_deployment};
+use skiff_tests::{Background, Host, Lan, Namespace, User, eventually, need, web_deployment};
 
 use crate::has;
 
@@ -53,7 +53,7 @@ fn https_load_scales_a_deployment_out_and_in_and_a_rollout_fails_no_request(user
                 .map(|host| send(host, &certificate, 20))
                 .collect::<Result<String>>()
         });
-        let scaled = scale_out_and_roll(&ns, hosts);
+        let scaled = scale_out_and_roll(&ns, hosts).and_then(|()| dashboard_shows_the_load(&server));
         is_done.store(true, Ordering::Relaxed);
         let answers = load
             .join()
@@ -105,6 +105,22 @@ fn scale_out_and_roll(ns: &Namespace<'_>, hosts: [&Host; 2]) -> Result<()> {
         &ns.kubectl("top pods --containers").ok()?,
         &["hello-", "web", "busy-", "Mi"],
     )
+}
+
+fn dashboard_shows_the_load(server: &Host) -> Result<()> {
+    let mut dashboard = Background::start(&mut server.skiff_command("dashboard --no-browser")?)?;
+    let url = dashboard.line(|line| line.starts_with("http://127.0.0.1:"))?;
+    let (origin, token) = url.split_once("/#token=").context("a token in the URL")?;
+    let shows = |path: &str, is_shown: fn(&str) -> bool| {
+        let mut curl = server.link().netns().command("curl");
+        curl.args(["-sSN", "--noproxy", "*", "--oauth2-bearer", token]);
+        curl.arg(format!("{origin}/api/page?url={path}"));
+        Background::start(&mut curl)?.line(is_shown).map(drop)
+    };
+    shows("/", |page| page.contains("CPU over time"))?;
+    shows("/map", |page| {
+        page.contains(" req/s") && !page.contains(">0 req/s") && page.contains("requests_per_second")
+    })
 }
 
 /// Sends requests to the Ingress of a node, 40 a second, and returns the answers. Fails unless all succeed.
