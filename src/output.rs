@@ -44,6 +44,19 @@ pub fn finish() -> Result<()> {
     }
 }
 
+/// Formats an error with its causes. An API error is shown as its message, because kube's own text dumps the whole `Status`.
+pub fn error_chain(error: &anyhow::Error) -> String {
+    let mut causes = Vec::new();
+    for cause in error.chain() {
+        if let Some(kube::Error::Api(status)) = cause.downcast_ref() {
+            causes.push(status.message.clone());
+            break;
+        }
+        causes.push(cause.to_string());
+    }
+    causes.join(": ")
+}
+
 /// Formats a number of bytes.
 pub fn amount(bytes: u64) -> String {
     let units = ["B", "kB", "MB", "GB", "TB"];
@@ -124,4 +137,14 @@ pub fn save<T>(target: &Path, write: impl FnOnce(&mut NamedTempFile) -> Result<T
     unfinished.as_file().sync_all().with_context(failed)?;
     skiff_control::snapshot::put_in_place(unfinished.path(), target).with_context(failed)?;
     Ok(result)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_api_error_is_shown_as_its_message() {
+        let status = kube::core::Status::failure("no quorum", "ServiceUnavailable");
+        let error = anyhow::Error::from(kube::Error::Api(Box::new(status))).context("list nodes");
+        assert_eq!(super::error_chain(&error), "list nodes: no quorum");
+    }
 }
