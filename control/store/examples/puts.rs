@@ -1,87 +1,74 @@
 //! Durable puts per second: 1 KiB values that do not compress, 1, 8 and 64 clients, each waiting for its answer.
 //!
 //! ```text
-//! cargo run --release -p skiff-store --example puts -- one DIRECTORY [SECONDS [RATE]]      a store of one member
-//! cargo run --release -p skiff-store --example puts -- three DIRECTORY [SECONDS [RATE]]    of three, over TCP on loopback
-//! cargo run --release -p skiff-store --example puts -- etcd HOST:PORT [SECONDS [RATE]]     an etcd, over its gRPC
+//! puts member DIRECTORY ID CLIENT_ADDRESS PEER_ADDRESS...     runs one member of a store; prints `ready` when it serves
+//! puts load ADDRESS [SECONDS [RATE]]                          loads such a member, or an etcd
 //! ```
-//! The directory should be on the disk in question, and is left with the data. One line per number of clients:
-//! `puts CLIENTS PER_SECOND P50_MS P99_MS`. With a RATE (per second, of all together) there are 64 clients who each have a put due at
-//! fixed times, from which its time counts, also when the one before is late. `tests/bench/store` compares them.
+//! A member serves etcd's gRPC call for puts, so both stores have the same client, protocol and number of processes.
+//! `PEER_ADDRESS` lists all members in the order of their IDs, from 1. Member 1 leads.
+//!
+//! `load` prints one line per number of clients: `puts CLIENTS PER_SECOND P50_MS P99_MS`. With a `RATE` (per second, in
+//! total), 64 clients send on a fixed schedule, and latency counts from when a put was due. `tests/bench/store` runs both.
 
-#[path = "puts/etcd.rs"]
-mod etcd;
-#[path = "puts/members.rs"]
-mod members;
+#[path = "puts/grpc.rs"]
+mod grpc;
+#[path = "puts/member.rs"]
+mod member;
 
-use std::time::{Duration, Instant};
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use skiff_store::{Op, Store, Txn, Value};
 
 const VALUE_BYTES: usize = 1024;
 const KEYS: usize = 10_000;
 
-/// Whoever takes puts.
-#[derive(Clone)]
-enum Target {
-    Store(Store),
-    Etcd(etcd::Client),
-}
-
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [kind, place, numbers @ ..] = &arguments[..] else {
-        bail!("give one, three or etcd, and a directory or an address");
-    };
-    let mut numbers = numbers.iter().map(|text| text.parse::<u32>());
-    let seconds = numbers.next().transpose().context("SECONDS")?.unwrap_or(5);
-    let rate = numbers.next().transpose().context("RATE")?;
-    let stores = match &**kind {
-        "one" => members::open(place.as_ref(), 1).await?,
-        "three" => members::open(place.as_ref(), 3).await?,
-        _ => Vec::new(),
-    };
+    match &arguments[..] {
+        [command, dir, id, address, peers @ ..] if command == "member" => {
+            let peers: Result<Vec<SocketAddr>, _> = peers.iter().map(|peer| peer.parse()).collect();
+            let listener = tokio::net::TcpListener::bind(address).await?;
+            let store = member::open(
+                dir.as_ref(),
+                id.parse().context("ID")?,
+                &peers.context("PEER_ADDRESS")?,
+            )
+            .await?;
+            println!("ready");
+            grpc::serve(listener, store).await
+        }
+        [command, address, numbers @ ..] if command == "load" => {
+            let mut numbers = numbers.iter().map(|text| text.parse::<u32>());
+            let seconds = numbers.next().transpose().context("SECONDS")?.unwrap_or(5);
+            load(address, seconds, numbers.next().transpose().context("RATE")?).await
+        }
+        _ => bail!(
+            "usage: puts member DIRECTORY ID CLIENT_ADDRESS PEER_ADDRESS... | puts load ADDRESS [SECONDS [RATE]]"
+        ),
+    }
+}
+
+async fn load(address: &str, seconds: u32, rate: Option<u32>) -> anyhow::Result<()> {
     let steps: &[usize] = if rate.is_some() { &[64] } else { &[1, 8, 64] };
     for &clients in steps {
         let mut targets = Vec::new();
-        match stores.first() {
-            Some(leader) => targets.push(Target::Store(leader.clone())),
-            None => {
-                for _ in 0..clients.min(8) {
-                    targets.push(Target::Etcd(etcd::Client::connect(place).await?));
-                }
-            }
+        for _ in 0..clients.min(8) {
+            targets.push(grpc::Client::connect(address).await?);
         }
         let interval = rate.map(|rate| Duration::from_secs(1) * clients as u32 / rate);
         step(&targets, clients, interval, Duration::from_secs(seconds.into())).await?;
-    }
-    for store in &stores {
-        store.close().await?;
-    }
-    Ok(())
-}
-
-async fn put(target: &Target, key: String, value: Bytes) -> anyhow::Result<()> {
-    match target {
-        Target::Store(store) => {
-            let value = Value {
-                bytes: value,
-                revision_at: Some(8),
-            };
-            let ops = vec![Op::Put(key.into(), value)];
-            store.commit(Txn { compare: vec![], ops }).await?;
-        }
-        Target::Etcd(client) => client.put(key.as_bytes(), &value).await?,
     }
     Ok(())
 }
 
 /// `interval`: between the puts of a client; `None`: each follows the answer to the one before.
 async fn step(
-    targets: &[Target],
+    targets: &[grpc::Client],
     clients: usize,
     interval: Option<Duration>,
     length: Duration,
@@ -107,7 +94,7 @@ async fn step(
                     Some(ticks) => ticks.tick().await.into_std(),
                     None => Instant::now(),
                 };
-                put(&target, key, value).await?;
+                target.put(key.as_bytes(), &value).await?;
                 latencies.push(begun.elapsed());
             }
             anyhow::Ok(latencies)

@@ -1,4 +1,4 @@
-//! One or three members in this process, with plain TCP on loopback between them.
+//! One member of a store, with plain TCP to the others.
 
 use std::{
     collections::HashMap,
@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context as _;
 use bytes::Bytes;
 use skiff_raft::{
     Transport, change_of, decode, encode,
@@ -16,45 +17,38 @@ use skiff_raft::{
 };
 use skiff_store::{Config, FirstStart, Store};
 
-/// Opens them; the first one leads.
-pub async fn open(dir: &Path, count: u64) -> anyhow::Result<Vec<Store>> {
-    let mut listeners = Vec::new();
-    for id in 1..=count {
-        listeners.push((id, TcpListener::bind("127.0.0.1:0")?));
-    }
-    let mut addresses = HashMap::new();
-    for (id, listener) in &listeners {
-        addresses.insert(*id, listener.local_addr()?);
-    }
-    let mut stores = Vec::new();
-    for (id, listener) in listeners {
-        let config = Config {
-            member: id,
-            first_start: if id == 1 {
-                FirstStart::Alone
-            } else {
-                FirstStart::Join
-            },
-            ..Config::new(dir.join(id.to_string()))
-        };
-        let others = addresses.iter().filter(|(other, _)| **other != id);
-        let wires = Wires(others.map(|(other, address)| (*other, wire(*address))).collect());
-        let store = Store::open_with(config, wires).await?;
-        serve(listener, store.clone());
-        stores.push(store);
-    }
-    for id in 2..=count {
-        stores[0]
-            .change_members(change_of(ConfChangeType::AddNode, id))
-            .await?;
-    }
-    // Everybody is there, and caught up.
-    for store in &stores {
-        while store.read_barrier().await.is_err() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+/// Opens member `id` of those at `peers`, and returns when it has caught up. Member 1 leads, and adds the others.
+pub async fn open(dir: &Path, id: u64, peers: &[SocketAddr]) -> anyhow::Result<Store> {
+    let mut addresses: HashMap<u64, SocketAddr> = (1..).zip(peers.iter().copied()).collect();
+    let listener = TcpListener::bind(addresses.remove(&id).context("no PEER_ADDRESS for this ID")?)?;
+    let config = Config {
+        member: id,
+        first_start: if id == 1 {
+            FirstStart::Alone
+        } else {
+            FirstStart::Join
+        },
+        ..Config::new(dir)
+    };
+    let wires = Wires(
+        addresses
+            .iter()
+            .map(|(other, address)| (*other, wire(*address)))
+            .collect(),
+    );
+    let store = Store::open_with(config, wires).await?;
+    serve(listener, store.clone());
+    if id == 1 {
+        for other in 2..=peers.len() as u64 {
+            store
+                .change_members(change_of(ConfChangeType::AddNode, other))
+                .await?;
         }
     }
-    Ok(stores)
+    while store.read_barrier().await.is_err() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(store)
 }
 
 struct Wires(HashMap<u64, mpsc::Sender<Message>>);
