@@ -153,8 +153,8 @@ class Api:
 class Server(Api):
     """One `skiff server`."""
 
-    def __init__(self, skiff, work, options=(), log=os.devnull):
-        self.skiff, self.dir, self.options, self.log = skiff, work / "server", options, log
+    def __init__(self, skiff, work, options=(), log=None):
+        self.skiff, self.dir, self.options, self.log = skiff, work / "server", options, log or work / "server.log"
         self.pki = self.dir / "data/pki"
         shutil.rmtree(self.dir, ignore_errors=True)
         self.dir.mkdir()
@@ -170,12 +170,21 @@ class Server(Api):
             child = subprocess.Popen(command, env=self.env, stdout=log, stderr=log)
         self.pids = [child.pid]
         self.env["KUBECONFIG"] = str(self.dir / "data/kubeconfig")
+
+        def answers():
+            if child.poll() is not None:
+                raise RuntimeError(f"skiff server has exited: {self.log.read_text().strip()[-500:]}")
+            return self.kubectl("get", "--raw", "/readyz", check=False).returncode == 0
+
         try:
-            until("the API answers", lambda: self.kubectl("get", "--raw", "/readyz", check=False).returncode == 0)
+            until("the API answers", answers)
             yield
         finally:
             child.terminate()
-            child.wait(60)
+            try:
+                child.wait(60)
+            finally:
+                child.kill()
 
     def __enter__(self):
         self.running = self.started()

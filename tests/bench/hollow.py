@@ -1,9 +1,11 @@
 """Runs the hollow nodes of tests/hollow."""
 
 import json
+import os
+import select
 import subprocess
 
-from client import Failure
+from client import TIMEOUT, Failure
 
 # Kubernetes gives a kubelet less to read than skiff gives its agent, which is also the Service proxy and the network plugin.
 AGENT_RULES = [
@@ -11,7 +13,7 @@ AGENT_RULES = [
     for group, resources in {
         "": ["nodes", "services", "persistentvolumes"],
         "discovery.k8s.io": ["endpointslices"],
-        "networking.k8s.io": ["networkpolicies", "ingresses", "ingressclasses"],
+        "networking.k8s.io": ["networkpolicies", "ingresses"],
     }.items()
 ]
 
@@ -31,7 +33,7 @@ class Hollow:
 
     def __init__(self, binary, api, pki, nodes, options):
         command = [binary, "--server", f"{api.address}:{api.port}", "--pki", pki, "--nodes", str(nodes), *options]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def __enter__(self):
         return self
@@ -43,7 +45,9 @@ class Hollow:
     def tell(self, command="stats"):
         """Sends a command, and returns the counters."""
         try:
-            self.process.stdin.write(f"{command}\n".encode())
+            os.write(self.process.stdin.fileno(), f"{command}\n".encode())
+            if not select.select([self.process.stdout], [], [], TIMEOUT)[0]:
+                raise Failure(f"skiff-hollow has not answered for {TIMEOUT} s")
             return json.loads(self.process.stdout.readline())
         except (OSError, ValueError) as error:
             raise Failure(f"skiff-hollow has exited with status {self.process.wait()}") from error

@@ -163,8 +163,19 @@ pub fn token_request(pod: &Pod) -> Value {
     })
 }
 
-/// Returns the status patch of a pod whose containers started at `since`, and still run or have just exited.
-pub fn pod_status_patch(node: &Node, pod: &Pod, address: Ipv4Addr, since: &str, is_running: bool) -> Value {
+/// The points in its life at which the agent reports a pod's status.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Stage {
+    Running,
+    /// Still running, but the deletion has raised its generation.
+    Terminating,
+    Exited,
+}
+
+/// Returns the status patch of a pod whose containers started at `since`.
+pub fn pod_status_patch(node: &Node, pod: &Pod, address: Ipv4Addr, since: &str, stage: Stage) -> Value {
+    let is_running = stage != Stage::Exited;
+    let generation = if stage == Stage::Running { 1 } else { 2 };
     let (phase, ready, changed) = if is_running {
         ("Running", "True", since.to_owned())
     } else {
@@ -176,9 +187,9 @@ pub fn pod_status_patch(node: &Node, pod: &Pod, address: Ipv4Addr, since: &str, 
         ("Ready", ready, &changed),
         ("ContainersReady", ready, &changed),
     ]
-    .map(|(kind, status, at)| json!({"type": kind, "status": status, "lastTransitionTime": at}));
+    .map(|(kind, status, at)| json!({"type": kind, "status": status, "lastTransitionTime": at, "observedGeneration": generation}));
     let containers = pod.spec.containers.iter().map(|container| {
-        let id = format!("skiff://{}-{}-0", pod.metadata.uid, container.name);
+        let id = format!("skiff://{:0<64}", format!("{}{}", pod.metadata.uid, container.name));
         let state = if is_running {
             json!({"running": {"startedAt": since}})
         } else {
@@ -189,6 +200,7 @@ pub fn pod_status_patch(node: &Node, pod: &Pod, address: Ipv4Addr, since: &str, 
         json!({
             "name": container.name, "image": container.image, "imageID": format!("{}@sha256:{:064x}", container.image, 0),
             "containerID": id, "ready": is_running, "started": is_running, "restartCount": 0, "state": state,
+            "volumeMounts": container.volume_mounts,
         })
     });
     json!({
@@ -196,7 +208,7 @@ pub fn pod_status_patch(node: &Node, pod: &Pod, address: Ipv4Addr, since: &str, 
         "status": {
             "phase": phase, "conditions": conditions, "containerStatuses": containers.collect::<Vec<_>>(),
             "hostIP": node.address(), "hostIPs": [{"ip": node.address()}],
-            "podIP": address, "podIPs": [{"ip": address}], "startTime": since,
+            "podIP": address, "podIPs": [{"ip": address}], "startTime": since, "observedGeneration": generation,
         },
     })
 }

@@ -11,7 +11,11 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{json, value::RawValue};
 use tokio::sync::watch;
 
-use crate::{node::Node, objects, watch::Consumer};
+use crate::{
+    node::Node,
+    objects::{self, Stage},
+    watch::Consumer,
+};
 
 /// The fields of a Pod that decide which requests its node sends.
 #[derive(Deserialize)]
@@ -40,9 +44,11 @@ pub struct Spec {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Container {
     pub name: String,
     pub image: String,
+    pub volume_mounts: Option<Box<RawValue>>,
 }
 
 /// Consumes a node's pod watch, and runs one task for each pod.
@@ -137,7 +143,7 @@ async fn run(node: Arc<Node>, pod: Pod, address: Ipv4Addr, mut terminating: watc
     } = &pod.metadata;
     let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
     let since = objects::now();
-    let status = |is_running| objects::pod_status_patch(&node, &pod, address, &since, is_running);
+    let status = |stage| objects::pod_status_patch(&node, &pod, address, &since, stage);
     let mut is_running = false;
     let start_and_wait = async {
         let permit = fleet.permits.acquire().await;
@@ -145,7 +151,7 @@ async fn run(node: Arc<Node>, pod: Pod, address: Ipv4Addr, mut terminating: watc
         for reason in ["Pulled", "Created", "Started"] {
             Box::pin(container_events(&node, &pod, reason)).await;
         }
-        Box::pin(client.patch_status(&path, status(true))).await;
+        Box::pin(client.patch_status(&path, status(Stage::Running))).await;
         drop(permit);
         is_running = true;
         fleet.stats.running_pods.add(1);
@@ -161,8 +167,9 @@ async fn run(node: Arc<Node>, pod: Pod, address: Ipv4Addr, mut terminating: watc
         let _permit = fleet.permits.acquire().await;
         if is_running {
             Box::pin(container_events(&node, &pod, "Killing")).await;
+            Box::pin(client.patch_status(&path, status(Stage::Terminating))).await;
         }
-        Box::pin(client.patch_status(&path, status(false))).await;
+        Box::pin(client.patch_status(&path, status(Stage::Exited))).await;
         Box::pin(client.delete(
             &path,
             json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}),

@@ -29,7 +29,7 @@ const fn target(name: &'static str, url: &'static str) -> Target {
 pub const PODS: Target = target("pods", "/api/v1/pods?fieldSelector=spec.nodeName%3DNODE&");
 
 /// The watches whose events make the agent send no request.
-pub const DISCARDED: [Target; 9] = [
+pub const DISCARDED: [Target; 8] = [
     target("own-node", "/api/v1/nodes?fieldSelector=metadata.name%3DNODE&"),
     target("nodes", "/api/v1/nodes?"),
     target("services", "/api/v1/services?"),
@@ -42,7 +42,6 @@ pub const DISCARDED: [Target; 9] = [
         "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dkubernetes&",
     ),
     target("ingresses", "/apis/networking.k8s.io/v1/ingresses?"),
-    target("ingressclasses", "/apis/networking.k8s.io/v1/ingressclasses?"),
     target("networkpolicies", "/apis/networking.k8s.io/v1/networkpolicies?"),
     target(
         "persistentvolumes",
