@@ -1,8 +1,11 @@
 //! Flags of the kubelet endpoint.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
+use anyhow::Context as _;
 use skiff_node_agent::{KubeletConfig, KubeletPort};
+
+use crate::commands::up::require_free_port;
 
 #[derive(clap::Args, Clone, Default)]
 pub struct KubeletArgs {
@@ -23,13 +26,18 @@ impl KubeletArgs {
         }
     }
 
-    /// Returns the address and port without which the agent cannot start.
-    pub fn required_port(&self) -> Option<(IpAddr, u16)> {
-        match self.kubelet_port? {
-            KubeletPort::Off => None,
-            KubeletPort::Number(port) => {
-                Some((self.kubelet_address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port))
-            }
+    /// Fails if the agent could not listen where these flags say.
+    pub fn require_available(&self) -> anyhow::Result<()> {
+        let address = self.kubelet_address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        if self.kubelet_port == Some(KubeletPort::Off) {
+            return Ok(());
+        }
+        TcpListener::bind((address, 0)).with_context(|| {
+            format!("cannot listen on {address}: give --kubelet-address an address of this machine")
+        })?;
+        match self.kubelet_port {
+            Some(KubeletPort::Number(port)) => require_free_port(address, port, "--kubelet-port"),
+            _ => Ok(()),
         }
     }
 

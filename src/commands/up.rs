@@ -183,9 +183,7 @@ fn unheeded(asked: &[String], defaults: &[String], running: &[String]) -> Vec<St
 /// The ports must be known to be free before anything is written: server and agent would only say so in their logs.
 fn ports_are_free(args: &UpArgs) -> Result<()> {
     require_free_port(args.server.listen, args.server.port, "--port")?;
-    if let Some((address, port)) = args.node.kubelet.required_port() {
-        require_free_port(address, port, "--kubelet-port")?;
-    }
+    args.node.kubelet.require_available()?;
     match args.node.forwarder_port {
         Some(port) => require_free_port(Ipv4Addr::LOCALHOST.into(), port, "--forwarder-port"),
         None => Ok(()),
