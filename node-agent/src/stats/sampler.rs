@@ -89,6 +89,8 @@ impl Sampler {
         let found = supervisor::inspect(&Places::of(&agent.config, &pod).run).ok()??;
         let (at, (counters, mut by_id)) = match from_cgroups(&found) {
             Some(measured) => (Instant::now(), measured),
+            // Its cgroup has just been removed.
+            None if found.cgroup.is_some() && found.containers.is_empty() => return None,
             None => {
                 let (at, processes) = processes();
                 (*at, ledger.measure(processes, supervisor, &found))
