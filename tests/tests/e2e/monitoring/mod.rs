@@ -1,1 +1,4 @@
-//! End-to-end tests of monitoring.
+//! Node metrics: through the API server, on the kubelet endpoint, and as Prometheus sees them.
+
+mod node;
+mod prometheus;

@@ -44,6 +44,8 @@ kubectl patch pod resized --subresource resize -p '{"spec": {"containers": [{"na
     "limits": {"memory": "64Mi", "cpu": "750m"}, "requests": {"memory": "64Mi", "cpu": "750m"}}}]}}'
 kubectl wait pod/resized --for=jsonpath='{.status.containerStatuses[0].resources.limits.memory}=64Mi' --timeout=120s
 kubectl exec resized -- sh -c "$files"
+# This series comes only from a cgroup.
+kubectl get --raw "/api/v1/nodes/$(kubectl get pod resized -o 'jsonpath={.spec.nodeName}')/proxy/metrics/cadvisor" | grep cfs_periods
 # Without a limit, a pod can put the guest under memory pressure.
 kubectl apply --validate=false -f - <<POD
 {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "hog"}, "spec": {
@@ -100,6 +102,7 @@ fn an_ordinary_user_has_limits_where_systemd_delegates() -> Result<()> {
             "limits: 67108864 75000 100000",
             "hog: Failed Evicted",
             "resized: Running",
+            r#"container_cpu_cfs_periods_total{container="main""#,
         ],
     )?;
     same(log.matches("limits: 33554432 50000 100000").count(), 2)?;
