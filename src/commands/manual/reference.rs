@@ -133,6 +133,10 @@ fn describe(
     if command.get_all_aliases().next().is_some() {
         write!(page, " Alias: {}.", code_list(command.get_all_aliases())).unwrap();
     }
+    let is_in_every_group = |long: &&str| {
+        let mut groups = settings.iter();
+        groups.all(|(_, group)| group.iter().any(|arg| arg.get_long() == Some(long)))
+    };
     for (title, group) in settings {
         let rows: Vec<_> = group.iter().copied().map(row).collect();
         let (shared, rest): (Vec<_>, Vec<_>) = own.iter().partition(|arg| rows.contains(&row(arg)));
@@ -147,7 +151,7 @@ fn describe(
             write!(page, " Takes all {link}.").unwrap();
         } else if absent.len() < shared.len() {
             write!(page, " Takes all {link} except {}.", flags(&absent)).unwrap();
-        } else if !shared.is_empty() {
+        } else if !shared.iter().all(is_in_every_group) {
             write!(page, " Takes these {link}: {}.", flags(&shared)).unwrap();
         }
     }
