@@ -137,8 +137,8 @@ impl Fixed {
             let nodes = 24 - cluster_cidr.v4.prefix_len();
             ensure!(
                 pods.prefix_len() + nodes <= 64,
-                "--cluster-cidr {cluster_cidr}: the IPv6 range has a /64 for fewer nodes than the IPv4 range has a /24 for; \
-                 make it a /{}",
+                "--cluster-cidr {cluster_cidr}: the IPv6 range (a /64 per node) fits fewer nodes than the IPv4 \
+                 range (a /24 per node); make it a /{}",
                 64 - nodes
             );
             // As Kubernetes: up to 2^20 addresses.
@@ -253,7 +253,7 @@ pub fn node_name(given: Option<&str>, paths: &Paths) -> Result<String> {
         && name.ends_with(|c: char| c.is_ascii_alphanumeric());
     ensure!(
         valid,
-        "{name:?} can't be the name of a node: lower-case letters, digits, '-' and '.', at most 63; give --node-name"
+        "{name:?} is not a valid node name: use at most 63 lower-case letters, digits, '-' and '.'; give --node-name"
     );
     Ok(name)
 }

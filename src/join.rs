@@ -57,9 +57,19 @@ impl Joined {
             return Ok(None);
         }
         let kubeconfig = Kubeconfig::read_from(&path).with_context(|| format!("read {path:?}"))?;
-        let user = kubeconfig.auth_infos.into_iter().next().context("the user")?;
-        let node = user.name.strip_prefix(NODE).context("the user")?.to_owned();
-        let keys = user.auth_info.context("the key")?;
+        let user = kubeconfig
+            .auth_infos
+            .into_iter()
+            .next()
+            .context("the node's kubeconfig has no valid user")?;
+        let node = user
+            .name
+            .strip_prefix(NODE)
+            .context("the node's kubeconfig has no valid user")?
+            .to_owned();
+        let keys = user
+            .auth_info
+            .context("the node's kubeconfig has no valid client key")?;
         let cluster = kubeconfig
             .clusters
             .into_iter()
@@ -67,10 +77,15 @@ impl Joined {
             .and_then(|named| named.cluster)
             .unwrap_or_default();
         let decode = |data: Option<String>| String::from_utf8(BASE64_STANDARD.decode(data?).ok()?).ok();
-        let data = keys.client_key_data.context("the key")?;
-        let pem = BASE64_STANDARD.decode(data.expose_secret()).context("the key")?;
-        let key_pem = String::from_utf8(pem).context("the key")?;
-        let key = rcgen::KeyPair::from_pem(&key_pem).context("the key")?;
+        let data = keys
+            .client_key_data
+            .context("the node's kubeconfig has no valid client key")?;
+        let pem = BASE64_STANDARD
+            .decode(data.expose_secret())
+            .context("the node's kubeconfig has no valid client key")?;
+        let key_pem = String::from_utf8(pem).context("the node's kubeconfig has no valid client key")?;
+        let key =
+            rcgen::KeyPair::from_pem(&key_pem).context("the node's kubeconfig has no valid client key")?;
         Ok(Some(Self {
             key: pki::key_name(&key),
             key_pem,
@@ -99,7 +114,7 @@ impl Joined {
 /// Asks the server behind `url` for a certificate for `node` and writes the agent's kubeconfig and what the agent must know
 /// of the cluster. A node that joins again keeps its key: another one would not get the name.
 pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<IpAddr>) -> Result<()> {
-    let pin = pin(token, 'K').context("`skiff token` on a server prints the token of nodes")?;
+    let pin = pin(token, 'K').context("a node token is required (run `skiff token` on a server)")?;
     let authority = authority(url)?;
     let (key, csr) = request(paths)?;
     let body = |local: IpAddr| json!({"token": token, "node": node, "csr": csr, "address": node_ip.unwrap_or(local)});
@@ -110,10 +125,10 @@ pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<I
     let ca_pem = answer["authorities"].as_str().map_or(ca_pem, str::to_owned);
     let certificate_pem = answer["certificate"]
         .as_str()
-        .context("the server's answer has no certificate")?
+        .context("the server's response has no certificate")?
         .to_owned();
     let fixed: Fixed = serde_json::from_value(answer["cluster"].clone())
-        .context("the server's answer does not describe the cluster")?;
+        .context("the server's response does not describe the cluster")?;
     fixed.record(&paths.data)?;
     save(
         paths,
@@ -173,8 +188,8 @@ pub fn pin(token: &str, letter: char) -> Result<&str> {
     let (head, secret) = token.split_once("::").unwrap_or((token, ""));
     let Some(pin) = head.strip_prefix(letter) else {
         match head.chars().next() {
-            Some('K') if !secret.is_empty() => bail!("this is the token of nodes"),
-            Some('S') if !secret.is_empty() && !head.contains('=') => bail!("this is the token of servers"),
+            Some('K') if !secret.is_empty() => bail!("this is a node token"),
+            Some('S') if !secret.is_empty() && !head.contains('=') => bail!("this is a server token"),
             _ => bail!("this is not a join token, which starts with {letter}"),
         }
     };
@@ -211,7 +226,7 @@ pub async fn post(
 ) -> Result<(String, Value)> {
     tokio::time::timeout(PATIENCE, ask(authority, pin, path, body))
         .await
-        .with_context(|| format!("{authority} has not answered within {PATIENCE:?}"))?
+        .with_context(|| format!("{authority} did not respond within {PATIENCE:?}"))?
 }
 
 async fn ask(
@@ -270,8 +285,8 @@ async fn ask(
             reason.unwrap_or_else(|| status.to_string())
         );
     }
-    let answer: Value = serde_json::from_slice(&bytes).context("the server's answer")?;
-    let ca = found.get().context("no CA was seen")?;
+    let answer: Value = serde_json::from_slice(&bytes).context("parse the server's response")?;
+    let ca = found.get().context("the server presented no CA certificate")?;
     Ok((pem::encode(&pem::Pem::new("CERTIFICATE", ca.clone())), answer))
 }
 
@@ -325,8 +340,8 @@ mod tests {
         let hash = "ab".repeat(32);
         assert_eq!(pin(&format!("K{hash}::secret"), 'K').unwrap(), hash);
         for (token, letter, words) in [
-            (format!("S{hash}::secret"), 'K', "token of servers"),
-            (format!("K{hash}::secret"), 'S', "token of nodes"),
+            (format!("S{hash}::secret"), 'K', "this is a server token"),
+            (format!("K{hash}::secret"), 'S', "this is a node token"),
             (format!("K{hash}"), 'K', "incomplete"),
             (format!("K{}::secret", &hash[1..]), 'K', "incomplete"),
             (format!("SKIFF_TOKEN=K{hash}::secret"), 'K', "starts with K"),
@@ -345,6 +360,6 @@ mod tests {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = silent.local_addr().unwrap().to_string();
         let error = post(&address, "", "/", |_| Value::Null).await.unwrap_err();
-        assert!(error.to_string().contains("has not answered"), "{error:#}");
+        assert!(error.to_string().contains("did not respond"), "{error:#}");
     }
 }

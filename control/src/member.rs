@@ -120,7 +120,7 @@ pub async fn start(config: Config) -> Result<Member> {
     if identity.recovered && store.members().borrow().is_only(id) {
         record::forget_others(&store, id)
             .await
-            .context("forget the members that were given up")?;
+            .context("delete the records of members dropped by recovery")?;
     }
     if identity.recovered || !identity.stored {
         (identity.recovered, identity.stored) = (false, true);
@@ -259,10 +259,10 @@ async fn taken_in(store: &Store, id: u64) -> Result<()> {
     loop {
         tokio::select! {
             _ = members.wait_for(|members| members.voters.contains(&id)) => return Ok(()),
-            why = store.closed() => return Err(why).context("wait to be taken in by the other members"),
+            why = store.closed() => return Err(why).context("wait to be added to the cluster"),
             () = tokio::time::sleep(WAITING) => {
                 let leader = store.leadership().borrow().leader;
-                tracing::warn!(?leader, "waiting to be taken in by the other members");
+                tracing::warn!(?leader, "waiting to be added to the cluster");
             }
         }
     }
@@ -270,7 +270,7 @@ async fn taken_in(store: &Store, id: u64) -> Result<()> {
 
 /// What a member says that the others have removed.
 fn gone(why: &str) -> anyhow::Error {
-    anyhow!("{why}: this server has no cluster any more; remove its data directory to join again")
+    anyhow!("{why}: this server no longer belongs to a cluster; remove its data directory to join again")
 }
 
 /// Renews this member's certificates until stopped: before they end, and when the keys of the cluster are made anew.
@@ -314,13 +314,13 @@ async fn lead(
         let api = move |name: &'static str| -> Arc<dyn skiff_controllers::Api> {
             Arc::new(ControllerApi::new(registry.clone(), extensions.clone(), name))
         };
-        tracing::info!("leading: controllers and scheduler start");
+        tracing::info!("became leader; starting the controllers and the scheduler");
         let running = skiff_controllers::run(api, config.clone(), term.clone());
         tokio::pin!(running);
         tokio::select! {
             () = &mut running => return,
             () = becomes(&mut leadership, false) => {
-                tracing::info!("no longer leading: controllers and scheduler stop");
+                tracing::info!("lost leadership; stopping the controllers and the scheduler");
                 term.cancel();
                 running.await;
             }

@@ -173,7 +173,7 @@ async fn store(keeper: tokio::net::UnixDatagram, mut sockets: UnboundedReceiver<
             )?)
         };
         if let Err(error) = keeper.async_io(Interest::WRITABLE, send).await {
-            info!(%error, "listeners are not kept for the next agent any more");
+            info!(%error, "listeners will no longer be handed over to the next agent");
             return;
         }
     }

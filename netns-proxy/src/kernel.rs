@@ -224,7 +224,7 @@ impl Carrier {
         }
         let told = self.translator.set(front, turns).await;
         if let Err(error) = &told {
-            warn!(front = %front.address, error = error as &dyn std::error::Error, "the kernel does not carry a service as it should");
+            warn!(front = %front.address, error = error as &dyn std::error::Error, "failed to update a Service's kernel forwarding rules");
         }
         told.is_ok()
     }
@@ -268,7 +268,7 @@ impl Carrier {
                     Err(error) => {
                         warn!(
                             error = &error as &dyn std::error::Error,
-                            "backends that refuse what the kernel gives them go unnoticed"
+                            "cannot detect backends that refuse kernel-forwarded connections"
                         );
                         return;
                     }
@@ -366,7 +366,7 @@ impl Carrier {
             Err(error) => {
                 warn!(
                     error = &error as &dyn std::error::Error,
-                    "count what the kernel carries"
+                    "failed to read the kernel's forwarding counters"
                 );
                 HashMap::new()
             }

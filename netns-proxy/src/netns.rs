@@ -94,7 +94,7 @@ fn start_thread(
         })?;
     outcome
         .recv()
-        .map_err(|_| io::Error::other("the namespace thread ended at once"))??;
+        .map_err(|_| io::Error::other("the namespace thread exited at startup"))??;
     Ok(jobs)
 }
 
@@ -202,7 +202,9 @@ impl Namespace {
             let _ = sender.send(own_netns()?);
             own_netns()
         })?;
-        let netns = made.recv().map_err(|_| io::Error::other("no namespace came"))?;
+        let netns = made
+            .recv()
+            .map_err(|_| io::Error::other("the namespace thread returned no namespace"))?;
         Ok(Arc::new(Self {
             name: name.to_owned(),
             netns: Arc::new(netns),

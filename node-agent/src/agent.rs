@@ -239,7 +239,7 @@ pub(crate) async fn run(
     .context("listen for connections to the API servers")?;
     api.cluster_url = format!("https://{forwarder}")
         .parse()
-        .context("our own address")?;
+        .context("build the forwarder's URL")?;
     let client = identity.client(&api)?;
     let (authorities, node_count) = (servers.authorities(), servers.node_count());
     tokio::spawn(servers.follow(client.clone(), stop.clone()));
@@ -278,7 +278,7 @@ pub(crate) async fn run(
         renewals: identity.renewals(),
         config,
     });
-    info!(node = agent.config.node_name, ip = %host_ip, rootless = entered.rootless, "node agent starts");
+    info!(node = agent.config.node_name, ip = %host_ip, rootless = entered.rootless, "node agent starting");
 
     let manager = Manager::start(Arc::clone(&agent), saved);
     eviction::start(Arc::clone(&agent), manager.clone(), stop.clone());
@@ -311,10 +311,10 @@ pub(crate) async fn run(
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         // A spawner must start outside our user namespace: the next agent launches one and adopts the pods.
-        _ = spawner_end.readable() => Err(anyhow::anyhow!("the spawner has ended")),
+        _ = spawner_end.readable() => Err(anyhow::anyhow!("the spawner exited")),
     };
     if !*agent.is_shutting_down.borrow() {
-        info!("node agent ends; pods keep running");
+        info!("node agent stopping; pods keep running");
     }
     network.abort();
     stop.cancel();
@@ -352,7 +352,7 @@ async fn bring_up(
             }
             Err(error) => {
                 let message = format!("{error:#}");
-                warn!(error = message, "bring up the pod network");
+                warn!(error = message, "failed to bring up the pod network");
                 state.send_modify(|state| state.network = Err(message));
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(30));
@@ -380,13 +380,15 @@ async fn try_bring_up(
             network
                 .retain(&known)
                 .await
-                .context("addresses of earlier pods")?;
+                .context("restore the addresses of existing pods")?;
             network
         }
     };
     let kubeconfig = kube::config::Kubeconfig::read_from(&agent.config.kubeconfig)
         .with_context(|| format!("read kubeconfig {:?}", agent.config.kubeconfig))?;
-    let ways = Arc::new(Ways::new(Arc::clone(&network), &kubeconfig).context("ways to other nodes")?);
+    let ways = Arc::new(
+        Ways::new(Arc::clone(&network), &kubeconfig).context("set up the tunnel and relay to peer nodes")?,
+    );
     let proxy = match agent.proxy() {
         Some(proxy) => proxy,
         None => {
@@ -400,7 +402,7 @@ async fn try_bring_up(
                     .map(|translation| translation as Arc<dyn skiff_netns_proxy::Translator>),
                 handover: std::mem::take(handover),
             })
-            .context("start the proxy of services")?;
+            .context("start the Service proxy")?;
             agent.proxy.get_or_init(|| Arc::new(proxy))
         }
     };

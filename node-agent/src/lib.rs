@@ -211,7 +211,7 @@ fn alone(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
     let path = run_dir.join("lock");
     let lock = std::fs::File::create(&path).with_context(|| format!("create {path:?}"))?;
     if lock.try_lock().is_err() {
-        tracing::info!("waiting for the end of another agent of this node");
+        tracing::info!("waiting for this node's previous agent to exit");
         lock.lock().with_context(|| format!("lock {path:?}"))?;
     }
     Ok(lock)

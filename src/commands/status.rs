@@ -136,7 +136,7 @@ pub fn run(paths: &Paths, args: &FormatArgs) -> Result<()> {
     let is_node_only = paths.is_node_only();
     if processes.is_empty() && is_node_only {
         bail!(
-            "the agent of this node does not run (start it with `{} agent`)",
+            "this node's agent is not running (start it with `{} agent`)",
             paths.command()
         );
     }
@@ -150,7 +150,9 @@ pub fn run(paths: &Paths, args: &FormatArgs) -> Result<()> {
     match (&cluster, is_text) {
         (Some(cluster), true) => print_cluster(cluster),
         (None, true) => {
-            say!("api      elsewhere: this is a node; `skiff status` on a server tells of the cluster")
+            say!(
+                "api      elsewhere: this is a node; run `skiff status` on a server for the cluster's status"
+            )
         }
         (cluster, false) => say!(
             "{:#}",
@@ -190,7 +192,7 @@ fn running(paths: &Paths) -> Vec<Running> {
 
 async fn ask(paths: &Paths) -> Result<Cluster> {
     let client = client(paths).await?;
-    let version = client.apiserver_version().await.context("ask the API server")?;
+    let version = client.apiserver_version().await.context("query the API server")?;
     let members = members::ask(&client).await?;
     let nodes = Api::<Node>::all(client.clone())
         .list(&ListParams::default())

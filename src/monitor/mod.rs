@@ -71,9 +71,11 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     let _ = nix::unistd::setsid();
     let pid_file = process::file(&paths.run, "monitor");
     if let Some(other) = Process::load(&pid_file).filter(|p| Some(*p) != Process::current()) {
-        bail!("another monitor runs already (process {})", other.pid());
+        bail!("another monitor is already running (process {})", other.pid());
     }
-    Process::current().context("look at ourselves")?.save(&pid_file)?;
+    Process::current()
+        .context("inspect the monitor's own process")?
+        .save(&pid_file)?;
 
     let mut signals = SigSet::empty();
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD] {
@@ -116,7 +118,7 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
         }
         if server.has_ended() && !is_serving {
             say(&format!("failed {}", last_line(paths, "server")));
-            bail!("the server ended before it served");
+            bail!("the server exited before it was ready");
         }
         agent.has_ended();
     }

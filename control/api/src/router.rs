@@ -29,7 +29,7 @@ pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Re
         .aside(Box::pin(async move { dispatch(&same, call).await }));
     answered
         .await
-        .ok_or_else(|| Status::unavailable("the server is ending"))?
+        .ok_or_else(|| Status::unavailable("the server is shutting down"))?
 }
 
 /// Whether a request is about all objects of a kind, or all kinds: more than other connections of its shard should wait for.

@@ -33,10 +33,10 @@ const DRAIN: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The key of secrets at rest.
-    #[error("secrets at rest")]
+    #[error("load the Secret encryption key")]
     SecretsKey(#[from] KeyError),
     /// The key of service-account tokens.
-    #[error("service-account key")]
+    #[error("load the ServiceAccount signing key")]
     TokenKey(#[from] TokenError),
     /// The audit log.
     #[error(transparent)]
@@ -153,7 +153,7 @@ impl Server {
             let work = async {
                 registry::bootstrap(&background, advertise).await;
                 if let Err(error) = background.rebuild_policy() {
-                    tracing::error!(%error, "the policy can't be built");
+                    tracing::error!(%error, "failed to build the RBAC policy");
                 }
                 background.load_definitions();
                 Box::pin(aggregation::publish::once(&background, join.as_deref())).await;
@@ -202,7 +202,7 @@ impl Server {
         self.stop.cancel();
         self.tasks.close();
         if tokio::time::timeout(DRAIN, self.tasks.wait()).await.is_err() {
-            tracing::warn!("some requests did not end in time");
+            tracing::warn!("some requests did not finish before the shutdown deadline");
         }
     }
 }

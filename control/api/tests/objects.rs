@@ -265,7 +265,7 @@ async fn who_has_lost_the_keys_of_secrets_can_delete_them_and_make_new_ones() ->
     let warning = client.get("/api/v1/secrets").await?.warnings();
     assert!(warning.contains("left out: default/a, default/b;"), "{warning}");
     let message = client.get(&format!("{path}/a")).await?.json()["message"].to_string();
-    assert!(message.contains("put back the key"), "{message}");
+    assert!(message.contains("restore the key"), "{message}");
     for name in ["a", "b"] {
         let deleted = client.delete(&format!("{path}/{name}"), &json!({})).await?;
         assert_eq!(deleted.code, 200, "{:?}", deleted.body);

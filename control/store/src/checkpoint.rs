@@ -127,11 +127,11 @@ impl Image {
     /// `InvalidData` with the reason when it is not whole, or of a format not known.
     pub fn read(from: &mut impl Read) -> io::Result<Self> {
         let image = Self::read_parts(from).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => invalid("it ends early"),
+            io::ErrorKind::UnexpectedEof => invalid("it is truncated"),
             _ => error,
         })?;
         if from.read(&mut [0])? > 0 {
-            return Err(invalid("there is more behind its end"));
+            return Err(invalid("it has trailing data"));
         }
         Ok(image)
     }
@@ -146,7 +146,7 @@ impl Image {
         if format != FORMAT {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("its format is {format}; this version knows {FORMAT}"),
+                format!("its format is {format}; this version supports {FORMAT}"),
             ));
         }
         let mut blocks = Blocks {
@@ -178,7 +178,7 @@ impl Image {
             image.events.push(blocks.take(codec::event)?);
         }
         if image.map.len() as u64 != entries || !blocks.block.is_empty() || blocks.more()? {
-            return Err(invalid("there is more or less in it than it says"));
+            return Err(invalid("its contents do not match its header"));
         }
         Ok(image)
     }
@@ -225,12 +225,12 @@ impl<R: Read> Blocks<'_, R> {
         let (length, crc) = head.split_at(4);
         let length = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;
         if length > MAX_BLOCK {
-            return Err(invalid("a block has an impossible length"));
+            return Err(invalid("a block has an invalid length"));
         }
         let mut block = vec![0; length];
         self.from.read_exact(&mut block)?;
         if crc32fast::hash(&block).to_le_bytes() != *crc {
-            return Err(invalid("a checksum is wrong"));
+            return Err(invalid("checksum mismatch"));
         }
         self.block = block.into();
         Ok(length > 0)
@@ -238,7 +238,7 @@ impl<R: Read> Blocks<'_, R> {
 
     fn take<V>(&mut self, decode: impl Fn(&mut Bytes) -> Result<V, DecodeError>) -> io::Result<V> {
         if self.block.is_empty() && !self.more()? {
-            return Err(invalid("it ends early"));
+            return Err(invalid("it is truncated"));
         }
         decode(&mut self.block).map_err(damaged)
     }

@@ -14,9 +14,9 @@ const TXN_FORMAT: u8 = crate::format::FIRST;
 /// Bytes that do not decode.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum DecodeError {
-    #[error("format {0} is not known to this version")]
+    #[error("format {0} is not supported by this version")]
     Format(u8),
-    #[error("it ends early or is damaged")]
+    #[error("it is truncated or corrupt")]
     Damaged,
 }
 

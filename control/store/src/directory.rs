@@ -20,9 +20,10 @@ const LOCK_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const FORMAT: u32 = 1;
 
 /// What to do about a store that is damaged.
-const REMEDY: &str = "A server among others: remove it there (`skiff server remove`), remove its data directory and let it join \
-    anew. The only one: move its store away and restore a snapshot (the store's own `checkpoint`, if it is whole, is one, and the \
-    newest), or, when it is only the end of the log, go on with what is left by `skiff server --recover`";
+const REMEDY: &str = "If the cluster has other servers, run `skiff server remove` on one of them, delete this \
+                     server's data directory and join it again. If this is the only server, move the store away and \
+                     restore a snapshot (the store's `checkpoint` file, if intact, is the newest one). If only the \
+                     end of the log is corrupt, `skiff server --recover` keeps the rest";
 
 /// Why a store could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +35,7 @@ pub enum OpenError {
         dir: PathBuf,
     },
     /// A newer version wrote it, or it is no store.
-    #[error("the store in {dir} has format {found:?}; this version knows format {FORMAT}")]
+    #[error("the store in {dir} has format {found:?}; this version supports format {FORMAT}")]
     Format {
         /// Its directory.
         dir: PathBuf,
@@ -42,7 +43,7 @@ pub enum OpenError {
         found: String,
     },
     /// There is data but no format file: not something to guess about.
-    #[error("{dir} holds data of a store but no FORMAT file")]
+    #[error("{dir} contains store data but no FORMAT file")]
     NoFormat {
         /// Its directory.
         dir: PathBuf,
@@ -58,7 +59,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The checkpoint, or the log, does not read back, or has lost what it once held. Nothing was changed.
-    #[error("{path} is damaged: {reason}. {REMEDY}")]
+    #[error("{path} is corrupt: {reason}. {REMEDY}")]
     Damaged {
         /// The file, or the log's directory.
         path: PathBuf,
@@ -72,7 +73,7 @@ pub enum OpenError {
     #[error("the store could not start: {0}")]
     Start(#[source] crate::Error),
     /// A snapshot is to be restored where there is something already.
-    #[error("the store in {dir} is not empty: a snapshot is restored into a new one")]
+    #[error("the store in {dir} is not empty: move it away before restoring a snapshot")]
     NotEmpty {
         /// Its directory.
         dir: PathBuf,
@@ -221,7 +222,7 @@ pub(crate) fn check_not_gone(path: &Path) -> Result<(), OpenError> {
     match is_gone {
         true => Err(OpenError::Damaged {
             path: path.into(),
-            reason: "everything that was in it is gone".into(),
+            reason: "all of its data is gone".into(),
         }),
         false => Ok(()),
     }
@@ -237,7 +238,7 @@ fn make_dir(path: &Path) -> Result<(), OpenError> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(failed("make directory", path))
+        .map_err(failed("create directory", path))
 }
 
 fn sync_dir(path: &Path) -> io::Result<()> {

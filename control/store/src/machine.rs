@@ -155,7 +155,7 @@ impl StateMachine for Machine {
                 if (position.index, position.term) != (at.index, at.term) {
                     return Err(io::Error::new(
                         io::ErrorKind::InvalidData,
-                        "the snapshot is of another position",
+                        "the snapshot has an unexpected log position",
                     ));
                 }
                 checked = Some((at.clone(), state));
@@ -170,7 +170,7 @@ impl StateMachine for Machine {
         let received = self.received.lock().take_if(|(position, _)| position == at);
         let Some((_, mut state)) = received else {
             // The job of `receive` has succeeded, or this is not called; and a later one is not installed as this one.
-            panic!("the snapshot at {} is not there", at.index);
+            panic!("the snapshot at {} is missing", at.index);
         };
         let (floor, revision) = (state.history.floor, state.revision);
         let mut current = self.watched.state.write();

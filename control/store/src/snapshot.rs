@@ -151,7 +151,7 @@ impl Offline {
         let mut machine = Machine::new(config, watched.clone(), directory.clone(), checkpoint);
         let log = directory.log();
         let replayed = replay(&log, member, &mut machine).map_err(log_failed(&log))?;
-        machine.closed("it does not run");
+        machine.closed("it was opened offline");
         Ok(Self {
             directory,
             watched,
@@ -204,7 +204,7 @@ impl Offline {
         Keeper::replace(&*self.directory, &|out| image.write(out)).map_err(failed("write", &path))?;
         if self.replayed.lost > 0 {
             let log = self.directory.log();
-            skiff_raft::accept_loss(&log).map_err(failed("accept the loss in", &log))?;
+            skiff_raft::accept_loss(&log).map_err(failed("discard the lost records of", &log))?;
         }
         Ok(path)
     }

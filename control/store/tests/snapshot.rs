@@ -154,13 +154,13 @@ fn a_damaged_snapshot_and_one_of_an_unknown_format_are_refused_with_the_reason()
         let mut bad = good.clone();
         bad[at] ^= 1;
         assert!(!reason(&bad).is_empty());
-        assert_eq!(reason(&good[..at]), "it ends early");
+        assert_eq!(reason(&good[..at]), "it is truncated");
     }
     let more = [&good[..], b"more"].concat();
-    assert_eq!(reason(&more), "there is more behind its end");
+    assert_eq!(reason(&more), "it has trailing data");
     let mut newer = good.clone();
     newer[8] = 200;
-    assert_eq!(reason(&newer), "its format is 200; this version knows 1");
+    assert_eq!(reason(&newer), "its format is 200; this version supports 1");
     newer[0] = b'x';
     assert_eq!(reason(&newer), "it is neither a checkpoint nor a snapshot");
     // Nothing was begun.

@@ -143,7 +143,7 @@ impl Worker {
             Ok(socket) => socket,
             Err(error) if is_exhaustion(&error) => {
                 // Our own fault, and the next backend would not help.
-                warn!(service = %attempt.port.service, %error, "no descriptor for a backend connection");
+                warn!(service = %attempt.port.service, %error, "cannot connect to a backend: too many open files");
                 add(&self.shed, 1);
                 attempt.give_up();
                 return None;
@@ -282,7 +282,7 @@ impl Worker {
         match watched {
             Ok(()) => self.pump(index),
             Err(error) => {
-                warn!(%error, "a connection can't be watched");
+                warn!(%error, "failed to register a connection with epoll");
                 drop(self.remove(index));
             }
         }

@@ -70,7 +70,7 @@ pub(super) async fn move_bytes(client: OwnedFd, held: Held, stream: Box<dyn Remo
     let client = match TcpStream::from_std(client.into()) {
         Ok(client) => client,
         Err(error) => {
-            debug!(%error, "a connection can't be watched");
+            debug!(%error, "failed to register a connection with epoll");
             return;
         }
     };

@@ -346,7 +346,7 @@ impl Worker {
             match epoll::wait(&self.epoll, spare_capacity(&mut events), timeout.as_ref()) {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => {
-                    warn!(%error, "a proxy thread ends");
+                    warn!(%error, "a proxy thread failed");
                     return;
                 }
             }
@@ -412,7 +412,7 @@ impl Worker {
                     let flags = epoll::EventFlags::IN | epoll::EventFlags::EXCLUSIVE;
                     let token = Token::Listener(id).data();
                     if let Err(error) = epoll::add(&self.epoll, &listener.socket, token, flags) {
-                        warn!(%error, "a listener can't be watched");
+                        warn!(%error, "failed to register a listener with epoll");
                     }
                     self.listeners.insert(id, listener);
                 }

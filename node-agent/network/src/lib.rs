@@ -185,13 +185,13 @@ impl PodNetwork {
             ));
         }
         let at = |operation: &'static str| move |source| Error::new(operation, source);
-        std::fs::create_dir_all(&config.dir).map_err(at("make the network's directory"))?;
+        std::fs::create_dir_all(&config.dir).map_err(at("create the network's directory"))?;
         let in_use = node::is_kept(&config.dir).map_err(at("find the node namespace"))?;
         let addresses = Addresses::load(&config.dir.join(ADDRESSES), config.pod_cidr.v4, in_use)
             .map_err(at("read the addresses in use"))?;
         let node_address = config.pod_cidr.pair(addresses.node());
         let host = Namespace::current("host").map_err(at("start a thread in the host namespace"))?;
-        let node = node::find_or_create(&config.dir).map_err(at("make the node namespace"))?;
+        let node = node::find_or_create(&config.dir).map_err(at("create the node namespace"))?;
         let for_node = config.clone();
         node.run(move || node::set_up(&for_node, node_address))
             .await
@@ -223,7 +223,7 @@ impl PodNetwork {
                 // A kernel without some part of nftables: slower, and nothing else.
                 warn!(
                     error = &refused as &dyn std::error::Error,
-                    "the proxy carries all connections to services"
+                    "kernel Service forwarding is unavailable; using the userspace proxy"
                 );
                 None
             }
@@ -328,7 +328,7 @@ impl PodNetwork {
             let mut addresses = self.addresses.lock().await;
             let known = addresses.get(pod_uid);
             let address = addresses.assign(pod_uid).ok_or_else(|| {
-                let text = format!("pod range {} is used up", self.config.pod_cidr);
+                let text = format!("pod range {} has no free address", self.config.pod_cidr);
                 Error::new(
                     "attach a pod",
                     io::Error::new(io::ErrorKind::AddrNotAvailable, text),

@@ -57,7 +57,7 @@ pub(crate) fn add_veth(name: &str, peer: &str, netns: BorrowedFd<'_>) -> Request
         .set_info_data(InfoData::Veth(InfoVeth::Peer(other)))
         .build();
     Request::route(
-        format!("make veth pair {name}"),
+        format!("create veth pair {name}"),
         NLM_F_CREATE | NLM_F_EXCL,
         &RouteNetlinkMessage::NewLink(message),
     )
@@ -72,7 +72,7 @@ pub(crate) fn add_veth_without_arp(name: &str, peer: &str) -> Request {
         .set_info_data(InfoData::Veth(InfoVeth::Peer(other)))
         .build();
     Request::route(
-        format!("make veth pair {name}"),
+        format!("create veth pair {name}"),
         NLM_F_CREATE | NLM_F_EXCL,
         &RouteNetlinkMessage::NewLink(message),
     )
@@ -247,7 +247,7 @@ fn interfaces(request: &Request) -> io::Result<Vec<Interface>> {
         })
     });
     let parsed: Option<Vec<Interface>> = parsed.collect();
-    parsed.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "odd description of an interface"))
+    parsed.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "malformed netlink link message"))
 }
 
 pub(crate) fn add_address(index: u32, address: IpAddr, prefix: u8, scope: AddressScope) -> Request {

@@ -318,7 +318,7 @@ impl Netlink {
             let Some(body) = rest.get(HEADER_BYTES..length) else {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
-                    "netlink answer cut short",
+                    "truncated netlink response",
                 ));
             };
             let kind = u16::from_ne_bytes([header[4], header[5]]);

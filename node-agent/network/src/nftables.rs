@@ -494,7 +494,7 @@ fn transact_on(netlink: &mut Netlink, changes: Vec<Request>) -> Result<(), Refus
 fn remove_requests(name: &str, family: Family) -> [Request; 2] {
     let table = || Attributes::default().text(1, name);
     // Made first, so that removing it can't fail.
-    let make = format!("make nftables table {name}");
+    let make = format!("create nftables table {name}");
     [
         message(make, family, NEWTABLE, NLM_F_CREATE, table()),
         message(

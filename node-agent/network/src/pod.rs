@@ -204,7 +204,7 @@ pub(crate) async fn disconnect(node: &Namespace, address: Ipv4Addr) -> Result<()
 
 /// What a pod's namespace needs before it has an interface; returns the interface it may have.
 fn prepare(has_v6: bool) -> Result<Option<link::Interface>, Refused> {
-    let inside = link::find(INTERFACE).map_err(Refused::of("look into the pod's namespace"))?;
+    let inside = link::find(INTERFACE).map_err(Refused::of("inspect the pod's namespace"))?;
     if inside.is_none() {
         if has_v6 {
             link::use_given_ipv6()?;

@@ -106,7 +106,7 @@ pub(crate) fn start(agent: Arc<Agent>, streams: Arc<Streams>, stop: Cancellation
         Some(Ok(listener)) => drop(tokio::spawn(
             stop.run_until_cancelled_owned(server::run(listener, agent, streams)),
         )),
-        Some(Err(error)) => warn!(%error, "start the kubelet endpoint"),
+        Some(Err(error)) => warn!(%error, "failed to start the kubelet endpoint"),
         None => {}
     }
 }

@@ -52,7 +52,7 @@ pub(super) async fn run(listener: TcpListener, agent: Arc<Agent>, streams: Arc<S
         let (socket, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                warn!(%error, "accept on the kubelet endpoint");
+                warn!(%error, "the kubelet endpoint failed to accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             }

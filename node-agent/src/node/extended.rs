@@ -40,7 +40,7 @@ pub(super) async fn keep_allocatable(agent: Arc<Agent>) {
                 // The watch delivers the newer Node.
                 Err(kube::Error::Api(answer)) if matches!(answer.code, 404 | 409) => {}
                 Err(error) => {
-                    warn!(%error, "make extended resources allocatable");
+                    warn!(%error, "failed to make extended resources allocatable");
                     tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }

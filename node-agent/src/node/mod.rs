@@ -96,7 +96,7 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
         match register(&agent, &api).await {
             Ok(node) => break node,
             Err(error) => {
-                warn!(error = format!("{error:#}"), "register the node");
+                warn!(error = format!("{error:#}"), "failed to register the node");
                 tokio::time::sleep(backoff.delay()).await;
             }
         }
@@ -144,7 +144,7 @@ async fn keep_node(agent: Arc<Agent>, mut state: watch::Receiver<State>) {
                     backoff.reset();
                 }
                 Err(error) => {
-                    warn!(%error, "report the node's status");
+                    warn!(%error, "failed to report the node's status");
                     wait = backoff.delay();
                     if let kube::Error::Api(answer) = &error
                         && answer.code == 404
@@ -312,7 +312,7 @@ pub(crate) async fn network(agent: &Agent) -> anyhow::Result<skiff_pod_network::
     let ranges = pod_ranges(agent).await?;
     anyhow::ensure!(
         ranges.v6.is_some() == agent.config.cluster_cidr.v6.is_some(),
-        "the Node has podCIDRs {ranges} in a cluster with {}: delete the Node to have it get others",
+        "the Node has podCIDRs {ranges} in a cluster with {}: delete the Node so that it is assigned new ones",
         agent.config.cluster_cidr
     );
     Ok(network_with(&agent.config, agent.entered, ranges))
@@ -343,7 +343,7 @@ async fn keep_lease(agent: Arc<Agent>) {
     loop {
         ticks.tick().await;
         if let Err(error) = renew(&agent, &api, &mut owned).await {
-            warn!(error = format!("{error:#}"), "renew the node lease");
+            warn!(error = format!("{error:#}"), "failed to renew the node lease");
             (owned, is_failing) = (false, true);
             // The namespace may be seconds away on a new cluster; heartbeats must not wait a whole period.
             ticks.reset_after(retry::jittered(Duration::from_secs(2)));

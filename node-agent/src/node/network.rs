@@ -23,7 +23,7 @@ pub(super) fn egress(status: &EgressStatus, routes: Option<&HostRoutes>) -> Obse
         };
     }
     let mut text = if routes.is_none_or(|routes| routes.has_default) {
-        format!("pods reach the world by {way}")
+        format!("pods reach external networks by {way}")
     } else {
         format!("the host has no default route; pods reach its own networks by {way}")
     };
@@ -70,6 +70,10 @@ mod tests {
             obstacle: None,
         };
         let offline = egress(&status, Some(&HostRoutes::default()));
-        assert!(!offline.message.contains("the world"), "{}", offline.message);
+        assert!(
+            !offline.message.contains("external networks"),
+            "{}",
+            offline.message
+        );
     }
 }

@@ -55,9 +55,12 @@ impl Streams {
 async fn carry(agent: Arc<Agent>, network: Arc<PodNetwork>, node: String) {
     match tunnel::packets_to(&agent.uplink, &node).await {
         Ok(stream) => {
-            info!(node, "UDP does not get through: packets go through the server");
+            info!(
+                node,
+                "UDP does not get through; relaying packets through the server"
+            );
             let ended = network.carry(&node, stream, true).await;
-            info!(node, ?ended, "packets no longer go through the server");
+            info!(node, ?ended, "stopped relaying packets through the server");
         }
         Err(error) => debug!(node, %error, "no stream for packets"),
     }

@@ -94,7 +94,7 @@ pub(crate) async fn follow(
                 // Tokens of before may be of a key that is not valid much longer.
                 agent.tokens.lock().clear();
                 if let Err(error) = renew_ways(&agent, &ways) {
-                    warn!(error = format!("{error:#}"), "renew the ways to other nodes");
+                    warn!(error = format!("{error:#}"), "failed to update the tunnel and relay to peer nodes");
                 }
             },
             _ = looks.tick() => {
@@ -129,7 +129,7 @@ pub(crate) async fn follow(
                 rested_at = tokio::time::Instant::now() + REST_PER_NODE * roster.size();
                 if let Err(error) = outcome {
                     let message = format!("{error:#}");
-                    warn!(error = message, "ways to other nodes");
+                    warn!(error = message, "failed to configure the tunnel and relay to peer nodes");
                     state.send_modify(|state| state.tunnel = Some(Err(message)));
                     due = Some(tokio::time::Instant::now() + backoff.delay());
                 } else {
@@ -225,15 +225,18 @@ async fn carry_over(
                 &Patch::Merge(body),
             )
             .await
-            .context("say where this node is")?;
+            .context("publish this node's tunnel endpoints")?;
     }
     network
         .set_host_addresses(HostAddresses::Nodes, roster.addresses())
         .await;
     let peers = roster.peers();
-    network.set_peers(&peers).await.context("peers of the tunnel")?;
+    network
+        .set_peers(&peers)
+        .await
+        .context("configure the tunnel's peers")?;
     ways.set_peers(&roster.relay_peers())
-        .context("peers of the relay")
+        .context("configure the relay's peers")
 }
 
 /// Opens tunnel and relay. The ports are the same as before if they are free.
@@ -262,7 +265,7 @@ async fn open_ways(agent: &Agent, network: &Arc<PodNetwork>, ways: &Arc<Ways>) -
         .await
         .context("the tunnel")?;
     let (relay_port, relay) = ways.serve(key.port).await.context("the relay's port")?;
-    info!(port = key.port, relay_port, kind = ?network.tunnel_kind(), "open to other nodes");
+    info!(port = key.port, relay_port, kind = ?network.tunnel_kind(), "listening for peer nodes");
     Ok(Open {
         key,
         relay_port,

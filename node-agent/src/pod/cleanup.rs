@@ -30,7 +30,7 @@ pub(crate) async fn retry(
 ) {
     let mut delay = FIRST_RETRY;
     while let Err(error) = blocking(work.clone()).await {
-        warn!(%error, "remove the files of a pod");
+        warn!(%error, "failed to remove the files of a pod");
         let message = format!("Cannot remove pod files, will retry: {error}");
         match pod {
             Some(pod) => agent.events.pod(pod, None, true, FAILED_CLEANUP, message),

@@ -72,7 +72,7 @@ impl Handle {
                         Ok(None) => break,
                         Err(error) => {
                             if error.kind() != io::ErrorKind::UnexpectedEof {
-                                warn!(%error, "read events of a supervisor");
+                                warn!(%error, "failed to read events of a supervisor");
                             }
                             let _ = worker.send(Msg::SupervisorGone(handle.pid()));
                             return;

@@ -101,7 +101,7 @@ pub(crate) fn start(agent: Arc<Agent>) -> watch::Sender<Wanted> {
                         break;
                     }
                     Err(error) => {
-                        warn!(pod = name(&pod), %error, "publish pod status");
+                        warn!(pod = name(&pod), %error, "failed to publish pod status");
                         tokio::time::sleep(backoff.delay()).await;
                     }
                 }

@@ -54,7 +54,7 @@ pub(crate) async fn restore(
         if let Some(handle) = &handle
             && let Err(error) = handle.call(move |pod| pod.remove(&id)).await
         {
-            warn!(%error, container = state.id, "remove an instance that another has followed");
+            warn!(%error, container = state.id, "failed to remove a superseded container instance");
         }
     }
     for (name, instance) in &mut view.containers {
@@ -97,7 +97,7 @@ async fn adopt(
             Ok(taken) => return Some(taken),
             Err(error) => {
                 enter::supervisor_pid(&places.run)?;
-                warn!(%error, "adopt a pod whose supervisor lives");
+                warn!(%error, "failed to adopt a running pod");
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(5));
             }

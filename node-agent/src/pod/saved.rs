@@ -131,7 +131,7 @@ pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Opt
     match written {
         Ok(()) => Some(hash),
         Err(error) => {
-            warn!(%error, "save the state of a pod");
+            warn!(%error, "failed to save the state of a pod");
             None
         }
     }

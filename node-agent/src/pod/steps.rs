@@ -306,7 +306,7 @@ pub(crate) fn teardown(
                 while let Err(error) = handle.call(supervisor::Pod::stop).await {
                     // Gone is what was wanted.
                     if places.run.join("state.json").exists() && is_there(&error) {
-                        warn!(%error, "stop a supervisor");
+                        warn!(%error, "failed to stop a supervisor");
                         let text = format!("Cannot stop the pod sandbox, will retry: {error}");
                         agent.events.pod(&pod, None, true, "FailedKillPod", text);
                         tokio::time::sleep(delay).await;
@@ -344,7 +344,7 @@ pub(crate) fn teardown(
 /// Frees the address of a pod as soon as there is a network.
 async fn detach(agent: Arc<Agent>, uid: String) {
     if let Err(error) = agent.network().await.detach(&uid).await {
-        warn!(error = chain(&error), "detach a pod");
+        warn!(error = chain(&error), "failed to detach a pod from the network");
     }
 }
 
@@ -390,7 +390,7 @@ pub(crate) fn discard_instance(places: &Places, name: &str, attempt: u32) {
 /// Removes files of an instance that has ended. A failure is only logged: the pod's teardown tries again and reports it.
 pub(crate) fn discard(path: &Path) {
     if let Err(error) = skiff_sys::tree::remove(path) {
-        warn!(%error, "remove the files of a container");
+        warn!(%error, "failed to remove the files of a container");
     }
 }
 
@@ -434,7 +434,7 @@ pub(crate) async fn stop(agent: Arc<Agent>, pod: Arc<Pod>, handle: Arc<Handle>, 
         );
         tokio::select! {
             result = run => if let Err(message) = result {
-                warn!(container = stop.container.name, message, "preStop hook");
+                warn!(container = stop.container.name, message, "preStop hook failed");
                 let field = crate::container::image::field(&stop.container, &pod);
                 // What the hook said may be secret: it is in the agent's log, not in an event.
                 let text = "PreStopHook failed".to_owned();
@@ -471,7 +471,7 @@ async fn kill(handle: &Arc<Handle>, id: String) {
         .call(move |supervisor| supervisor.kill(&id, nix::libc::SIGKILL, true))
         .await
     {
-        warn!(%error, "kill a container");
+        warn!(%error, "failed to kill a container");
     }
 }
 

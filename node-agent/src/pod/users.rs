@@ -20,7 +20,8 @@ pub(super) fn choose(run_dir: &Path, sandbox: &mut Sandbox) -> io::Result<MutexG
     let pods = enter::supervisors(run_dir).into_iter();
     let taken = pods.map(|(dir, _)| supervisor::users(&dir));
     let first = free(&taken.collect::<io::Result<_>>()?);
-    sandbox.users = Some(first.ok_or_else(|| io::Error::other("all ids for pods are taken"))?);
+    sandbox.users =
+        Some(first.ok_or_else(|| io::Error::other("no free ID range is left for pod user namespaces"))?);
     Ok(choosing)
 }
 

@@ -484,7 +484,7 @@ impl Worker {
         let Places { data, run, logs } = self.places;
         // The object is gone, so failures are events on the Node.
         cleanup::retry(&self.agent, None, move || volume::remove([&run, &data, &logs])).await;
-        info!("pod is gone");
+        info!("pod removed");
     }
 
     fn ip(&self) -> IpAddr {

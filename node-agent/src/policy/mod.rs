@@ -211,7 +211,7 @@ async fn follow(
                     set(rules.clone()).await
                 };
                 due = outcome.as_ref().err().map(|error| {
-                    warn!(error, "network policies");
+                    warn!(error, "failed to apply NetworkPolicies");
                     Instant::now() + RETRY
                 });
                 for (address, answer) in waiting.drain(..) {

@@ -213,7 +213,7 @@ impl Ways {
                 });
             };
             let shed = || {
-                warn!("connection of another agent reset: no descriptors left");
+                warn!("reset a peer agent's connection: too many open files");
                 SHED.add();
             };
             accept_all(listener, &Reserve::default(), shed, serve).await;

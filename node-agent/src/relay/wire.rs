@@ -79,7 +79,10 @@ fn length_of(header: [u8; HEADER_BYTES]) -> usize {
 }
 
 fn malformed() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the other agent sent something odd")
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the peer agent sent a malformed message",
+    )
 }
 
 async fn write_line(connection: &mut impl Wire, kind: u8, text: &str) -> io::Result<()> {

@@ -131,7 +131,10 @@ impl Renewing {
                 {
                     Ok(pause) => pause,
                     Err(error) => {
-                        warn!(error = format!("{error:#}"), "renew this node's certificate");
+                        warn!(
+                            error = format!("{error:#}"),
+                            "failed to renew this node's certificate"
+                        );
                         crate::retry::jittered(RETRY)
                     }
                 };
@@ -157,7 +160,7 @@ impl Renewing {
         }
         let known = pins(&held)?;
         if let Some(announced) = announced.filter(|announced| *announced != known) {
-            anyhow::bail!("asked a server that does not have the keys {announced} yet");
+            anyhow::bail!("the server does not have the keys {announced} yet");
         }
         let signs = known.split(',').next().map(str::to_owned);
         // Only a cluster that announces its CAs asks nodes which they have.
@@ -176,7 +179,7 @@ impl Renewing {
                 nodes
                     .patch(&self.node, &PatchParams::default(), &Patch::Merge(body))
                     .await
-                    .context("say which CA this node's certificate is of")?;
+                    .context("report the CA of this node's certificate")?;
             }
             self.said = signs;
         }
@@ -193,10 +196,10 @@ impl Renewing {
         let body = serde_json::to_vec(&serde_json::json!({ "csr": csr }))?;
         let client = self.present.read().clone().context("no client")?;
         let request = Request::post("/skiff/v1/renew").body(body)?;
-        let answer: serde_json::Value = client.request(request).await.context("ask for a certificate")?;
+        let answer: serde_json::Value = client.request(request).await.context("request a certificate")?;
         let certificate = answer["certificate"]
             .as_str()
-            .context("the answer has no certificate")?;
+            .context("the response has no certificate")?;
         let mut text = held.replace(field(held, CERTIFICATE)?, &BASE64_STANDARD.encode(certificate));
         if let Some(authorities) = answer["authorities"].as_str() {
             text = text.replace(field(held, CA)?, &BASE64_STANDARD.encode(authorities));

@@ -57,7 +57,7 @@ pub(crate) fn listen(wanted: Option<u16>, file: &Path) -> anyhow::Result<(Bound,
     let bind = |port| Bound::bind((Ipv4Addr::LOCALHOST, port));
     let listener = match (wanted, before) {
         (Some(port), _) => bind(port).with_context(|| {
-            format!("port {port} of 127.0.0.1 is taken: stop what listens there, or choose another with --forwarder-port")
+            format!("port {port} of 127.0.0.1 is in use: stop the process that listens on it, or choose another with --forwarder-port")
         })?,
         (None, before) => {
             let tried = before.into_iter().chain(PORTS.rev()).chain([0]);
@@ -69,7 +69,7 @@ pub(crate) fn listen(wanted: Option<u16>, file: &Path) -> anyhow::Result<(Bound,
     if before.is_some_and(|before| before != port) {
         warn!(
             ?before,
-            port, "the forwarder to the API servers has another port: take over the new kubeconfig"
+            port, "the API server forwarder's port changed; update copies of the kubeconfig"
         );
     }
     if before != Some(port) {
@@ -86,7 +86,7 @@ pub(super) async fn accept(servers: Arc<Servers>, listener: TcpListener) {
         match listener.accept().await {
             Ok((socket, _)) => drop(tokio::spawn(forward(Arc::clone(&servers), socket))),
             Err(error) => {
-                warn!(%error, "accept for the API servers");
+                warn!(%error, "the API server forwarder failed to accept a connection");
                 tokio::time::sleep(RETRY).await;
             }
         }

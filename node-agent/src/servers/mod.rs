@@ -170,9 +170,9 @@ impl Servers {
         if *known == now {
             return;
         }
-        info!(servers = ?now, "API servers");
+        info!(servers = ?now, "API server list changed");
         if let Err(error) = write(&self.cache, &now) {
-            warn!(%error, path = ?self.cache, "keep the list of API servers");
+            warn!(%error, path = ?self.cache, "failed to save the API server list");
         }
         *known = now;
         self.learned.notify_one();

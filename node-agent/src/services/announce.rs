@@ -287,7 +287,7 @@ impl Node<'_> {
     async fn stop_answering(&self, address: Ipv4Addr) -> Done {
         if let Err(error) = self.network.stop_answering_for(address).await {
             // It goes at the end of its lifetime.
-            warn!(error = chain(&error), %address, "remove an address");
+            warn!(error = chain(&error), %address, "failed to remove a LoadBalancer address");
         }
         Done::Left(address)
     }
@@ -375,8 +375,8 @@ impl Known {
                     return;
                 };
                 if self.held.insert(address, Arc::clone(service)).is_none() {
-                    info!(%address, "answering for an address of a load balancer");
-                    let text = format!("node {me} answers for {address}");
+                    info!(%address, "announcing a LoadBalancer address");
+                    let text = format!("node {me} announces {address}");
                     node.agent
                         .events
                         .service(service, false, "AddressAnnounced", text);
@@ -384,15 +384,15 @@ impl Known {
             }
             Done::Left(address) => {
                 if self.held.remove(&address).is_some() {
-                    info!(%address, "no longer answering for an address of a load balancer");
+                    info!(%address, "stopped announcing a LoadBalancer address");
                 }
             }
             Done::Unable(address, reason) => {
                 self.held.remove(&address);
                 self.unable.insert(address, Instant::now() + PAUSE);
                 if let (Some(reason), Some(service)) = (reason, wanted.get(&address)) {
-                    warn!(error = reason, %address, "answer for an address of a load balancer");
-                    let text = format!("node {me} can't answer for {address}: {reason}");
+                    warn!(error = reason, %address, "failed to announce a LoadBalancer address");
+                    let text = format!("node {me} cannot announce {address}: {reason}");
                     node.agent
                         .events
                         .service(service, true, "AddressNotAnnounced", text);

@@ -104,7 +104,7 @@ async fn annotate(agent: Arc<Agent>, mut wanted: watch::Receiver<Option<Annotati
                 .patch(&agent.config.node_name, &PatchParams::default(), &patch)
                 .await
             {
-                warn!(%error, "publish the load balancers that this node can serve");
+                warn!(%error, "failed to publish the load balancers that this node can serve");
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }

@@ -230,7 +230,7 @@ impl Names {
                     // The pod is gone.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => false,
                     Err(error) => {
-                        warn!(?path, %error, "write service names for a hostNetwork pod");
+                        warn!(?path, %error, "failed to write service names for a hostNetwork pod");
                         true
                     }
                     Ok(()) => true,

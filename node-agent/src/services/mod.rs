@@ -336,13 +336,13 @@ async fn carry_over(agent: &Agent, known: &Known, name: &str, outputs: &Outputs,
     if !convert::has_unserved_ports(service) {
         made.warned.remove(name);
     } else if made.warned.insert(name.to_owned()) {
-        let message = "SCTP ports are not served: the proxy carries TCP and UDP".to_owned();
+        let message = "SCTP ports are not supported: skiff proxies only TCP and UDP".to_owned();
         agent
             .events
             .service(service, true, "UnsupportedProtocol", message);
     }
     for message in &failures {
-        warn!(error = message, "a port of a service");
+        warn!(error = message, "failed to listen on a Service port");
         agent
             .events
             .service(service, true, "FailedToListen", message.clone());

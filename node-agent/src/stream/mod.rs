@@ -414,7 +414,7 @@ pub(crate) async fn run(
         }
     };
     guard.disarm();
-    let exit = exit.map_err(|_| "the container has ended".to_owned())?;
+    let exit = exit.map_err(|_| "the container has exited".to_owned())?;
     Ok((exit.code, text))
 }
 

@@ -224,7 +224,7 @@ impl SessionControl for Control {
     async fn wait(&self) -> Result<i32, NodeError> {
         let ended = || NodeError {
             code: 500,
-            message: "the container has ended".into(),
+            message: "the container has exited".into(),
         };
         match &self.kind {
             Kind::Exec { exit, .. } => {

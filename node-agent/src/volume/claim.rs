@@ -153,7 +153,10 @@ async fn apply_group(request: &Request<'_>, volume: &str, path: &Path, group: Fs
         None => {
             let path = path.to_owned();
             if let Err(error) = unblock(move || group.apply(&path)).await {
-                let message = format!("Cannot give volume {volume} to fsGroup {}: {error}", group.gid);
+                let message = format!(
+                    "Cannot set the group of volume {volume} to fsGroup {}: {error}",
+                    group.gid
+                );
                 warn("VolumePermissionChangeFailed", message);
             }
             group.gid

@@ -79,7 +79,7 @@ fn empty_dir(
     if let Some(group) = group {
         match std::os::unix::fs::chown(path, None, Some(group)) {
             Ok(()) => mode |= 0o2770,
-            Err(error) => warn!(?path, group, %error, "give a volume to fsGroup"),
+            Err(error) => warn!(?path, group, %error, "failed to apply fsGroup to a volume"),
         }
     }
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(failed)

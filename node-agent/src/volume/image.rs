@@ -27,7 +27,7 @@ impl Plugin for ImageVolume {
         let path = request.scratch_dir();
         fs::create_dir_all(&path).map_err(Error::io("create", &path))?;
         // A pod keeps the image that it started with.
-        if !is_mount_point(&path).map_err(Error::io("look at", &path))? {
+        if !is_mount_point(&path).map_err(Error::io("inspect", &path))? {
             let image = pull(request).await?;
             // overlayfs needs two directories, and an image may have one layer. The upper one stays empty.
             let dir = request

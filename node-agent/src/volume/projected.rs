@@ -69,7 +69,7 @@ async fn update(agent: &Agent, pod: &Pod) {
         match payload::collect(agent, pod, volume, Freshness::LastTick).await {
             Ok(files) => {
                 if let Err(error) = atomic::write(&path, &files, fs_group(pod)) {
-                    warn!(?path, %error, "update a volume");
+                    warn!(?path, %error, "failed to update a volume");
                 }
             }
             // What is there stays; the object may come back.

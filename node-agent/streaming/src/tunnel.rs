@@ -53,13 +53,13 @@ pub enum TunnelError {
         source: io::Error,
     },
     /// HTTP broke down.
-    #[error("ask for the tunnel")]
+    #[error("request the tunnel")]
     Http(#[from] hyper::Error),
     /// The server does not want it.
-    #[error("the server answered {0} to the tunnel")]
+    #[error("the server rejected the tunnel request with {0}")]
     Refused(StatusCode),
     /// The connection broke.
-    #[error("the tunnel broke")]
+    #[error("the tunnel connection failed")]
     Broken(#[from] yamux::ConnectionError),
 }
 

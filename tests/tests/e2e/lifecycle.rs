@@ -145,7 +145,7 @@ fn a_snapshot_of_the_first_format_is_restored_and_one_of_an_unknown_format_refus
     for command in ["inspect", "restore"] {
         has(
             &skiff(command, &newer).fails(1)?,
-            &["its format is 200; this version knows 1"],
+            &["its format is 200; this version supports 1"],
         )?;
     }
     ensure!(
@@ -167,7 +167,7 @@ fn a_snapshot_of_the_first_format_is_restored_and_one_of_an_unknown_format_refus
     let again = cluster.home().join("again");
     has(
         &skiff("save", &again).fails(1)?,
-        &["has format \"7\"; this version knows format 1"],
+        &["has format \"7\"; this version supports format 1"],
     )?;
     fs::write(&format, known)?;
     ensure!(!again.exists());
@@ -371,7 +371,7 @@ fn what_can_not_work_is_refused_with_the_reason(user: User) -> Result<()> {
         &["invalid value 'x' for '--cluster-cidr <CIDR[,IPV6-CIDR]>'"],
     )?;
     fails("--cluster-cidr=10.96.0.0/15", 1, &["overlap"])?;
-    fails("--node-name=Not_A_Name", 1, &["can't be the name of a node"])?;
+    fails("--node-name=Not_A_Name", 1, &["is not a valid node name"])?;
     has(&cluster.down().ok()?, &["skiff is down"])?;
     cluster.up("--cluster-domain=first.test").ok()?;
     cluster.down().ok()?;

@@ -36,7 +36,11 @@ pub(super) fn authorize(
             return Ok(());
         }
         if members::is_for_members(info) {
-            return Err(authz::refusal(user, info, "only members may ask for this"));
+            return Err(authz::refusal(
+                user,
+                info,
+                "only cluster members may use this endpoint",
+            ));
         }
     }
     if let Some(node) = stream::tunnel_node(info) {
@@ -52,7 +56,7 @@ pub(super) fn authorize(
     if stream::packets_node(info).is_some() {
         return match user.node() {
             Some(_) => Ok(()),
-            None => Err(authz::refusal(user, info, "only nodes may have packets carried")),
+            None => Err(authz::refusal(user, info, "only nodes may relay packets")),
         };
     }
     if join::is_renewal(info) && user.node().is_some() {

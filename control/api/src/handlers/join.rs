@@ -122,8 +122,7 @@ fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str) -> Option<Strin
     let mut others = nodes.iter().filter(|node| name(node) != request.node);
     let other = others.find(|node| has_address(node) && is_ready(node))?;
     Some(format!(
-        "the address {} is that of node {}: every node needs one of its own that the others reach; choose it with \
-         --node-ip",
+        "the address {} is already used by node {}: each node needs a unique address that the other nodes can reach; set it with --node-ip",
         request.address,
         name(other)
     ))
@@ -171,7 +170,7 @@ mod tests {
         let alive = [node("a", "10.0.0.1", "True")];
         let why = clash(&alive, &request("b", "10.0.0.1"), "k").expect("a reason");
         assert!(
-            why.contains("10.0.0.1 is that of node a") && why.contains("--node-ip"),
+            why.contains("10.0.0.1 is already used by node a") && why.contains("--node-ip"),
             "{why}"
         );
         let lost = [node("a", "10.0.0.1", "Unknown")];

@@ -57,7 +57,7 @@ pub(crate) async fn accept(listener: TcpListener, acceptor: TlsAcceptor, app: Ar
         match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
             Ok((stream, peer)) if is_spare(&stream) => {
                 drop(stream);
-                tracing::warn!(%peer, "too few descriptors are left: a connection is refused (ulimit -Hn)");
+                tracing::warn!(%peer, "refused a connection: too many open files; raise `ulimit -Hn`");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
             Ok((stream, peer)) => {

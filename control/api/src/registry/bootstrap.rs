@@ -29,7 +29,7 @@ pub(super) fn context() -> RequestContext {
 pub(crate) async fn run(registry: &Registry, advertise: SocketAddr) {
     let mut pause = Duration::from_millis(20);
     while let Err(error) = everything(registry, advertise).await {
-        tracing::warn!(%error, "creating the first objects failed, trying again");
+        tracing::warn!(%error, "failed to create the bootstrap objects; retrying");
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_secs(5));
     }

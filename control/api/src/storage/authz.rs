@@ -90,7 +90,7 @@ impl Storage {
                 return;
             }
             if let Err(error) = self.rebuild_policy() {
-                tracing::error!(%error, "the policy can't be rebuilt");
+                tracing::error!(%error, "failed to rebuild the RBAC policy");
             }
         }
     }

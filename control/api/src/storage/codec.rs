@@ -121,7 +121,7 @@ impl Codec {
         }
         let opened = self.seal.open(entry);
         opened.and_then(|(at, plain)| splice(&plain, at, revision)).ok_or_else(|| {
-            "the keys of this server can't decrypt it; put back the key that it was sealed with to keep it".into()
+            "the keys of this server can't decrypt it; restore the key that it was encrypted with to keep it".into()
         })
     }
 

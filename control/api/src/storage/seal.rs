@@ -106,8 +106,8 @@ impl Seal {
         let sealed = self.close(number, key, plain);
         let sealed = sealed.ok_or_else(|| {
             Status::internal(
-                "the key that secrets are sealed with can't be opened with pki/secrets.key of this server: put that of the cluster \
-                 back, or, if it is lost, make a new one with `skiff server rotate-secrets-key`",
+                "cannot decrypt the Secret encryption key with this server's pki/secrets.key: restore the \
+                 cluster's file or, if it is lost, create a new key with `skiff server rotate-secrets-key`",
             )
         })?;
         let mut out = BytesMut::with_capacity(sealed.len() + 16);
@@ -164,7 +164,7 @@ impl Storage {
     /// When encryption fails.
     pub fn seal_for_members(&self, name: &[u8], plain: &[u8]) -> Result<Vec<u8>, Status> {
         let sealed = self.seal().file.close(name, plain);
-        sealed.ok_or_else(|| Status::internal("sealing for the members"))
+        sealed.ok_or_else(|| Status::internal("failed to encrypt data for the other members"))
     }
 
     /// What was sealed under this name; `None` if it was with another key.
@@ -196,10 +196,10 @@ impl Storage {
             return Ok(());
         }
         let key = self.seal().next_file_key().ok_or_else(|| {
-            Status::internal("the next key of pki/secrets.key can't be opened with that of this member")
+            Status::internal("cannot decrypt the next pki/secrets.key with this member's current one")
         })?;
         if self.seal().file.adopt(key).map_err(Status::internal)? {
-            tracing::info!("pki/secrets.key is a new one");
+            tracing::info!("replaced pki/secrets.key");
         }
         Ok(())
     }
@@ -265,7 +265,7 @@ impl Storage {
                     number,
                     count,
                     unreadable = left,
-                    "secrets are sealed with a new key"
+                    "re-encrypted Secrets with a new key"
                 );
                 return Ok(count);
             }
@@ -284,7 +284,7 @@ impl Storage {
             }
         }
         Err(Status::unavailable(
-            "secrets are written faster than they can be sealed anew: try again",
+            "Secrets are written faster than they can be re-encrypted: try again",
         ))
     }
 }

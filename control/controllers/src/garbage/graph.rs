@@ -252,7 +252,9 @@ impl Graph {
                         WatchEvent::Listing => listing += 1,
                         WatchEvent::Applied(json) => match Meta::of(&json) {
                             Ok(meta) => self.insert(kind, &meta, listing),
-                            Err(error) => tracing::warn!(kind = kind.kind, %error, "no metadata"),
+                            Err(error) => {
+                                tracing::warn!(kind = kind.kind, %error, "skipping an object without metadata")
+                            }
                         },
                         WatchEvent::Deleted(json) => {
                             if let Ok(meta) = Meta::of(&json) {

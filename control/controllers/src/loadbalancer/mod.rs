@@ -161,7 +161,7 @@ impl Controller {
 /// What is said of the choice of an address, since `now` if that is another one than before.
 fn from_pool(service: &Service, choice: &Result<std::net::Ipv4Addr, Refusal>, now: Time) -> Condition {
     let (status, reason, message) = match choice {
-        Ok(address) => ("True", "Allocated", format!("address {address} is given")),
+        Ok(address) => ("True", "Allocated", format!("Assigned address {address}")),
         Err(refusal) => ("False", refusal.reason(), refusal.to_string()),
     };
     let conditions = service.status.iter().flat_map(|s| s.conditions.iter().flatten());

@@ -86,7 +86,7 @@ pub(super) async fn watch(
                 Err(error) => {
                     warn!(
                         error = &error as &dyn std::error::Error,
-                        "inspect the host's firewall"
+                        "failed to inspect the host's firewall"
                     );
                     continue;
                 }
@@ -96,12 +96,15 @@ pub(super) async fn watch(
             masquerade.leave_forwarding_on(&relay.host).await;
             match relay.start().await {
                 Ok(_listeners) => {
-                    info!(obstacle = %found, "egress moves from masquerading to sockets");
+                    info!(obstacle = %found, "switching egress from masquerading to sockets");
                     let way = Way::Sockets;
                     status.send_replace(Status { way, obstacle });
                     return std::future::pending().await;
                 }
-                Err(error) => warn!(error = &error as &dyn std::error::Error, "no egress by sockets"),
+                Err(error) => warn!(
+                    error = &error as &dyn std::error::Error,
+                    "failed to set up egress through sockets"
+                ),
             }
         }
         status

@@ -122,8 +122,9 @@ fn lead_in(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refused> {
         if link::leads_elsewhere(range.network(), index)? {
             warn!(
                 %range,
-                "the host has another route to this range, so its own processes do not reach pods and services: remove it and start the agent \
-                again, or make the cluster with other ranges (--cluster-cidr, --service-cidr)"
+                "the host has another route to this range, so its own processes do not reach pods and services: \
+                 remove it and start the agent again, or create the cluster with other ranges (--cluster-cidr, \
+                 --service-cidr)"
             );
             return Ok(());
         }

@@ -217,7 +217,7 @@ impl Carrier {
                     }
                 }
                 Err(error) => {
-                    warn!(%error, "pods can't ping the world any more");
+                    warn!(%error, "ICMP egress stopped: pods cannot ping external hosts");
                     return;
                 }
             }
@@ -251,7 +251,7 @@ impl Carrier {
         });
         let made = made.await?.inspect_err(|error| {
             if error.kind() == io::ErrorKind::PermissionDenied && !self.refused.swap(true, Ordering::Relaxed) {
-                warn!("pods can't ping the world: sysctl net.ipv4.ping_group_range of the host leaves this user out");
+                warn!("pods cannot ping external hosts: the host's sysctl net.ipv4.ping_group_range excludes this user");
             }
         })?;
         let to_world = Arc::new(UdpSocket::from_std(made)?);

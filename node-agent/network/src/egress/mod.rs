@@ -277,7 +277,7 @@ impl First {
                 Ok(egress) => return Ok((egress, obstacle)),
                 Err(error) => {
                     let cause = std::error::Error::source(&error).map(ToString::to_string);
-                    warn!(%error, cause, "no egress by {way}");
+                    warn!(%error, cause, "failed to set up egress through {way}");
                     first.get_or_insert(error);
                 }
             }
@@ -340,7 +340,7 @@ impl Relay {
         let echo = icmp::start(family, self).await.inspect_err(|error| {
             // Everything but ping works without it.
             let cause = std::error::Error::source(error).map(ToString::to_string);
-            warn!(%error, cause, "pods can't ping the world");
+            warn!(%error, cause, "pods cannot ping external hosts");
         });
         let taken = Taken {
             tcp: tcp_port,

@@ -167,7 +167,10 @@ impl Launcher {
         match tokio::time::timeout(PATIENCE, appears).await {
             Ok(found) => found?,
             Err(_) => {
-                let text = format!("it made no interface within {PATIENCE:?}: {}", self.last_words());
+                let text = format!(
+                    "it created no interface within {PATIENCE:?}: {}",
+                    self.last_words()
+                );
                 return Err(Error::new(
                     "start pasta",
                     io::Error::new(io::ErrorKind::TimedOut, text),
@@ -190,7 +193,7 @@ impl Launcher {
             running.ended().await;
             warn!(
                 reason = self.last_words(),
-                "pasta has ended: pods can't reach the world until it is back"
+                "pasta exited: pods have no egress until it restarts"
             );
             if begun.elapsed() > LONGEST_PAUSE {
                 pause = PAUSE;
@@ -202,11 +205,11 @@ impl Launcher {
                     Ok(running) => break running,
                     Err(error) => {
                         let cause = std::error::Error::source(&error).map(ToString::to_string);
-                        warn!(%error, cause, "start pasta again");
+                        warn!(%error, cause, "failed to restart pasta");
                     }
                 }
             };
-            info!("pasta is back");
+            info!("pasta restarted");
         }
     }
 
@@ -214,7 +217,7 @@ impl Launcher {
     fn last_words(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let last = text.lines().rfind(|line| !line.trim().is_empty());
-        last.unwrap_or("it said nothing").to_owned()
+        last.unwrap_or("no output").to_owned()
     }
 }
 

@@ -60,10 +60,10 @@ impl Second {
             }
             match self.set(now).await {
                 Ok(()) => {
-                    info!(has_way = now, "the host's way to the IPv6 world has changed");
+                    info!(has_way = now, "the host's IPv6 default route changed");
                     has_way = now;
                 }
-                Err(error) => warn!(%error, "egress of IPv6"),
+                Err(error) => warn!(%error, "failed to set up IPv6 egress"),
             }
         }
     }

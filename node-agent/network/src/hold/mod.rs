@@ -242,7 +242,7 @@ impl Gate {
                 Ok(seen) => Syn::parse(&seen.bytes),
                 Err(error) => {
                     // Ending here would leave the rules dropping this group's SYNs for good.
-                    warn!(%error, "read held SYNs");
+                    warn!(%error, "failed to read held SYNs");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }

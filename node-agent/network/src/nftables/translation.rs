@@ -349,7 +349,7 @@ impl<'a> Changes<'a> {
             ..Self::of(table)
         };
         changes.requests.extend(remove_requests(table, family));
-        changes.ask("make nftables table", "", NEWTABLE, NLM_F_CREATE, attributes)
+        changes.ask("create nftables table", "", NEWTABLE, NLM_F_CREATE, attributes)
     }
 
     fn ask(mut self, what: &str, object: &str, kind: u16, flags: u16, rest: Attributes) -> Self {
@@ -371,7 +371,7 @@ impl<'a> Changes<'a> {
             .number(5, length)
             .number(6, TYPE_VERDICT)
             .number(10, self.unused_id());
-        self.ask("make nftables map", name, NEWSET, NLM_F_CREATE, made)
+        self.ask("create nftables map", name, NEWSET, NLM_F_CREATE, made)
     }
 
     /// Makes a set with its ranges.
@@ -382,7 +382,7 @@ impl<'a> Changes<'a> {
             .number(4, self.family.set_type())
             .number(5, self.family.address_bytes())
             .number(10, self.unused_id());
-        self = self.ask("make nftables set", &set.name, NEWSET, NLM_F_CREATE, made);
+        self = self.ask("create nftables set", &set.name, NEWSET, NLM_F_CREATE, made);
         let element = |address: IpAddr, flags: u32| {
             let key = Attributes::default().bytes(1, &octets(address));
             Attributes::default().nest(1, key).number(3, flags)
@@ -410,7 +410,7 @@ impl<'a> Changes<'a> {
             .number(4, Family::V4.set_type())
             .number(5, Family::V4.address_bytes())
             .number(10, self.unused_id());
-        self.ask("make nftables set", name, NEWSET, NLM_F_CREATE, made)
+        self.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
     }
 
     /// Makes the sets that rules note times in: clients that are `asking`, for five seconds, and the `times` of questions and answers,
@@ -426,7 +426,7 @@ impl<'a> Changes<'a> {
                     .number(5, length)
                     .number(10, changes.unused_id())
                     .bytes(11, &(seconds * 1000_u64).to_be_bytes());
-                changes.ask("make nftables set", name, NEWSET, NLM_F_CREATE, made)
+                changes.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
             })
     }
 
@@ -455,7 +455,7 @@ impl<'a> Changes<'a> {
                 .bytes(2, &hook.priority().to_be_bytes());
             made = made.nest(4, place).number(5, ACCEPT).text(7, hook.kind());
         }
-        self.ask("make nftables chain", &chain.name, NEWCHAIN, NLM_F_CREATE, made)
+        self.ask("create nftables chain", &chain.name, NEWCHAIN, NLM_F_CREATE, made)
             .rules(&chain.name, &chain.rules)
     }
 
@@ -515,7 +515,7 @@ impl<'a> Changes<'a> {
     /// Takes a key out of a map.
     pub fn take(self, map: &str, key: Key) -> Self {
         self.element(
-            "take out of nftables map",
+            "delete from nftables map",
             DELSETELEM,
             map,
             key,

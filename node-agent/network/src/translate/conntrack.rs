@@ -66,7 +66,7 @@ impl Entry {
 
 /// Calls `each` with every connection that has a mark, of the calling thread's namespace.
 fn each(netlink: &mut Netlink, mut each: impl FnMut(Entry)) -> io::Result<()> {
-    let list = request("list connections", GET, NLM_F_DUMP, &Attributes::default());
+    let list = request("list conntrack entries", GET, NLM_F_DUMP, &Attributes::default());
     netlink.query_each(&list, |reply| {
         if let Some(entry) = Entry::of(&reply).filter(|entry| entry.mark != 0) {
             each(entry);
@@ -114,7 +114,7 @@ pub(super) fn forget_one(front: Front, client: SocketAddrV4) -> io::Result<()> {
 
 fn forget_request(original: Attributes) -> Request {
     let tuple = Attributes::default().nest(TUPLE_ORIGINAL, original);
-    request("forget a connection", DELETE, NLM_F_ACK, &tuple)
+    request("delete a conntrack entry", DELETE, NLM_F_ACK, &tuple)
 }
 
 /// Requests about connections that may have ended by themselves.

@@ -142,7 +142,7 @@ impl Translation {
             move |flow: &conntrack::Entry| flow.is_udp && !kept.contains(&(flow.mark, flow.backend));
         outcome = outcome.and(self.in_node(move || conntrack::forget(is_stale)).await);
         if let Err(error) = outcome {
-            warn!(%error, "the kernel does not carry all services");
+            warn!(%error, "some Services cannot be forwarded in the kernel");
         }
     }
 
@@ -224,7 +224,7 @@ impl Translation {
     async fn forget(&self, front: Front, client: SocketAddrV4) {
         let forgotten = self.in_node(move || conntrack::forget_one(front, client));
         if let Err(error) = forgotten.await {
-            debug!(%error, "forget a connection");
+            debug!(%error, "delete a conntrack entry");
         }
     }
 

@@ -102,7 +102,8 @@ impl Tunnel {
             .map_err(at("enter the node namespace"))??;
         let secret = StaticSecret::from(secret);
         let public = PublicKey::from(&secret);
-        let stop = eventfd(0, EventfdFlags::CLOEXEC).map_err(|e| Error::new("make an event", e.into()))?;
+        let stop =
+            eventfd(0, EventfdFlags::CLOEXEC).map_err(|e| Error::new("create an eventfd", e.into()))?;
         let shared = Arc::new(Shared {
             limiter: RateLimiter::new(&public, HANDSHAKE_LIMIT),
             secret,
@@ -291,7 +292,7 @@ impl Shared {
                     Ok(read) => read,
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                     Err(error) => {
-                        warn!(%error, "read from the tunnel's interface");
+                        warn!(%error, "failed to read from the tunnel's interface");
                         std::thread::sleep(Duration::from_millis(100));
                         break;
                     }

@@ -319,7 +319,7 @@ impl Worker {
             Err(message) => {
                 let container = self.container(name);
                 // What the hook said may be secret: it is in the agent's log, not in an event.
-                warn!(container = name, message, "postStart hook");
+                warn!(container = name, message, "postStart hook failed");
                 let text = "PostStartHook failed".to_owned();
                 self.event(container.as_ref(), true, "FailedPostStartHook", text);
                 if let Some(instance) = self
@@ -435,7 +435,7 @@ impl Worker {
             container = name,
             code = ended.code,
             reason = ended.reason,
-            "container ended"
+            "container exited"
         );
         instance.state = State::Exited(ended);
         instance.image = Image::Unknown;

@@ -111,7 +111,7 @@ impl Worker {
                 self.event(container.as_ref(), false, "ResizeCompleted", message);
             }
             Err(message) => {
-                warn!(container = name, message, "resize");
+                warn!(container = name, message, "failed to resize a container");
                 instance.resize = Step::Failed(hold("Error", message, RETRY_SECONDS));
                 // The cause names the current usage, which would make every retry a new event.
                 let message = "Pod resize error: see the PodResizeInProgress condition".to_owned();

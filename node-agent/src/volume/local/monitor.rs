@@ -132,7 +132,7 @@ fn report_failed_delete(agent: &Agent, volume: &PersistentVolume, error: &Error)
     if matches!(error, Error::Api(_) | Error::Store(StoreError::InUse(_))) {
         return debug!(volume = name, error = message, "delete a volume");
     }
-    warn!(volume = name, error = message, "delete a volume");
+    warn!(volume = name, error = message, "failed to delete a volume");
     agent
         .events
         .happened(volume.object_ref(&()), true, "VolumeFailedDelete", message);
@@ -161,13 +161,13 @@ async fn measure(agent: &Agent, volume: &PersistentVolume) -> Duration {
             warn!(
                 volume = key,
                 error = chain(&error),
-                "update a volume's description"
+                "failed to update a volume's description"
             );
         }
         Sample::take(&found, &reference, capacity.unwrap_or(u64::MAX)).map(Some)
     });
     let sample = sample.await.unwrap_or_else(|error| {
-        warn!(volume = name, error = chain(&error), "measure a volume");
+        warn!(volume = name, error = chain(&error), "failed to measure a volume");
         None
     });
     if sample.as_ref().is_some_and(Sample::is_over_capacity) {

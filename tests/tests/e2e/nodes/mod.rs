@@ -83,7 +83,10 @@ fn agents_join_by_token_and_clashes_are_refused(user: User) -> Result<()> {
     let address = two.address().to_string();
     has(
         &refused(&["--node-name", "third", "--node-ip", &address])?,
-        &[&format!("address {address} is that of node host-3"), "--node-ip"],
+        &[
+            &format!("address {address} is already used by node host-3"),
+            "--node-ip",
+        ],
     )?;
     has(
         &refused(&["--node-name", "third", "--cluster-cidr", "10.1.0.0/16"])?,

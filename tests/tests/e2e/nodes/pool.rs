@@ -95,7 +95,7 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
     answers(FIRST)?;
     answers(SECOND)?;
     let node = holder(&hosts, FIRST)?;
-    told(&ns, "any", &format!("node {} answers for {FIRST}", node.name()))?;
+    told(&ns, "any", &format!("node {} announces {FIRST}", node.name()))?;
 
     // Without a word, as when the power fails: its address goes from there by itself.
     node.end("agent", Signal::KILL)?;

@@ -41,7 +41,7 @@ pub(super) async fn get(app: &App, call: Call, resource: &Resource) -> Result<Re
 fn stale(app: &App, at_least: Option<skiff_store::Revision>) -> Vec<String> {
     let leader = app.registry.store().leadership().borrow().leader;
     let may_be = at_least.is_some() && leader.is_none();
-    let text = "this server has no contact with a majority of the servers: what it shows may be out of date";
+    let text = "this server cannot reach a quorum of the servers: the response may be out of date";
     may_be.then(|| text.to_owned()).into_iter().collect()
 }
 

@@ -70,7 +70,7 @@ pub(crate) async fn answer(app: &App, call: Call, service: ApiService) -> Result
     };
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, send(app, &remote, request, &path))
         .await
-        .map_err(|_| failed(504, "Timeout", "its server did not answer in time"))?
+        .map_err(|_| failed(504, "Timeout", "its server timed out"))?
         .map_err(|status| failed(503, "ServiceUnavailable", &status.message))?;
     // A client would follow it with its credentials.
     if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {

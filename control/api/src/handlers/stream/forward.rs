@@ -105,18 +105,14 @@ pub(super) async fn exchange(
     let mut response = match answered {
         Ok(response) => response.map_err(|e| unreachable(&e))?,
         Err(_) => {
-            return Err(Status::new(
-                504,
-                "Timeout",
-                format!("{peer} did not answer in time"),
-            ));
+            return Err(Status::new(504, "Timeout", format!("{peer} timed out")));
         }
     };
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(pass_back(response));
     }
     let Some(ours) = ours else {
-        return Err(unreachable(&"it switched protocols unasked"));
+        return Err(unreachable(&"it switched protocols without an upgrade request"));
     };
     let theirs = hyper::upgrade::on(&mut response);
     let mut switched = Response::new(Body::empty());
