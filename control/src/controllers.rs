@@ -175,6 +175,16 @@ impl Api for ControllerApi {
             .map_err(error)
     }
 
+    async fn list_metadata(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
+        if self.remote(r).is_some() {
+            return self.list(r, namespace).await;
+        }
+        self.registry
+            .list_metadata(&*self.row(r)?, namespace)
+            .await
+            .map_err(error)
+    }
+
     fn watch(&self, r: ResourceName<'_>, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>> {
         if let Some(remote) = self.remote(r) {
             let changes = self.extensions.follow(User::clone(&self.ctx.user), remote);

@@ -128,7 +128,7 @@ pub struct Config {
 pub enum Stage {
     /// No other agent works in its run directory.
     Alone,
-    /// All its parts run; the Node may not be ready yet.
+    /// All its parts run; the Node may not be ready yet. It is reported within the async runtime.
     Working,
 }
 

@@ -62,6 +62,7 @@ pub fn run(paths: &Paths, args: &AgentArgs) -> Result<i32> {
     Ok(skiff_node_agent::main(config, handover, &|stage| match stage {
         Stage::Alone => process::register(&paths.run, "agent"),
         Stage::Working => {
+            tokio::spawn(super::heap::trim_after_bursts());
             // The monitor waits for its server, not for us.
             if !process::has_monitor(&paths.run)
                 && let Err(error) = notify::ready()

@@ -5,6 +5,7 @@ pub mod backup;
 pub mod check;
 pub mod dashboard;
 pub mod down;
+mod heap;
 pub mod image;
 pub mod install;
 pub mod kubectl;

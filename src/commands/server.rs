@@ -1,7 +1,5 @@
 //! `skiff server`: the control plane in the foreground.
 
-mod heap;
-
 use std::{
     fs::File,
     net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _},
@@ -117,7 +115,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         tracing::info!(member = id, %address, %advertise, "serving");
         // Reading the log leaves as much free memory behind as it has bytes, in pieces that are not given back.
         skiff_sys::process::trim_heap();
-        tokio::spawn(heap::trim_after_bursts());
+        tokio::spawn(super::heap::trim_after_bursts());
         notify::ready().context("send the readiness notification")?;
         tokio::spawn(kubeconfig.run(member.members()));
         let ended = tokio::select! {

@@ -6,14 +6,18 @@
 //! Every node also watches all Nodes, for the tunnel. It gets what the tunnel needs, and no event for a change of anything
 //! else: otherwise each status report would be sent to every node.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json, value::RawValue};
 use skiff_resources::{Resource, selector::FieldSelector};
+use skiff_store::Revision;
 
 use crate::{
     request::{Call, accept::Shape},
-    storage::Storage,
+    storage::{Object, Storage},
 };
 
 /// The name of the node that makes a call, if it may see only its own pods whole.
@@ -52,6 +56,32 @@ pub(crate) fn applies(
     node_without_role(storage, call).is_some_and(|node| {
         !FieldSelector::parse(field_selector).is_ok_and(|fields| fields.exact(own_field) == Some(node))
     })
+}
+
+/// Redacted Nodes by key. Every agent lists all Nodes when it starts, and each is then parsed once instead of once per agent.
+#[derive(Default)]
+pub(crate) struct NodeCache(Mutex<HashMap<Bytes, (Revision, Bytes)>>);
+
+/// Redacts the items of a list.
+pub(crate) fn items(storage: &Storage, resource: &Resource, items: &mut [Object]) {
+    if !resource.is("", "nodes") {
+        return items
+            .iter_mut()
+            .for_each(|item| item.bytes = object(resource, &item.bytes));
+    }
+    let nodes = storage.store().count(&crate::storage::prefix(resource, ""));
+    let mut cache = storage.redacted_nodes().0.lock();
+    // Deletions are not tracked: start again when most entries are of deleted Nodes.
+    if cache.len() > 2 * nodes {
+        cache.clear();
+    }
+    for Object { entry, bytes } in items {
+        let (revision, redacted) = cache.entry(entry.key.clone()).or_default();
+        if *revision != entry.mod_revision {
+            (*revision, *redacted) = (entry.mod_revision, object(resource, bytes));
+        }
+        *bytes = redacted.clone();
+    }
 }
 
 /// Redacts the JSON of a pod or Node.

@@ -158,9 +158,7 @@ impl View {
         mut list: List,
     ) -> Result<Bytes, Status> {
         if self.redacted {
-            for item in &mut list.items {
-                item.bytes = redact::object(resource, &item.bytes);
-            }
+            redact::items(storage, resource, &mut list.items);
         }
         match self.shape {
             Shape::Object => Ok(list.to_bytes(&api_version_of(resource), &resource.list_kind)),

@@ -125,6 +125,11 @@ pub trait Api: Send + Sync + 'static {
     async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError>;
     /// Lists objects, in one namespace or (empty) everywhere.
     async fn list(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError>;
+    /// Like [`list`](Self::list), but may leave out everything except namespace, name, UID, finalizers and deletion timestamp. Whole
+    /// objects take ten times the memory of their JSON.
+    async fn list_metadata(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
+        self.list(r, namespace).await
+    }
     /// Follows the objects of a resource whose JSON, without spaces between its parts, is `wanted`: first a listing, then changes, as many
     /// at once as there are, or none if there were only others. An object that is wanted no more is told once again, deletions always are,
     /// and so is what is stored encrypted. Ends by itself only when the server stops; after being left behind it lists again.

@@ -44,7 +44,7 @@ pub(crate) use read::narrowed;
 pub use read::{List, Object};
 pub(crate) use seal::plain;
 
-use crate::{front_proxy::FrontProxy, metrics::Metrics, status::Status};
+use crate::{front_proxy::FrontProxy, metrics::Metrics, redact::NodeCache, status::Status};
 
 /// Read access to everything that is stored. Cheap to clone.
 #[derive(Clone)]
@@ -62,6 +62,7 @@ struct Inner {
     definitions: Definitions,
     converter: OnceLock<Arc<dyn Converter>>,
     authorizer: Authorizer,
+    redacted_nodes: NodeCache,
 }
 
 impl Storage {
@@ -77,6 +78,7 @@ impl Storage {
             definitions: Definitions::default(),
             converter: OnceLock::new(),
             authorizer: Authorizer::default(),
+            redacted_nodes: NodeCache::default(),
         };
         Self {
             inner: Arc::new(inner),
@@ -146,6 +148,10 @@ impl Storage {
 
     pub(crate) fn authorizer(&self) -> &Authorizer {
         &self.inner.authorizer
+    }
+
+    pub(crate) fn redacted_nodes(&self) -> &NodeCache {
+        &self.inner.redacted_nodes
     }
 
     pub(crate) fn tokens(&self) -> &Tokens {

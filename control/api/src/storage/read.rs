@@ -42,6 +42,22 @@ pub struct List {
     pub unreadable: Vec<Entry>,
 }
 
+/// The part of an object that [`Storage::list_metadata`] returns.
+#[derive(Serialize, Deserialize)]
+struct Deletable {
+    metadata: DeletableMetadata,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DeletableMetadata {
+    namespace: Option<String>,
+    name: Option<String>,
+    uid: Option<String>,
+    finalizers: Option<Vec<String>>,
+    deletion_timestamp: Option<String>,
+}
+
 /// What a continue token says.
 #[derive(Serialize, Deserialize)]
 struct Continue {
@@ -111,17 +127,51 @@ impl Storage {
     /// # Errors
     /// 503 without a quorum.
     pub async fn list_values(&self, resource: &Resource, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
+        self.list_as(resource, namespace, |entry| self.parse(entry).ok())
+            .await
+    }
+
+    /// Like [`list_values`](Self::list_values), with only the metadata that deleting an object takes.
+    ///
+    /// # Errors
+    /// 503 without a quorum.
+    pub async fn list_metadata(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+    ) -> Result<Vec<Arc<Value>>, Status> {
+        let read = |entry: &Entry| {
+            let json = self.codec().plain(entry, entry.mod_revision).ok()?;
+            let object: Deletable = serde_json::from_slice(&json).ok()?;
+            serde_json::to_value(object).ok().map(Arc::new)
+        };
+        self.list_as(resource, namespace, read).await
+    }
+
+    async fn list_as(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        read: impl Fn(&Entry) -> Option<Arc<Value>>,
+    ) -> Result<Vec<Arc<Value>>, Status> {
         self.fresh(None).await?;
         let page = self.store().range(&Range {
             prefix: prefix(resource, namespace),
             ..Range::default()
         })?;
-        let read = |entry| {
-            self.parse(entry)
-                .ok()
-                .or_else(|| unreadable::placeholder(resource, entry).map(Arc::new))
-        };
-        Ok(page.entries.iter().filter_map(read).collect())
+        let mut values = Vec::with_capacity(page.entries.len());
+        for (index, entries) in page.entries.chunks(YIELD_EVERY).enumerate() {
+            if index > 0 {
+                tokio::task::yield_now().await;
+            }
+            let placeholder = |entry| unreadable::placeholder(resource, entry).map(Arc::new);
+            values.extend(
+                entries
+                    .iter()
+                    .filter_map(|entry| read(entry).or_else(|| placeholder(entry))),
+            );
+        }
+        Ok(values)
     }
 
     /// Makes sure that this member has applied what the reader may expect: everything acknowledged (`None`),

@@ -86,7 +86,7 @@ impl Controller {
         else {
             return Ok(0);
         };
-        let objects = self.client.api.list(kind.name(), "").await;
+        let objects = self.client.api.list_metadata(kind.name(), "").await;
         let objects = objects.map_err(api_error("list", kind.name(), "", ""))?;
         let fresh = objects
             .iter()

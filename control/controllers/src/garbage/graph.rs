@@ -151,6 +151,11 @@ impl Graph {
         self.state.lock().deleted.contains(owner)
     }
 
+    /// An object alone.
+    pub fn entry(&self, uid: &Uid) -> Option<Arc<Entry>> {
+        self.state.lock().entries.get(uid).cloned()
+    }
+
     /// An object and its dependents.
     pub fn look(&self, uid: &Uid) -> Option<Seen> {
         let state = self.state.lock();

@@ -50,6 +50,7 @@ impl Controller {
         let Some(seen) = self.graph.look(&uid) else {
             return Ok(None);
         };
+        self.queue.pace(&uid, seen.dependents.len());
         let mut owners = Vec::new();
         if !seen.entry.deleting {
             for owner in &*seen.entry.owners {
@@ -66,8 +67,8 @@ impl Controller {
             Decision::DropOwners(gone) => self.drop_owners(&seen.entry, &gone).await,
             Decision::Orphan(dependents) => {
                 for dependent in dependents {
-                    if let Some(seen) = self.graph.look(&dependent) {
-                        self.drop_owners(&seen.entry, std::slice::from_ref(&uid)).await?;
+                    if let Some(dependent) = self.graph.entry(&dependent) {
+                        self.drop_owners(&dependent, std::slice::from_ref(&uid)).await?;
                     }
                 }
                 self.drop_finalizer(&seen.entry, "orphan").await
@@ -77,8 +78,7 @@ impl Controller {
     }
 
     async fn owner_state(&self, entry: &Entry, owner: &graph::Owner) -> Result<OwnerState, Error> {
-        if let Some(seen) = self.graph.look(&owner.uid) {
-            let owner = seen.entry;
+        if let Some(owner) = self.graph.entry(&owner.uid) {
             if !owner.namespace.is_empty() && owner.namespace != entry.namespace {
                 // An owner in another namespace is no owner (Kubernetes, "Owners and dependents").
                 return Ok(OwnerState::Gone);

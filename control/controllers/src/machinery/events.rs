@@ -173,8 +173,9 @@ impl Recorder {
                 let mut seen = self.seen.lock();
                 if seen.len() >= REMEMBERED {
                     // Forgetting only means that a repetition is written as a new event.
-                    let oldest = seen.iter().min_by_key(|(_, s)| s.last).map(|(k, _)| k.clone());
-                    oldest.map(|k| seen.remove(&k));
+                    let mut times: Vec<_> = seen.values().map(|seen| seen.last).collect();
+                    let (_, cutoff, _) = times.select_nth_unstable(REMEMBERED / 4);
+                    seen.retain(|_, seen| seen.last > *cutoff);
                 }
                 seen.insert(
                     known,

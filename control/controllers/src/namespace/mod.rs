@@ -65,6 +65,8 @@ impl Controller {
             return Ok(None);
         }
         let content = self.content(&key.name).await?;
+        self.queue
+            .pace(&key, content.iter().map(|kind| kind.objects.len()).sum());
         let Plan { delete, status, done } = plan(&namespace, &content, self.client.now());
         let mut new = (*namespace).clone();
         new.status = Some(status);
@@ -80,7 +82,7 @@ impl Controller {
     async fn content(&self, namespace: &str) -> Result<Vec<Content>, Error> {
         let kinds = self.client.api.kinds().into_iter();
         let lists = kinds.filter(|kind| kind.namespaced).map(|kind| async move {
-            let objects = self.client.api.list(kind.name(), namespace).await;
+            let objects = self.client.api.list_metadata(kind.name(), namespace).await;
             let (objects, failure) = match objects {
                 Ok(objects) => (objects, None),
                 Err(error) if kind.is_aggregated => (Vec::new(), Some(error.message)),
