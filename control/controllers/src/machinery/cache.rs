@@ -108,6 +108,12 @@ impl<T: Object> Cache<T> {
         Self { rest: ROUND, ..self }
     }
 
+    /// Keeps all objects decoded, for a kind that is often read whole.
+    pub fn always_decoded(mut self) -> Self {
+        self.state.get_mut().recent.keep_all();
+        self
+    }
+
     /// Adds the index behind [`on_node`](Self::on_node).
     pub fn indexed_by_node(mut self, node: fn(&T) -> Option<&str>) -> Self {
         self.state.get_mut().indexes.node = node;

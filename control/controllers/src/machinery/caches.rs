@@ -99,7 +99,7 @@ caches! {
     leases: Lease = Cache::new(|json| json.contains(OF_NODES));
     migrations: StorageVersionMigration = Cache::default();
     namespaces: Namespace = Cache::default();
-    nodes: Node = Cache::default();
+    nodes: Node = Cache::default().always_decoded();
     pods: Pod = Cache::<Pod>::default()
         .indexed_by_node(|pod| Some(pods::node_name(pod)).filter(|name| !name.is_empty()))
         .indexed_by_labels(|pod| Some(pod.labels()))

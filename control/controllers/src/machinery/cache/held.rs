@@ -79,6 +79,7 @@ struct Inner<T> {
     /// With their length as JSON, oldest first.
     objects: VecDeque<(usize, Slot<T>)>,
     bytes: usize,
+    keeps_all: bool,
 }
 
 impl<T> Default for Recent<T> {
@@ -86,13 +87,22 @@ impl<T> Default for Recent<T> {
         Self(Mutex::new(Inner {
             objects: VecDeque::new(),
             bytes: 0,
+            keeps_all: false,
         }))
     }
 }
 
 impl<T> Recent<T> {
+    /// Lets every object stay decoded from now on.
+    pub fn keep_all(&mut self) {
+        self.0.get_mut().keeps_all = true;
+    }
+
     fn push(&self, length: usize, slot: Slot<T>) {
         let mut inner = self.0.lock();
+        if inner.keeps_all {
+            return;
+        }
         inner.objects.push_back((length, slot));
         inner.bytes += length;
         while inner.bytes > RECENT_BYTES
