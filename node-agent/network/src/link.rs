@@ -213,6 +213,26 @@ pub(crate) async fn wait_until_running(namespace: &Namespace, name: &str) -> Res
     }
 }
 
+/// Waits, for two seconds at most, until an IPv6 address of `namespace` is local.
+///
+/// The kernel adds the local route in a work item, even without duplicate address detection. Until then a connection to the own
+/// address leaves by the interface, and fails after three seconds.
+pub(crate) async fn wait_until_local(namespace: &Namespace, address: std::net::Ipv6Addr) {
+    const RTF_LOCAL: u32 = 1 << 31;
+    let has_route = move || {
+        let routes = fs::read_to_string("/proc/thread-self/net/ipv6_route")?;
+        let destination = format!("{:032x} 80 ", address.to_bits());
+        let routes = routes.lines().filter(|route| route.starts_with(&destination));
+        let mut flags =
+            routes.filter_map(|route| u32::from_str_radix(route.split_whitespace().nth(8)?, 16).ok());
+        io::Result::Ok(flags.any(|flags| flags & RTF_LOCAL != 0))
+    };
+    let deadline = Instant::now() + Duration::from_secs(2);
+    while matches!(namespace.run(has_route).await, Ok(Ok(false))) && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
 /// All interfaces of the calling thread's namespace.
 pub(crate) fn list() -> io::Result<Vec<Interface>> {
     const NLM_F_DUMP: u16 = 0x300;

@@ -102,7 +102,11 @@ pub(crate) async fn connect(
     })
     .await
     .map_err(&run)??;
-    link::wait_until_running(node, &name).await
+    link::wait_until_running(node, &name).await?;
+    if let Some(v6) = address.v6 {
+        link::wait_until_local(pod, v6).await;
+    }
+    Ok(())
 }
 
 /// The node's end of a pod's link.
