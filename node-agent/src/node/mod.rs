@@ -342,7 +342,9 @@ async fn keep_lease(agent: Arc<Agent>) {
     let mut is_failing = false;
     loop {
         ticks.tick().await;
-        if let Err(error) = renew(&agent, &api, &mut owned).await {
+        // The client retries a 429 or 503 by itself, with pauses that grow beyond the node's grace period.
+        let renewed = tokio::time::timeout(RENEW, renew(&agent, &api, &mut owned)).await;
+        if let Err(error) = renewed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             warn!(error = format!("{error:#}"), "failed to renew the node lease");
             (owned, is_failing) = (false, true);
             // The namespace may be seconds away on a new cluster; heartbeats must not wait a whole period.

@@ -92,6 +92,8 @@ impl Watches {
                 Config::default(),
                 keep,
             ));
+        }
+        if self.namespaces.as_ref().is_some_and(|seen| !seen.is_listed) {
             return None;
         }
         let none = BTreeMap::new();
@@ -189,7 +191,7 @@ async fn follow(
     let mut waiting = Vec::new();
     let mut in_force = None;
     loop {
-        let complete = watches.are_listed();
+        let has_policies = watches.policies.is_listed;
         let changed = tokio::select! {
             // What is there already goes into the same rules.
             biased;
@@ -202,9 +204,13 @@ async fn follow(
                 }
                 News::Relabelled => true,
             },
-            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if complete && due.is_some() => {
+            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if has_policies && due.is_some() => {
                 let own = own().await;
-                let Some(rules) = watches.rules(&own) else { continue };
+                // Each watch that finishes its list is a change, and so is the deletion of the policy that needs one.
+                let Some(rules) = watches.rules(&own) else {
+                    due = None;
+                    continue;
+                };
                 let outcome = if in_force.as_ref() == Some(&rules) {
                     Ok(())
                 } else {

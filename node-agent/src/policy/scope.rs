@@ -131,6 +131,9 @@ fn without_covered(scopes: BTreeSet<Scope>) -> BTreeSet<Scope> {
         .collect()
 }
 
+/// The longest label selector of a watch, in bytes.
+const MAX_QUERY: usize = 2048;
+
 /// Returns the terms of a selector that narrow a watch the most: those that require a label to have certain values.
 fn query(selector: &LabelSelector) -> String {
     let labels = selector.match_labels.iter().flatten();
@@ -142,7 +145,13 @@ fn query(selector: &LabelSelector) -> String {
         let is_plain = !values.is_empty() && values.iter().all(|value| !value.is_empty());
         is_plain.then(|| format!("{} in ({})", term.key, values.join(",")))
     });
-    equal.chain(among).collect::<Vec<_>>().join(",")
+    let query = equal.chain(among).collect::<Vec<_>>().join(",");
+    // It must fit in a URL, and watching more pods is always safe.
+    if query.len() > MAX_QUERY {
+        String::new()
+    } else {
+        query
+    }
 }
 
 #[cfg(test)]
@@ -192,6 +201,8 @@ mod tests {
             from(json!([{"podSelector": {"matchExpressions": terms}}])),
             ["a k in (x,y)"]
         );
+        let long = json!([{"key": "k", "operator": "In", "values": vec!["x".repeat(63); 2000]}]);
+        assert_eq!(from(json!([{"podSelector": {"matchExpressions": long}}])), ["a "]);
         let many = (0..9).map(|number| json!({"podSelector": app(&number.to_string())}));
         assert_eq!(from(many.collect()), ["a "]);
         assert_eq!(

@@ -97,10 +97,11 @@ impl Renewing {
             let client = present.read().clone();
             let uri = request.uri();
             let is_urgent = uri.path().starts_with("/apis/coordination.k8s.io/")
+                || uri.path().starts_with("/api/v1/nodes/")
                 || uri.query().is_some_and(|query| query.contains("watch=true"));
             let permits = Arc::clone(&permits);
             async move {
-                // Leases and watches never queue behind pods.
+                // Heartbeats and watches never queue behind pods.
                 let _permit = if is_urgent {
                     None
                 } else {
