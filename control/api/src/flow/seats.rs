@@ -14,6 +14,9 @@ use std::{
 
 use tokio::sync::oneshot;
 
+/// The largest part of a level that one request takes, as in Kubernetes. A wider one would make all others wait for it.
+const MAX_WIDTH_PERCENT: usize = 15;
+
 /// The settings of a limited priority level, in seats.
 #[derive(Clone)]
 pub(super) struct Limits {
@@ -110,7 +113,9 @@ impl Seats {
             return Admission::Exempt;
         };
         let limits = &self.levels[at].limits;
-        let width = width.min(limits.nominal).max(1);
+        let width = width
+            .min((limits.nominal * MAX_WIDTH_PERCENT).div_ceil(100))
+            .max(1);
         let mut ticket = Ticket {
             level: limits.name.clone(),
             width,
@@ -315,13 +320,23 @@ mod tests {
             seated(seats.enter("a", 1, 1));
         }
         assert!(matches!(seats.enter("a", 1, 1), Admission::Queued(..)));
-        seated(seats.enter("b", 1, 4));
+        for _ in 0..4 {
+            seated(seats.enter("b", 1, 1));
+        }
+    }
+
+    #[test]
+    fn the_largest_lists_leave_seats_for_other_requests() {
+        let mut seats = seats(&[("a", 100, 0)]);
+        for width in [5000, 5000, 1] {
+            seated(seats.enter("a", 1, width));
+        }
     }
 
     #[test]
     fn every_seat_comes_back_whatever_the_order_of_events() {
         let mut random = StdRng::seed_from_u64(7);
-        let mut seats = seats(&[("a", 5, 2), ("b", 8, 4)]);
+        let mut seats = seats(&[("a", 15, 5), ("b", 30, 10)]);
         let mut entered = Vec::new();
         for _ in 0..20_000 {
             if random.random_bool(0.55) {
@@ -338,7 +353,7 @@ mod tests {
                 seats.leave(&entered.swap_remove(random.random_range(0..entered.len())));
             }
             for (_, [_, used, waiting]) in seats.load() {
-                assert!(used <= 10 && (used > 0 || waiting == 0), "{used} {waiting}");
+                assert!(used <= 35 && (used > 0 || waiting == 0), "{used} {waiting}");
             }
         }
         entered.iter().for_each(|ticket| seats.leave(ticket));
