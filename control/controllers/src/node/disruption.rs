@@ -110,7 +110,8 @@ impl Limiter {
         let is_all_unhealthy =
             !counts.is_empty() && counts.values().all(|count| count.unhealthy == count.all);
         if self.is_all_unhealthy && !is_all_unhealthy {
-            self.recovered_at = Some(now);
+            // Counting stops when all nodes are healthy, so the recovery may be long ago.
+            self.recovered_at = self.counted_at.map(|at| now.min(at + NORMAL));
         }
         self.tainted_at.retain(|zone, _| counts.contains_key(zone));
         (self.counts, self.counted_at, self.is_all_unhealthy) = (counts, Some(now), is_all_unhealthy);
