@@ -27,7 +27,7 @@ const BACKLOG: i32 = 128;
 pub struct KubeletConfig {
     /// `None`: 10250, or any free port if that is taken.
     pub port: Option<KubeletPort>,
-    /// `None`: all addresses, unless the node's address is a loopback address.
+    /// `None`: all addresses, unless the node's address or those of its node ports are loopback addresses.
     pub address: Option<IpAddr>,
 }
 
@@ -75,7 +75,7 @@ impl State {
         let address = config
             .kubelet
             .address
-            .or(config.node_ip.filter(IpAddr::is_loopback));
+            .or(loopback_only(config.node_ip, &config.node_port_addresses));
         let listener = match config.kubelet.port {
             Some(KubeletPort::Off) => Ok(None),
             Some(KubeletPort::Number(port)) => listen(address, port).map(Some),
@@ -109,6 +109,14 @@ pub(crate) fn start(agent: Arc<Agent>, streams: Arc<Streams>, stop: Cancellation
         Some(Err(error)) => warn!(%error, "failed to start the kubelet endpoint"),
         None => {}
     }
+}
+
+/// Returns a loopback address if the node was told to stay off the network.
+fn loopback_only(node_ip: Option<IpAddr>, node_ports: &[IpAddr]) -> Option<IpAddr> {
+    let of_ports = node_ports
+        .first()
+        .filter(|_| node_ports.iter().all(IpAddr::is_loopback));
+    node_ip.filter(IpAddr::is_loopback).or(of_ports.copied())
 }
 
 /// Takes any free port if another cluster or a kubelet on this machine has the preferred one.
@@ -159,6 +167,15 @@ mod tests {
                 .port(),
             port
         );
+    }
+
+    #[test]
+    fn a_node_that_is_kept_off_the_network_opens_no_port_there() {
+        let [local, public]: [IpAddr; 2] = [[127, 0, 0, 1].into(), [192, 0, 2, 1].into()];
+        assert_eq!(loopback_only(Some(local), &[]), Some(local));
+        assert_eq!(loopback_only(Some(public), &[local]), Some(local));
+        assert_eq!(loopback_only(None, &[local, public]), None);
+        assert_eq!(loopback_only(None, &[]), None);
     }
 
     #[test]
