@@ -101,9 +101,12 @@ impl Body for ResponseBody {
         Poll::Ready(match &mut *self {
             Self::Local(text) => text.take().map(|text| Ok(Frame::data(text))),
             Self::Backend(body, exchange) => {
+                exchange.request.resumed();
                 let frame = ready!(Pin::new(body).poll_frame(cx));
-                if let Some(Err(error)) = &frame {
-                    exchange.truncated(error);
+                match &frame {
+                    Some(Ok(frame)) if frame.is_data() => exchange.request.offered_data(),
+                    Some(Err(error)) => exchange.truncated(error),
+                    _ => {}
                 }
                 frame
             }

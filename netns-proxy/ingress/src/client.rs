@@ -60,6 +60,8 @@ pub(crate) struct Activity {
     header_since: Option<Instant>,
     /// Set while the socket accepts no more data.
     pub blocked_since: Option<Instant>,
+    /// For each HTTP/2 response that waits for the client's flow-control window, since when. Oldest first.
+    stalled_since: Vec<Instant>,
     /// Whether the client may still be sending an HTTP/1 request.
     pub may_be_sending: bool,
 }
@@ -78,13 +80,19 @@ impl Activity {
             Some(since) => Some(since + timeouts.request_header),
             None => (self.open_requests == 0).then(|| self.idle_since + timeouts.idle),
         };
-        let blocked = self.blocked_since.map(|since| since + timeouts.idle);
+        let blocked = self.blocked_since.iter().chain(self.stalled_since.first());
+        let blocked = blocked.map(|since| *since + timeouts.idle);
         waiting.into_iter().chain(blocked).min()
     }
 }
 
 /// Keeps a connection from counting as idle.
-pub(crate) struct OpenRequest(Arc<Client>);
+pub(crate) struct OpenRequest {
+    client: Arc<Client>,
+    is_http2: bool,
+    /// Its entry in [`Activity::stalled_since`].
+    stalled_since: Option<Instant>,
+}
 
 impl OpenRequest {
     fn new(client: &Arc<Client>, request: &Request<Incoming>) -> Self {
@@ -94,17 +102,41 @@ impl OpenRequest {
         activity.header_since = None;
         activity.is_http2 = request.version() == Version::HTTP_2;
         activity.may_be_sending = !activity.is_http2 && !request.body().is_end_stream();
-        Self(Arc::clone(client))
+        Self {
+            client: Arc::clone(client),
+            is_http2: activity.is_http2,
+            stalled_since: None,
+        }
     }
 
     pub fn client(&self) -> &Client {
-        &self.0
+        &self.client
+    }
+
+    /// Notes that hyper has been given response data. It asks for more only once the client's window has let that through.
+    pub fn offered_data(&mut self) {
+        if self.is_http2 && self.stalled_since.is_none() {
+            let now = Instant::now();
+            self.stalled_since = Some(now);
+            self.client.activity.lock().stalled_since.push(now);
+        }
+    }
+
+    /// Notes that the response no longer waits for the client.
+    pub fn resumed(&mut self) {
+        if let Some(since) = self.stalled_since.take() {
+            let stalled = &mut self.client.activity.lock().stalled_since;
+            if let Ok(index) = stalled.binary_search(&since) {
+                stalled.remove(index);
+            }
+        }
     }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        let mut activity = self.0.activity.lock();
+        self.resumed();
+        let mut activity = self.client.activity.lock();
         activity.open_requests -= 1;
         activity.idle_since = Instant::now();
     }
@@ -147,6 +179,7 @@ pub(crate) async fn serve(
                 idle_since: now,
                 header_since: Some(now),
                 blocked_since: None,
+                stalled_since: Vec::new(),
                 may_be_sending: false,
             }),
             _tracked: tracked,

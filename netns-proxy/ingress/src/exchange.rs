@@ -25,7 +25,7 @@ const CONNECT_BUDGET: u32 = 3;
 
 /// Counts a request as in flight until dropped, and then returns its connection to the pool.
 pub(crate) struct Exchange {
-    request: OpenRequest,
+    pub request: OpenRequest,
     target: Arc<Target>,
     started: Instant,
     status: Option<StatusCode>,
@@ -114,7 +114,9 @@ impl Exchange {
                     if is_reused {
                         pool.evict(group, backend);
                     } else {
-                        group.balancer.failed(&lease, now);
+                        if self.is_expected_protocol(http2) {
+                            group.balancer.failed(&lease, now);
+                        }
                         tried.push(backend);
                     }
                     match error {
@@ -130,6 +132,12 @@ impl Exchange {
         }
     }
 
+    /// Whether the backends must speak this protocol. Any client can ask for HTTP/2 with a gRPC content type, so the failure of
+    /// that must eject no backend.
+    fn is_expected_protocol(&self, http2: bool) -> bool {
+        !http2 || self.target.group.is_h2c()
+    }
+
     async fn connect(&self, lease: &Lease, http2: bool) -> Result<Sender, Refusal> {
         let (worker, group, backend) = (self.worker(), &self.target.group, lease.address());
         let connecting = worker
@@ -141,7 +149,10 @@ impl Exchange {
             Err(elapsed) => elapsed.into(),
         };
         debug!(%backend, %error, "cannot connect to backend");
-        group.balancer.failed(lease, Instant::now());
+        let is_handshake = error.get_ref().is_some_and(|cause| cause.is::<hyper::Error>());
+        if !is_handshake || self.is_expected_protocol(http2) {
+            group.balancer.failed(lease, Instant::now());
+        }
         Err(match error.kind() {
             std::io::ErrorKind::TimedOut => Refusal::ConnectTimeout,
             _ => Refusal::Unreachable,

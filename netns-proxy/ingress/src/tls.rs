@@ -7,15 +7,15 @@ use rustls::{
     InconsistentKeys, ServerConfig,
     crypto::ring,
     pki_types::{
-        CertificateDer, PrivateKeyDer, ServerName,
+        CertificateDer, PrivateKeyDer,
         pem::{self, PemObject as _},
     },
-    server::{ClientHello, ParsedCertificate, ResolvesServerCert},
+    server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
 use tokio_rustls::TlsAcceptor;
 
-use crate::{Host, router::Router};
+use crate::router::Router;
 
 /// A certificate chain with its private key.
 #[derive(Clone)]
@@ -62,18 +62,9 @@ impl Certificate {
         }
     }
 
-    /// Whether the subject alternative names cover `host`. Always true for [`Host::Any`].
-    pub fn is_valid_for(&self, host: &Host) -> bool {
-        let name = match host {
-            Host::Any => return true,
-            Host::Exact(name) => name.clone(),
-            Host::Wildcard(domain) => format!("any-label.{domain}"),
-        };
-        let leaf = self.0.end_entity_cert().and_then(ParsedCertificate::try_from);
-        match (leaf, ServerName::try_from(name)) {
-            (Ok(leaf), Ok(name)) => rustls::client::verify_server_name(&leaf, &name).is_ok(),
-            _ => false,
-        }
+    /// Returns the first certificate of the chain, in DER.
+    pub fn leaf(&self) -> &[u8] {
+        self.0.cert.first().map_or(&[], |leaf| leaf)
     }
 
     fn self_signed() -> io::Result<Self> {

@@ -6,6 +6,7 @@
 //! Secrets (secrets) ──────────────────┘                └─► events
 //! ```
 
+mod certificate;
 mod class;
 mod connector;
 mod events;

@@ -13,21 +13,23 @@ use kube::{
 };
 use skiff_ingress::Certificate;
 
+use super::certificate::NamedCertificate;
+
 /// The state of one Secret.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Loaded {
     /// It does not exist, or has another type.
     Missing,
-    Valid(Certificate),
+    Valid(NamedCertificate),
     /// It cannot be used. The certificate that it held before stays in service.
     Invalid {
         error: String,
-        previous: Option<Certificate>,
+        previous: Option<NamedCertificate>,
     },
 }
 
 impl Loaded {
-    pub fn certificate(&self) -> Option<&Certificate> {
+    pub fn certificate(&self) -> Option<&NamedCertificate> {
         match self {
             Self::Missing => None,
             Self::Valid(certificate) => Some(certificate),
@@ -44,7 +46,7 @@ impl Loaded {
                 .map_or(&[][..], |bytes| &bytes.0)
         };
         match Certificate::from_pem(data("tls.crt"), data("tls.key")) {
-            Ok(certificate) => Self::Valid(certificate),
+            Ok(certificate) => Self::Valid(certificate.into()),
             Err(error) => Self::Invalid {
                 error: crate::causes::chain(&error),
                 previous: before.and_then(Self::certificate).cloned(),

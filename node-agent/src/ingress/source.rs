@@ -1,10 +1,17 @@
 //! The part of an Ingress that routing depends on.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressSpec};
 use skiff_ingress::{Host, PathMatch};
 
 use super::class;
+
+/// Each can cost every node a watch.
+const MAX_TLS_ENTRIES: usize = 100;
+/// Applies to the rules, to their paths, and to the hosts of all `tls` entries. Every endpoint change translates them again.
+const MAX_ITEMS: usize = 1000;
 
 /// An Ingress without its status and most of its metadata, so that changes to those cause no work.
 #[derive(Clone, Debug, PartialEq)]
@@ -14,18 +21,23 @@ pub(super) struct Source {
     pub uid: String,
     pub created: Option<Timestamp>,
     pub class: Option<String>,
+    /// Empty if the Ingress is too large.
     pub spec: IngressSpec,
+    /// The limit that the Ingress exceeds, such as `1000 paths`.
+    pub exceeded: Option<String>,
 }
 
 impl Source {
     pub fn of(ingress: Ingress) -> Self {
+        let exceeded = ingress.spec.as_ref().and_then(exceeded_limit);
         Self {
             class: class::name(&ingress).cloned(),
             namespace: ingress.metadata.namespace.unwrap_or_default(),
             name: ingress.metadata.name.unwrap_or_default(),
             uid: ingress.metadata.uid.unwrap_or_default(),
             created: ingress.metadata.creation_timestamp.map(|time| time.0),
-            spec: ingress.spec.unwrap_or_default(),
+            spec: ingress.spec.filter(|_| exceeded.is_none()).unwrap_or_default(),
+            exceeded,
         }
     }
 
@@ -90,14 +102,32 @@ impl Source {
         services.map(|service| self.qualify(&service.name))
     }
 
-    /// Returns the name of each Secret with the hosts of its entry.
+    /// Returns the name of each Secret with the hosts of its entry. Repeated entries are skipped.
     pub fn secrets(&self) -> impl Iterator<Item = (&str, Vec<Host>)> {
-        self.spec.tls.iter().flatten().filter_map(|tls| {
+        let mut seen = HashSet::new();
+        self.spec.tls.iter().flatten().filter_map(move |tls| {
             let name = tls.secret_name.as_deref().filter(|name| !name.is_empty())?;
-            Some((
-                name,
-                tls.hosts.iter().flatten().map(|host| Host::parse(host)).collect(),
-            ))
+            let hosts = tls.hosts.as_deref().unwrap_or_default();
+            seen.insert((name, hosts))
+                .then(|| (name, hosts.iter().map(|host| Host::parse(host)).collect()))
         })
     }
+}
+
+fn exceeded_limit(spec: &IngressSpec) -> Option<String> {
+    let rules = spec.rules.as_deref().unwrap_or_default();
+    let tls = spec.tls.as_deref().unwrap_or_default();
+    let paths = rules
+        .iter()
+        .flat_map(|rule| &rule.http)
+        .flat_map(|http| &http.paths);
+    let tls_hosts = tls.iter().flat_map(|entry| &entry.hosts).flatten();
+    let sizes = [
+        (rules.len(), MAX_ITEMS, "rules"),
+        (paths.count(), MAX_ITEMS, "paths"),
+        (tls.len(), MAX_TLS_ENTRIES, "tls entries"),
+        (tls_hosts.count(), MAX_ITEMS, "tls hosts"),
+    ];
+    let (_, limit, what) = sizes.into_iter().find(|(size, limit, _)| size > limit)?;
+    Some(format!("{limit} {what}"))
 }

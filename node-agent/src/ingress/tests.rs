@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skiff_ingress::{BackendProtocol, Certificate, Host};
 use skiff_netns_proxy::Backend;
 
-use super::{secrets::Loaded, *};
+use super::{certificate::NamedCertificate, secrets::Loaded, *};
 use crate::services::subscription::Resolved;
 
 fn ingress(key: &str, year: u32, spec: Value) -> Source {
@@ -212,10 +212,10 @@ fn a_namespace_cannot_replace_the_certificate_of_an_older_ingress_of_another() {
             site("a/differs", 2022, "*.wild.test", "plain"),
         ],
         &[
-            ("a/plain", Loaded::Valid(plain.clone())),
-            ("a/wild", Loaded::Valid(wild.clone())),
-            ("b/wild", Loaded::Valid(any.clone())),
-            ("b/any", Loaded::Valid(any)),
+            ("a/plain", Loaded::Valid(plain.clone().into())),
+            ("a/wild", Loaded::Valid(wild.clone().into())),
+            ("b/wild", Loaded::Valid(any.clone().into())),
+            ("b/any", Loaded::Valid(any.into())),
         ],
     );
     let served: Vec<_> = plan
@@ -243,14 +243,14 @@ fn an_unusable_secret_is_reported_and_its_previous_certificate_stays() {
         .map(|name| json!({"secretName": name, "hosts": [format!("{name}.test")]}));
     let broken = Loaded::Invalid {
         error: "no key".into(),
-        previous: Some(certificate("broken.test")),
+        previous: Some(certificate("broken.test").into()),
     };
     let plan = plan(
         &[ingress("a/site", 2020, json!({"tls": tls}))],
         &[
             ("a/missing", Loaded::Missing),
             ("a/broken", broken),
-            ("a/other", Loaded::Valid(certificate("else.test"))),
+            ("a/other", Loaded::Valid(certificate("else.test").into())),
         ],
     );
     let hosts: Vec<String> = plan
@@ -279,8 +279,8 @@ fn entries_without_hosts_share_the_rules_and_a_renamed_secret_leaves_no_gap() {
     };
     let (one, two) = (certificate("one.test"), certificate("two.test"));
     let secrets = [
-        ("a/one", Loaded::Valid(one.clone())),
-        ("a/two", Loaded::Valid(two.clone())),
+        ("a/one", Loaded::Valid(one.clone().into())),
+        ("a/two", Loaded::Valid(two.clone().into())),
     ];
     let before = plan(&site("two"), &secrets);
     let expected = [(Host::parse("one.test"), one), (Host::parse("two.test"), two)];
@@ -289,4 +289,65 @@ fn entries_without_hosts_share_the_rules_and_a_renamed_secret_leaves_no_gap() {
     let mut renamed = plan(&site("unread"), &secrets);
     renamed.bridge_certificates(&before);
     assert_eq!(renamed.table.certificates, expected);
+}
+
+#[test]
+fn a_wildcard_certificate_covers_one_label() {
+    let named = NamedCertificate::from(certificate("*.Shop.test"));
+    let hosts = [
+        "a.shop.test",
+        "*.shop.test",
+        "",
+        "shop.test",
+        "a.b.shop.test",
+        "*.b.shop.test",
+    ];
+    assert_eq!(
+        hosts.map(|host| named.is_valid_for(&Host::parse(host))),
+        [true, true, true, false, false, false]
+    );
+}
+
+#[test]
+fn an_ingress_over_a_limit_gets_one_event_and_no_routes_or_watches() {
+    let web = || backend("web", json!(80));
+    let specs = |extra: usize| {
+        let (items, tls) = (1000 + extra, json!({"secretName": "s"}));
+        [
+            json!({"defaultBackend": web(), "rules": vec![json!({"host": "a.test"}); items]}),
+            json!({"rules": [rule("a.test", &vec![("Prefix", "/", web()); items])]}),
+            json!({"defaultBackend": web(), "tls": vec![tls; 100 + extra]}),
+            json!({"defaultBackend": web(), "tls": [{"secretName": "s", "hosts": vec!["a.test"; items]}]}),
+        ]
+    };
+    for spec in specs(0) {
+        let source = ingress("a/site", 2020, spec);
+        assert!(source.secrets().count() <= 1);
+        let plan = plan(&[source], &[]);
+        assert_eq!((plan.table.routes.len(), plan.problems.len()), (1, 0));
+    }
+    for spec in specs(1) {
+        let source = ingress("a/site", 2020, spec);
+        assert_eq!(source.secrets().count() + source.services().count(), 0);
+        let other = ingress("b/rest", 2021, json!({"defaultBackend": web()}));
+        let plan = plan(&[source, other], &[]);
+        assert_eq!(routes(&plan), ["b/rest  Default b/web:80"]);
+        assert_eq!(problems(&plan), ["a/site TooLarge"]);
+    }
+}
+
+#[test]
+fn a_secret_gets_one_event_for_all_its_hosts() {
+    let rules = ["1.test", "2.test", "3.test"].map(|host| json!({"host": host}));
+    let spec = json!({"rules": rules, "tls": [{"secretName": "one"}, {"secretName": "two"}]});
+    let loaded = Loaded::Valid(certificate("else.test").into());
+    let plan = plan(
+        &[ingress("a/site", 2020, spec)],
+        &[("a/one", loaded.clone()), ("a/two", loaded)],
+    );
+    assert_eq!(plan.table.certificates.len(), 3);
+    assert_eq!(
+        problems(&plan),
+        ["a/site CertificateConflict", "a/site CertificateMismatch"]
+    );
 }

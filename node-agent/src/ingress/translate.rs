@@ -3,12 +3,12 @@
 //! Ingresses are applied oldest first, and the first to claim a route or a host's certificate keeps it. A route with a broken
 //! backend stays in the table and answers 503, so that its requests never fall through to another backend.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use k8s_openapi::api::networking::v1::IngressBackend;
-use skiff_ingress::{BackendGroup, BackendProtocol, Certificate, Host, PathMatch, Route, RouteTable};
+use skiff_ingress::{BackendGroup, BackendProtocol, Host, PathMatch, Route, RouteTable};
 
-use super::{events::Problem, secrets::Loaded, source::Source};
+use super::{certificate::NamedCertificate, events::Problem, secrets::Loaded, source::Source};
 use crate::services::subscription::{Resolved, Services};
 
 /// The proxy's configuration, and the faults of the Ingresses.
@@ -49,6 +49,11 @@ pub(super) fn translate(
         certified: HashMap::new(),
     };
     for ingress in ingresses {
+        if let Some(limit) = &ingress.exceeded {
+            let message = format!("the Ingress is not served because it has more than {limit}; split it");
+            translator.warn(ingress, "TooLarge", message);
+            continue;
+        }
         translator.add_routes(ingress);
         translator.add_certificates(ingress);
     }
@@ -181,6 +186,9 @@ impl<'a> Translator<'a> {
     }
 
     fn add_certificates(&mut self, ingress: &'a Source) {
+        let rule_hosts = ingress.hosts();
+        // A Secret gets one event of each kind, for the first host concerned.
+        let (mut conflicting, mut mismatched) = (HashSet::new(), HashSet::new());
         for (secret, mut hosts) in ingress.secrets() {
             let loaded = self.secrets.get(&ingress.qualify(secret));
             match loaded {
@@ -200,17 +208,19 @@ impl<'a> Translator<'a> {
             }
             let certificate = loaded.and_then(Loaded::certificate);
             if hosts.is_empty() {
-                hosts = implied_hosts(ingress, certificate);
+                hosts = implied_hosts(&rule_hosts, certificate);
                 hosts.retain(|host| certificate.is_some() || !self.certified.contains_key(host));
             }
             for host in hosts {
                 if let Some(winner) = self.certificate_rival(ingress, secret, &host) {
-                    let message = format!(
-                        "Secret {secret:?} is not used for {}, whose certificate belongs to Ingress {}",
-                        describe(&host),
-                        winner.key()
-                    );
-                    self.warn(ingress, "CertificateConflict", message);
+                    if conflicting.insert(secret) {
+                        let message = format!(
+                            "Secret {secret:?} is not used for {}, whose certificate belongs to Ingress {}",
+                            describe(&host),
+                            winner.key()
+                        );
+                        self.warn(ingress, "CertificateConflict", message);
+                    }
                     continue;
                 }
                 self.hosts.entry(host.clone()).or_insert(ingress);
@@ -218,7 +228,7 @@ impl<'a> Translator<'a> {
                     self.plan.awaited.extend(loaded.is_none().then_some(host));
                     continue;
                 };
-                if host != Host::Any && !certificate.is_valid_for(&host) {
+                if !certificate.is_valid_for(&host) && mismatched.insert(secret) {
                     let message = format!(
                         "the certificate in Secret {secret:?} is not valid for {}",
                         describe(&host)
@@ -227,7 +237,10 @@ impl<'a> Translator<'a> {
                 }
                 if !self.certified.contains_key(&host) {
                     self.certified.insert(host.clone(), (ingress, secret));
-                    self.plan.table.certificates.push((host, certificate.clone()));
+                    self.plan
+                        .table
+                        .certificates
+                        .push((host, certificate.certificate.clone()));
                 }
             }
         }
@@ -254,11 +267,11 @@ impl<'a> Translator<'a> {
 }
 
 /// Returns the hosts of a `tls` entry that lists none: those of the rules that its certificate covers, or else all of them.
-fn implied_hosts(ingress: &Source, certificate: Option<&Certificate>) -> Vec<Host> {
+fn implied_hosts(rule_hosts: &[Host], certificate: Option<&NamedCertificate>) -> Vec<Host> {
     let is_covered = |host: &Host| {
         *host == Host::Any || certificate.is_some_and(|certificate| certificate.is_valid_for(host))
     };
-    let (covered, others): (Vec<_>, Vec<_>) = ingress.hosts().into_iter().partition(is_covered);
+    let (covered, others): (Vec<_>, Vec<_>) = rule_hosts.iter().cloned().partition(is_covered);
     if covered.is_empty() { others } else { covered }
 }
 

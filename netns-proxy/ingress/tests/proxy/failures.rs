@@ -222,3 +222,38 @@ async fn stopping_ends_what_outlasts_the_grace_period() {
     assert_eq!(until_closed(&mut client).await, "");
     assert_eq!(fixture.proxy.report()[0].in_flight, 0);
 }
+
+#[tokio::test]
+async fn a_grpc_request_does_not_eject_an_http1_backend() {
+    let (http1, other) = (Scripted::start().await, Backend::describing("other").await);
+    let address = http1.address();
+    let fixture = Fixture::new(&[address]);
+    let serve = async {
+        loop {
+            let (mut upstream, _) = http1.next().await;
+            upstream
+                .write_all(b"HTTP/1.0 204 No Content\r\n\r\n")
+                .await
+                .unwrap();
+        }
+    };
+    let check = async {
+        // Each ejection would last twice as long as the one before.
+        for _ in 0..5 {
+            let call = "POST / HTTP/1.1\nHost: a\nContent-Type: application/grpc";
+            assert_eq!(fixture.raw(call).await.0, 502);
+        }
+        fixture
+            .proxy
+            .set_backends("web", group(&[address, other.address], &[]));
+        let mut statuses = Vec::new();
+        for _ in 0..30 {
+            statuses.push(fixture.get("a", "/").await.0);
+        }
+        assert!(statuses.contains(&204), "{statuses:?}");
+    };
+    tokio::select! {
+        () = serve => {}
+        () = check => {}
+    }
+}

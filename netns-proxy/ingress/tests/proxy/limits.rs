@@ -8,7 +8,7 @@ use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 
 use crate::{
     backends::{Backend, Scripted, until_closed},
-    fixture::{Fixture, SHORT, eventually, read_head, request, soon, streamed},
+    fixture::{Fixture, SHORT, eventually, read_head, request, soon, streamed, text},
 };
 
 #[tokio::test]
@@ -58,7 +58,9 @@ async fn idle_connections_are_closed_and_quiet_streams_are_not() {
     for http2 in [false, true] {
         let (upload, body) = streamed();
         let mut quiet = fixture.client(http2).await;
-        let response = quiet.send(request("POST").body(body).unwrap()).await;
+        let mut response = quiet.send(request("POST").body(body).unwrap()).await;
+        upload.unbounded_send(Ok(Frame::data("early".into()))).unwrap();
+        soon(response.frame()).await.unwrap().unwrap();
         let mut idle = fixture.client(http2).await;
         idle.fetch(request("GET")).await;
         eventually(|| idle.is_closed()).await;
@@ -117,4 +119,21 @@ async fn an_early_response_reaches_a_client_that_is_still_uploading() {
     drop(upstream);
     soon(client.write_all(&vec![0; 8_000_000])).await.unwrap();
     assert!(read_head(&mut client).await.starts_with("http/1.1 413"));
+}
+
+#[tokio::test]
+async fn an_http2_client_that_withholds_its_window_is_dropped() {
+    let backend = Scripted::start().await;
+    let fixture = Fixture::with(&[backend.address()], |config| config.timeouts.idle = 5 * SHORT);
+    let mut client = fixture.client(true).await;
+    let respond = async {
+        let (mut upstream, _) = backend.next().await;
+        upstream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        upstream
+    };
+    // The client reads its socket, but not the body.
+    let (_unread, mut upstream) = tokio::join!(client.send(request("GET").body(text("")).unwrap()), respond);
+    let block = vec![0; 1 << 20];
+    while soon(upstream.write_all(&block)).await.is_ok() {}
+    eventually(|| fixture.report().in_flight == 0).await;
 }

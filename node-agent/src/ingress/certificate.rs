@@ -1,0 +1,50 @@
+//! A certificate with the names that it is valid for.
+
+use std::{collections::HashSet, sync::Arc};
+
+use skiff_ingress::{Certificate, Host};
+use x509_parser::extensions::GeneralName;
+
+/// The names are parsed once, because every translation checks them against many hosts.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct NamedCertificate {
+    pub certificate: Certificate,
+    /// The DNS subject alternative names, in lowercase.
+    names: Arc<HashSet<String>>,
+}
+
+impl From<Certificate> for NamedCertificate {
+    fn from(certificate: Certificate) -> Self {
+        let mut names = HashSet::new();
+        if let Ok((_, leaf)) = x509_parser::parse_x509_certificate(certificate.leaf())
+            && let Ok(Some(extension)) = leaf.subject_alternative_name()
+        {
+            for name in &extension.value.general_names {
+                if let GeneralName::DNSName(name) = name {
+                    names.insert(name.to_ascii_lowercase());
+                }
+            }
+        }
+        Self {
+            certificate,
+            names: Arc::new(names),
+        }
+    }
+}
+
+impl NamedCertificate {
+    /// Whether the names cover `host`, which the API has checked to be lowercase. Always true for [`Host::Any`].
+    pub fn is_valid_for(&self, host: &Host) -> bool {
+        let has_wildcard = |domain: &str| self.names.contains(&format!("*.{domain}"));
+        match host {
+            Host::Any => true,
+            Host::Wildcard(domain) => has_wildcard(domain),
+            Host::Exact(name) => {
+                self.names.contains(name)
+                    || name
+                        .split_once('.')
+                        .is_some_and(|(_, domain)| has_wildcard(domain))
+            }
+        }
+    }
+}
