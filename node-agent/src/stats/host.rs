@@ -51,6 +51,7 @@ fn parse_usage(stat: &str, meminfo: &str) -> Option<Usage> {
             },
         },
         nano_cores: 0,
+        window: std::time::Duration::ZERO,
     })
 }
 

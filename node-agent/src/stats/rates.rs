@@ -26,8 +26,8 @@ impl Rates {
         !self.0.is_empty()
     }
 
-    /// Records a sample and returns the usage in nanocores. Without an earlier sample, that is the average over the consumer's `age`.
-    pub fn record(&mut self, key: String, age: Duration, cpu_ns: u64, now: Instant) -> u64 {
+    /// Records a sample and returns the usage in nanocores, with the time that it covers. Without an earlier sample, that is the average over the consumer's `age`.
+    pub fn record(&mut self, key: String, age: Duration, cpu_ns: u64, now: Instant) -> (u64, Duration) {
         let samples = self.0.entry(key).or_default();
         samples.retain(|(_, before)| *before <= cpu_ns);
         while samples
@@ -41,7 +41,8 @@ impl Rates {
             None => (age, cpu_ns),
         };
         samples.push_back((now, cpu_ns));
-        (used as f64 / window.max(MIN_WINDOW).as_secs_f64()) as u64
+        let window = window.max(MIN_WINDOW);
+        ((used as f64 / window.as_secs_f64()) as u64, window)
     }
 }
 
@@ -53,14 +54,16 @@ mod tests {
     fn a_rate_covers_the_recent_past_only() {
         let (mut rates, start) = (Rates::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut record =
-            |seconds, cpu_ns| rates.record("c".into(), Duration::from_secs(4), cpu_ns, at(seconds));
-        assert_eq!(record(0, 400), 100, "since its start");
-        assert_eq!(record(5, 1400), 200, "since the only sample");
-        assert_eq!(record(10, 1400), 100, "over the whole window");
-        assert_eq!(record(15, 1400), 0, "without the samples before the window");
-        assert_eq!(record(75, 2000), 10, "since the last scrape");
-        assert_eq!(record(80, 40), 10, "since its start again, after a reset");
+        let mut record = |seconds, cpu_ns| {
+            let (rate, window) = rates.record("c".into(), Duration::from_secs(4), cpu_ns, at(seconds));
+            (rate, window.as_secs())
+        };
+        assert_eq!(record(0, 400), (100, 4), "since its start");
+        assert_eq!(record(5, 1400), (200, 5), "since the only sample");
+        assert_eq!(record(10, 1400), (100, 10), "over the whole window");
+        assert_eq!(record(15, 1400), (0, 10), "without the samples before the window");
+        assert_eq!(record(75, 2000), (10, 60), "since the last scrape");
+        assert_eq!(record(80, 40), (10, 4), "since its start again, after a reset");
         assert!(rates.expire(at(150)) && !rates.expire(at(151)));
     }
 }

@@ -1,6 +1,11 @@
 //! Takes a [`Snapshot`]: from each pod's cgroups, or else from its processes.
 
-use std::{cell::LazyCell, collections::HashMap, io, time::Instant};
+use std::{
+    cell::LazyCell,
+    collections::HashMap,
+    io,
+    time::{Duration, Instant},
+};
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -113,6 +118,7 @@ impl Sampler {
                 limits: limits(&container_resources(&agent.cgroups, &spec)),
                 counters,
                 nano_cores: 0,
+                window: Duration::ZERO,
             };
             self.rate(format!("{uid}/{id}"), &mut usage, at);
             containers.push(ContainerUsage {
@@ -127,6 +133,7 @@ impl Sampler {
             limits: limits(&pod_resources(&agent.cgroups, &pod)),
             counters,
             nano_cores: 0,
+            window: Duration::ZERO,
         };
         self.rate(uid.to_owned(), &mut usage, at);
         Some(PodUsage {
@@ -144,7 +151,7 @@ impl Sampler {
     /// Fills in the rate of a usage that was measured `at` that time.
     fn rate(&mut self, key: String, usage: &mut Usage, at: Instant) {
         let age = Timestamp::now().duration_since(usage.start_time).unsigned_abs();
-        usage.nano_cores = self.rates.record(key, age, usage.counters.cpu_ns, at);
+        (usage.nano_cores, usage.window) = self.rates.record(key, age, usage.counters.cpu_ns, at);
     }
 }
 

@@ -1,6 +1,6 @@
 //! One measurement of the node, independent of its source and of the output format.
 
-use std::{ops::AddAssign, sync::Arc};
+use std::{ops::AddAssign, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -50,6 +50,8 @@ pub(super) struct Usage {
     pub counters: Counters,
     /// Recent CPU usage in billionths of a core.
     pub nano_cores: u64,
+    /// The time over which `nano_cores` is averaged.
+    pub window: Duration,
 }
 
 /// What the spec asks for, whether or not the node can enforce it.
@@ -134,6 +136,7 @@ impl Snapshot {
                 },
             },
             nano_cores: scale * 1000,
+            window: Duration::from_millis(14_200),
         };
         let traffic = |bytes| Traffic {
             bytes,

@@ -46,9 +46,11 @@ pub(super) fn time(time: Timestamp) -> Value {
 
 fn cpu_and_memory(usage: &Usage, now: &Value) -> Value {
     let memory = usage.counters.memory;
+    // An addition to the kubelet's fields, from which the server derives the `window` of `metrics.k8s.io`.
+    let window = usage.window.as_secs_f64().ceil() as u32;
     let mut stats = json!({
         "startTime": time(usage.start_time),
-        "cpu": {"time": now, "usageNanoCores": usage.nano_cores, "usageCoreNanoSeconds": usage.counters.cpu_ns},
+        "cpu": {"time": now, "usageNanoCores": usage.nano_cores, "usageCoreNanoSeconds": usage.counters.cpu_ns, "windowSeconds": window},
         "memory": {"time": now, "usageBytes": memory.usage, "workingSetBytes": memory.working_set, "rssBytes": memory.rss},
     });
     if let Some(limit) = usage.limits.memory {
@@ -88,7 +90,7 @@ mod tests {
         let container = json!({
             "name": "main",
             "startTime": "2023-11-14T22:13:20Z",
-            "cpu": {"time": now, "usageNanoCores": 1000, "usageCoreNanoSeconds": 1_500_000_000},
+            "cpu": {"time": now, "usageNanoCores": 1000, "usageCoreNanoSeconds": 1_500_000_000, "windowSeconds": 15},
             "memory": {"time": now, "availableBytes": 700, "usageBytes": 400, "workingSetBytes": 300, "rssBytes": 200},
         });
         assert_eq!(pod["containers"], json!([container]));

@@ -19,7 +19,7 @@ use super::{Aggregator, ApiService, headers};
 use crate::{dialer::Dialer, response::Body, status::Status, storage::Storage, usage::Usage};
 
 /// For a request that holds a worker of a controller.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// After a timeout, requests to that APIService fail at once for this long, which leaves the workers to other kinds.
 const BREAKER_OPEN: Duration = Duration::from_secs(30);
 /// The largest list, in bytes.
@@ -128,7 +128,7 @@ impl Extensions {
     }
 
     /// Sends a request and reads the response, within the timeout and unless the breaker is open.
-    pub(super) async fn exchange(
+    async fn exchange(
         &self,
         user: &User,
         service: &ApiService,
@@ -136,17 +136,16 @@ impl Extensions {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, Status> {
-        let timed_out = || Status::unavailable(format!("APIService {:?} timed out", service.name()));
         let breakers = &self.aggregator.breakers;
         breakers.lock().retain(|_, until| *until > Instant::now());
         if breakers.lock().contains_key(service.name()) {
-            return Err(timed_out());
+            return Err(timed_out(service));
         }
         let exchange = async { read(self.send(user, service, method, path, body).await?).await };
         tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| {
             let until = Instant::now() + BREAKER_OPEN;
             breakers.lock().insert(service.name().to_owned(), until);
-            Err(timed_out())
+            Err(timed_out(service))
         })
     }
 
@@ -185,6 +184,10 @@ impl Extensions {
         let remote = service.remote(&self.storage);
         self.dialer.send(&self.storage, &remote, request).await
     }
+}
+
+pub(super) fn timed_out(service: &ApiService) -> Status {
+    Status::unavailable(format!("APIService {:?} timed out", service.name()))
 }
 
 /// The object of a successful response. Only a Status can say that an object is absent: a bare 404 may come from a wrong server.

@@ -7,7 +7,7 @@ use skiff_auth::User;
 
 use super::{
     Extensions,
-    client::{ESCAPED, push_segment},
+    client::{ESCAPED, TIMEOUT, push_segment, read, timed_out},
 };
 use crate::{
     request::{RequestInfo, query::Query},
@@ -53,7 +53,10 @@ impl Extensions {
             }
             let path = format!("{path}?{query}");
             let path = path.trim_end_matches('?');
-            return self.exchange(user, &service, Method::GET, path, None).await;
+            // No circuit breaker: one slow query must not stop the other autoscalers of this API.
+            let exchange = async { read(self.send(user, &service, Method::GET, path, None).await?).await };
+            let answer = tokio::time::timeout(TIMEOUT, exchange).await;
+            return answer.map_err(|_| timed_out(&service))?;
         }
         Err(failure.unwrap_or_else(|| {
             Status::unavailable(format!("{group} is not served: no APIService registers it"))

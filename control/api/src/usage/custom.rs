@@ -11,7 +11,11 @@ use skiff_resources::{
     value::{list, text},
 };
 
-use super::{Usage, is_unreachable, not_found, scrape::Span, traffic::Subject};
+use super::{
+    Usage, is_unreachable, not_found,
+    scrape::{Report, Scraper, Span},
+    traffic::Subject,
+};
 use crate::{
     request::{RequestInfo, query::Query},
     status::Status,
@@ -24,6 +28,9 @@ pub(super) const VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
 const SERVICES: &str = "services";
 const PODS: &str = "pods";
 const INGRESSES: &str = "ingresses.networking.k8s.io";
+
+/// For this long after it has become Ready, a node need not answer: it may not have its tunnel yet.
+const NEW_NODE_SECONDS: i64 = 60;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Metric {
@@ -64,18 +71,17 @@ pub(super) async fn read(usage: &Usage, info: &RequestInfo, query: &Query) -> Re
     }
     let mut nodes = usage.select(("", "nodes"), "", "", &Query::parse("")).await?;
     nodes.retain(|node| !is_unreachable(node));
-    let nodes = nodes.iter().map(|node| meta::name(node).to_owned()).collect();
     let items = match metric {
         Metric::RequestRate => {
-            let spans = usage.requests.collect(nodes).await;
+            let spans = collect(&usage.requests, &nodes).await?;
             values(info, &objects, &spans, Span::rate, None)?
         }
         Metric::ConnectionRate => {
-            let spans = usage.connections.collect(nodes).await;
+            let spans = collect(&usage.connections, &nodes).await?;
             values(info, &objects, &spans, Span::rate, Some(0.0))?
         }
         Metric::ActiveConnections => {
-            let spans = usage.connections.collect(nodes).await;
+            let spans = collect(&usage.connections, &nodes).await?;
             values(info, &objects, &spans, Span::in_flight, Some(0.0))?
         }
     };
@@ -92,6 +98,31 @@ pub(super) async fn read(usage: &Usage, info: &RequestInfo, query: &Query) -> Re
     Ok(
         json!({"kind": "MetricValueList", "apiVersion": format!("{GROUP}/{}", info.version), "metadata": {}, "items": items}),
     )
+}
+
+/// Returns the nodes' reports. Fails if a Ready node is missing, because a sum without its traffic would scale down under load.
+async fn collect<R: Report>(
+    scraper: &Scraper<R>,
+    nodes: &[Arc<Value>],
+) -> Result<HashMap<String, Span<R>>, Status> {
+    let names = nodes.iter().map(|node| meta::name(node).to_owned());
+    let spans = scraper.collect(names.collect()).await;
+    let is_missing = |node: &&Arc<Value>| !spans.contains_key(meta::name(node)) && must_report(node);
+    match nodes.iter().find(is_missing) {
+        Some(node) => Err(Status::unavailable(format!(
+            "node {:?} is Ready but did not report its traffic",
+            meta::name(node)
+        ))),
+        None => Ok(spans),
+    }
+}
+
+fn must_report(node: &Value) -> bool {
+    list(node, "status.conditions").iter().any(|condition| {
+        let since = text(condition, "lastTransitionTime").parse::<jiff::Timestamp>();
+        let is_new = since.is_ok_and(|since| meta::now() - since.as_second() < NEW_NODE_SECONDS);
+        condition["type"] == "Ready" && condition["status"] == "True" && !is_new
+    })
 }
 
 fn find(info: &RequestInfo) -> Result<Metric, Status> {

@@ -19,8 +19,8 @@ use crate::{
 pub(super) const GROUP: &str = "metrics.k8s.io";
 pub(super) const VERSION: &str = "v1beta1";
 const API_VERSION: &str = "metrics.k8s.io/v1beta1";
-/// A summary does not say over what time `usageNanoCores` is averaged. Nodes aim for this.
-const WINDOW: &str = "10s";
+/// For a summary that does not say over what time `usageNanoCores` is averaged: the longest that nodes use.
+const DEFAULT_WINDOW_SECONDS: u32 = 70;
 
 pub(super) fn discovery() -> Vec<Value> {
     let resource = |name: &str, kind: &str, namespaced: bool| json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind, "verbs": ["get", "list"]});
@@ -51,6 +51,7 @@ struct Stats {
 struct Cpu {
     time: String,
     usage_nano_cores: Option<u64>,
+    window_seconds: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -90,9 +91,16 @@ impl Report for Summary {
     }
 }
 
+/// The time over which CPU usage is averaged, in seconds.
+#[derive(Clone, Copy)]
+struct Period {
+    end: i64,
+    length: u32,
+}
+
 impl Stats {
-    /// The time of the sample and its `usage`. Values are checked, because one malformed item makes clients reject a whole list.
-    fn usage(&self) -> Option<(i64, Value)> {
+    /// The period of the sample and its `usage`. Values are checked, because one malformed item makes clients reject a whole list.
+    fn usage(&self) -> Option<(Period, Value)> {
         let cpu = self.cpu.as_ref()?;
         let time = cpu.time.parse::<jiff::Timestamp>().ok()?.as_second();
         let nanocores = cpu.usage_nano_cores?;
@@ -102,7 +110,8 @@ impl Stats {
             _ => format!("{amount}{suffix}"),
         };
         let usage = json!({"cpu": quantity(nanocores, "n"), "memory": quantity(kibibytes, "Ki")});
-        (time >= 0).then_some((time, usage))
+        let length = cpu.window_seconds.unwrap_or(DEFAULT_WINDOW_SECONDS);
+        (time >= 0).then_some((Period { end: time, length }, usage))
     }
 }
 
@@ -156,19 +165,19 @@ pub(super) async fn read(usage: &Usage, info: &RequestInfo, query: &Query) -> Re
     })
 }
 
-fn item(kind: &str, object: &Value, time: i64) -> Value {
+fn item(kind: &str, object: &Value, period: Period) -> Value {
     let mut metadata = json!({"creationTimestamp": meta::rfc3339(meta::now())});
     for field in ["name", "namespace", "labels"] {
         if let Some(value) = object["metadata"].get(field) {
             metadata[field] = value.clone();
         }
     }
-    json!({"kind": kind, "apiVersion": API_VERSION, "metadata": metadata, "timestamp": meta::rfc3339(time), "window": WINDOW})
+    json!({"kind": kind, "apiVersion": API_VERSION, "metadata": metadata, "timestamp": meta::rfc3339(period.end), "window": format!("{}s", period.length)})
 }
 
 fn node_metrics(node: &Value, summary: &Summary) -> Option<Value> {
-    let (time, usage) = summary.node.usage()?;
-    let mut metrics = item("NodeMetrics", node, time);
+    let (period, usage) = summary.node.usage()?;
+    let mut metrics = item("NodeMetrics", node, period);
     metrics["usage"] = usage;
     Some(metrics)
 }
@@ -186,11 +195,16 @@ fn pod_metrics(pod: &Value, summary: &Summary) -> Option<Value> {
         .flat_map(|path| list(pod, path))
         .filter_map(|container| {
             let name = text(container, "name");
-            let (time, usage) = reported.iter().find(|stats| stats.name == name)?.usage()?;
-            Some((time, json!({"name": name, "usage": usage})))
+            let (period, usage) = reported.iter().find(|stats| stats.name == name)?.usage()?;
+            Some((period, json!({"name": name, "usage": usage})))
         });
-    let (times, containers): (Vec<i64>, Vec<Value>) = measured.unzip();
-    let mut metrics = item("PodMetrics", pod, times.into_iter().min()?);
+    let (periods, containers): (Vec<Period>, Vec<Value>) = measured.unzip();
+    // It begins no later than that of any container, so the autoscaler can tell whether it includes the start-up.
+    let period = Period {
+        end: periods.iter().map(|period| period.end).min()?,
+        length: periods.iter().map(|period| period.length).max()?,
+    };
+    let mut metrics = item("PodMetrics", pod, period);
     metrics["containers"] = containers.into();
     Some(metrics)
 }

@@ -52,7 +52,7 @@ async fn run_pod(admin: &Client, name: &str, node: &str, ip: &str) -> anyhow::Re
 
 /// A summary in which the node and each pod use 250m and 2Mi.
 fn summary(uids: &[Value]) -> Value {
-    let stats = json!({"name": "c", "cpu": {"time": "2030-01-01T00:00:00Z", "usageNanoCores": 250_000_000}, "memory": {"workingSetBytes": 2 << 20}});
+    let stats = json!({"name": "c", "cpu": {"time": "2030-01-01T00:00:00Z", "usageNanoCores": 250_000_000, "windowSeconds": 23}, "memory": {"workingSetBytes": 2 << 20}});
     let pods = Vec::from_iter(
         uids.iter()
             .map(|uid| json!({"podRef": {"uid": uid}, "containers": [stats]})),
@@ -103,7 +103,7 @@ async fn usage_comes_from_each_pods_own_node_and_silent_nodes_are_left_out() -> 
     );
     let accept = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
     let table = admin.send("GET", &format!("{pods}/a"), &accept, "").await?.json();
-    assert_eq!(table["rows"][0]["cells"], json!(["a", "250m", "2Mi", "10s"]));
+    assert_eq!(table["rows"][0]["cells"], json!(["a", "250m", "2Mi", "23s"]));
     for (rest, code) in [
         ("/b", 404),
         ("/a/log", 404),
@@ -196,6 +196,59 @@ async fn traffic_is_summed_over_nodes() -> anyhow::Result<()> {
     ] {
         assert_eq!(admin.get(&format!("{CUSTOM}/{path}")).await?.code, 404, "{path}");
     }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn traffic_is_unknown_while_a_ready_node_does_not_report() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}});
+    create(&admin, &format!("{DEFAULT}/services"), service).await?;
+    let routes = json!({"routes": [{"ingress": "default/site", "service": "default/web", "requests": 1}]});
+    mock_node::start(&cluster, "serving", move |_| Some(routes.clone())).await?;
+    mock_node::start(&cluster, "without-ingress", |_| None).await?;
+    create(&admin, "/api/v1/nodes", json!({"metadata": {"name": "silent"}})).await?;
+    let (old, now) = ("2020-01-01T00:00:00Z", &*format!("{:.0}", jiff::Timestamp::now()));
+    for (node, ready, since, code) in [
+        ("silent", "True", now, 200),
+        ("without-ingress", "True", old, 200),
+        ("silent", "True", old, 503),
+        ("silent", "False", old, 200),
+        ("silent", "Unknown", old, 200),
+    ] {
+        let status = json!({"status": {"conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]}});
+        let patched = admin
+            .patch(&format!("/api/v1/nodes/{node}/status"), MERGE, &status)
+            .await?;
+        assert_eq!(patched.code, 200);
+        let answer = admin
+            .get(&format!("{CUSTOM}/services/web/requests_per_second"))
+            .await?;
+        assert_eq!(answer.code, code, "{node} {ready} {since}: {:?}", answer.body);
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_external_metric_does_not_fail_the_others() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let (admin, group) = (cluster.admin()?, "external.metrics.k8s.io");
+    let server = ExtensionServer::start(&front_proxy_ca(&admin).await?).await?;
+    register(&admin, &server, group).await?;
+    let user = skiff_auth::User {
+        name: "autoscaler".into(),
+        ..Default::default()
+    };
+    let extensions = cluster.server.extensions();
+    let slow = extensions
+        .metrics(&user, group, &["hangs.example.com"], &[])
+        .await;
+    assert!(format!("{slow:?}").contains("timed out"), "{slow:?}");
+    let other = extensions.metrics(&user, group, &["other"], &[]).await;
+    assert!(other.is_ok(), "{other:?}");
     cluster.stop().await;
     Ok(())
 }
