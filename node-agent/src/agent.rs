@@ -45,6 +45,9 @@ const FAREWELL: Duration = Duration::from_secs(2);
 /// How long services wait for the ways to other nodes.
 const LONGEST_WAIT_FOR_PEERS: Duration = Duration::from_secs(5);
 
+/// The tokens of one pod with their renewal times, by account, audience and lifetime.
+type PodTokens = HashMap<String, (String, Timestamp)>;
+
 /// What the parts of the agent share.
 pub(crate) struct Agent {
     pub config: Config,
@@ -81,8 +84,8 @@ pub(crate) struct Agent {
     pub volume_stats: local::stats::Stats,
     /// The ConfigMaps, Secrets and trust bundles of pods' volumes.
     pub volume_objects: Arc<volume::Objects>,
-    /// Service-account tokens of pods with the time of their renewal.
-    pub tokens: Mutex<HashMap<String, (String, Timestamp)>>,
+    /// ServiceAccount tokens, by the UID of their pod.
+    pub tokens: Mutex<HashMap<String, PodTokens>>,
     /// Changes whenever the kubeconfig has another certificate.
     pub renewals: watch::Receiver<u64>,
     /// TLS for HTTPS probes, which take any certificate.
@@ -244,9 +247,6 @@ pub(crate) async fn run(
     let (authorities, node_count) = (servers.authorities(), servers.node_count());
     tokio::spawn(servers.follow(client.clone(), stop.clone()));
     let images = ImageStore::open(crate::image_config(&config, entered)).context("open the image store")?;
-    // The first look compiles the grammar of references, which the first pod need not wait for.
-    let warm = images.clone();
-    tokio::task::spawn_blocking(move || warm.find("localhost/warm:up").is_ok());
     let (policies, news_for_policies) = mpsc::unbounded_channel();
     let agent = Arc::new(Agent {
         events: Recorder::start(client.clone(), config.node_name.clone()),

@@ -14,6 +14,7 @@ mod layer;
 mod manifest;
 mod platform;
 mod progress;
+mod reference;
 mod registry;
 mod remove;
 mod scratch;
@@ -428,7 +429,7 @@ fn repository(reference: &Reference) -> String {
 
 /// Parses a name as users write it and completes it (`nginx` has a registry, a repository and a tag).
 fn parse(reference: &str) -> Result<Reference, Error> {
-    reference.parse::<Reference>().map_err(|e| Error::InvalidName {
+    reference::parse(reference).map_err(|e| Error::InvalidName {
         reference: reference.to_owned(),
         reason: e.to_string(),
     })

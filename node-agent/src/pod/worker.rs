@@ -484,6 +484,7 @@ impl Worker {
         let Places { data, run, logs } = self.places;
         // The object is gone, so failures are events on the Node.
         cleanup::retry(&self.agent, None, move || volume::remove([&run, &data, &logs])).await;
+        self.agent.tokens.lock().remove(model::uid(&self.pod));
         info!("pod removed");
     }
 

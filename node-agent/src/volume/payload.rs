@@ -288,13 +288,13 @@ async fn token(agent: &Agent, pod: &Pod, wanted: &ServiceAccountTokenProjection)
         .filter(|name| !name.is_empty())
         .unwrap_or_else(|| "default".into());
     let audience = wanted.audience.clone().unwrap_or_default();
-    let key = format!(
-        "{}/{account}/{audience}/{}",
-        uid(pod),
-        wanted.expiration_seconds.unwrap_or(0)
-    );
+    let key = format!("{account}/{audience}/{}", wanted.expiration_seconds.unwrap_or(0));
     let now = jiff::Timestamp::now();
-    if let Some((token, renew_at)) = agent.tokens.lock().get(&key)
+    if let Some((token, renew_at)) = agent
+        .tokens
+        .lock()
+        .get(uid(pod))
+        .and_then(|tokens| tokens.get(&key))
         && *renew_at > now
     {
         return Ok(token.clone());
@@ -325,8 +325,7 @@ async fn token(agent: &Agent, pod: &Pod, wanted: &ServiceAccountTokenProjection)
         .map_or(jiff::SignedDuration::ZERO, |at| at.0.duration_since(now));
     let renew_at = now.checked_add(life * 4 / 5).unwrap_or(now);
     let mut tokens = agent.tokens.lock();
-    // Tokens of pods that are gone go with their renewal time.
-    tokens.retain(|_, (_, renew_at)| *renew_at > now);
+    let tokens = tokens.entry(uid(pod).to_owned()).or_default();
     tokens.insert(key, (token.clone(), renew_at));
     Ok(token)
 }

@@ -130,7 +130,7 @@ pub fn is_mirrored(registry: &str, reference: &Reference) -> bool {
 /// An image on Docker Hub, whose name and address only the parser of references knows.
 pub fn docker_hub() -> &'static Reference {
     static HUB: std::sync::LazyLock<Reference> =
-        std::sync::LazyLock::new(|| "name".parse().expect("a valid reference"));
+        std::sync::LazyLock::new(|| crate::reference::parse("name").expect("a valid reference"));
     &HUB
 }
 
