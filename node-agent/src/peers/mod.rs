@@ -45,8 +45,11 @@ const RELAY_ENDPOINT: &str = "skiff.dev/relay-endpoint";
 
 /// Pause between two looks at the host's address. Nothing is sent for it.
 const LOOK: Duration = Duration::from_secs(2);
-/// Pause between two looks at the ways to the others, which may have become narrower.
-const LOOK_AT_WAYS: Duration = Duration::from_secs(60);
+/// Pause between two checks of the path MTUs. A peer with a smaller MTU drops large packets until the next one.
+const MTU_CHECK: Duration = Duration::from_secs(10);
+/// Each check visits every node, so large clusters pause this long per node, up to [`MAX_MTU_CHECK`].
+const MTU_CHECK_PER_NODE: Duration = Duration::from_millis(500);
+const MAX_MTU_CHECK: Duration = Duration::from_secs(60);
 const RANGES_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause after a failure.
 const MAX_RETRY: Duration = Duration::from_secs(5);
@@ -77,7 +80,7 @@ pub(crate) async fn follow(
     let mut streams = carry::Streams::default();
     let mut looks = tokio::time::interval(LOOK);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut looks_at_ways = tokio::time::interval(LOOK_AT_WAYS);
+    let mut looks_at_ways = tokio::time::interval(MTU_CHECK);
     looks_at_ways.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // What could not be carried out, or has changed, is due.
     let mut due = None;
@@ -111,6 +114,7 @@ pub(crate) async fn follow(
                 due = Some(tokio::time::Instant::now());
             },
             _ = looks_at_ways.tick(), if open.is_some() => {
+                looks_at_ways.reset_after((MTU_CHECK_PER_NODE * roster.size()).clamp(MTU_CHECK, MAX_MTU_CHECK));
                 due.get_or_insert_with(tokio::time::Instant::now);
             },
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
