@@ -175,7 +175,7 @@ fn render() -> String {
 
     let mut page = format!(
         "# CLI and configuration reference\n\n\
-         <!-- Generated from src/cli.rs. To update: {UPDATE}=1 cargo test --workspace --bin skiff reference -->\n\n\
+         <!-- Generated from src/cli. To update: {UPDATE}=1 cargo test --workspace --bin skiff reference -->\n\n\
          | command | description |\n| --- | --- |\n"
     );
     for command in subcommands(&root) {

@@ -1,7 +1,7 @@
 //! Frames between agents: the input as the other agent's bytes, and as data that must arrive.
 #![no_main]
 
-#[path = "../../../node-agent/src/relay/wire.rs"]
+#[path = "../../../node-agent/src/relay/wire/mod.rs"]
 mod wire;
 /// `wire` names this type only as the default transport.
 mod ahead {

@@ -393,5 +393,4 @@ fn answer(kind: RecordType, records: impl IntoIterator<Item = Record>) -> Answer
 }
 
 #[cfg(test)]
-#[path = "zone_tests.rs"]
 mod tests;

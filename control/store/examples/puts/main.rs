@@ -10,9 +10,7 @@
 //! `load` prints one line per number of clients: `puts CLIENTS PER_SECOND P50_MS P99_MS`. With a `RATE` (per second, in
 //! total), 64 clients send on a fixed schedule, and latency counts from when a put was due. `tests/bench/store` runs both.
 
-#[path = "puts/grpc.rs"]
 mod grpc;
-#[path = "puts/member.rs"]
 mod member;
 
 use std::{

@@ -537,5 +537,4 @@ fn resize_condition(
 }
 
 #[cfg(test)]
-#[path = "status_tests.rs"]
 mod tests;

@@ -463,5 +463,4 @@ fn wind_down(
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 mod tests;
