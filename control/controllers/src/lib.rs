@@ -2,41 +2,16 @@
 //! out. They run on the Raft leader, in the server's process, and reach the API through the [`Api`] trait: the same
 //! admission, validation and conflicts as any client, without HTTP in between.
 
-mod accounttoken;
-mod aggregation;
-mod autoscaler;
-mod certificate;
-mod crd;
-mod cronjob;
-mod daemonset;
-mod deployment;
-mod disruption;
-mod endpointslice;
-mod eviction;
-mod expiry;
-mod garbage;
-mod ingress;
-mod ipaddress;
-mod job;
-mod jobttl;
-mod loadbalancer;
-mod localvolume;
+mod access;
+mod lifecycle;
 mod machinery;
-mod migration;
-mod namespace;
-mod node;
-mod podgc;
+mod network;
 mod registration;
-mod replicaset;
-mod replicationcontroller;
-mod resourcequota;
-mod rootca;
 mod scheduler;
-mod serviceaccount;
-mod statefulset;
+mod storage;
 #[cfg(test)]
 mod testing;
-mod volume;
+mod workloads;
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,12 +22,12 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub use certificate::{CertificateAuthority, Usage};
-pub use loadbalancer::Pool;
-pub use localvolume::RETAINED_BY_RESTORE;
+pub use access::certificate::{CertificateAuthority, Usage};
+pub use lifecycle::node::ranges as pod_ranges;
 pub use machinery::Metrics;
 use machinery::{Caches, Client, Clock, Recorder};
-pub use node::ranges as pod_ranges;
+pub use network::loadbalancer::Pool;
+pub use storage::localvolume::RETAINED_BY_RESTORE;
 
 /// Names a resource: group (empty for core), version, plural.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -286,7 +261,7 @@ pub(crate) fn run_with(
     let recorder = Recorder::new(clock.clone());
     let client =
         |name: &'static str| Client::new(name, api(name), caches.clone(), recorder.clone(), clock.clone());
-    let graph = Arc::new(garbage::Graph::default());
+    let graph = Arc::new(lifecycle::garbage::Graph::default());
     let watcher = api("generic-garbage-collector");
     let mut tasks = JoinSet::new();
 

@@ -5,12 +5,17 @@ use std::{sync::Arc, time::Duration};
 use futures::{FutureExt as _, future::BoxFuture};
 
 use crate::{
-    Config, accounttoken, aggregation, autoscaler, certificate, crd, cronjob, daemonset, deployment,
-    disruption, endpointslice, eviction, expiry, garbage, ingress, ipaddress, job, jobttl, loadbalancer,
-    localvolume,
+    Config,
+    access::{accounttoken, aggregation, certificate, resourcequota, rootca, serviceaccount},
+    lifecycle::{crd, eviction, expiry, garbage, migration, namespace, node, podgc},
     machinery::{Client, Controller, Metrics, Worker, supervise},
-    migration, namespace, node, podgc, replicaset, replicationcontroller, resourcequota, rootca, scheduler,
-    serviceaccount, statefulset, volume,
+    network::{endpointslice, ingress, ipaddress, loadbalancer},
+    scheduler,
+    storage::{localvolume, volume},
+    workloads::{
+        autoscaler, cronjob, daemonset, deployment, disruption, job, jobttl, replicaset,
+        replicationcontroller, statefulset,
+    },
 };
 
 /// Controllers that have registered their listeners and not started yet.

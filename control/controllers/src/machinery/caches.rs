@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{Object, cache::Cache, pods};
-use crate::{Api, crd::Definition};
+use crate::{Api, lifecycle::crd::Definition};
 
 /// The namespace of node heartbeats.
 pub const NODE_LEASES: &str = "kube-node-lease";

@@ -14,7 +14,7 @@ use super::{
     volumes::PodVolumes,
 };
 use crate::{
-    eviction::tolerates,
+    lifecycle::eviction::tolerates,
     machinery::{Object, cache::Cache, selector},
 };
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::{company, snapshot::priority};
 use crate::{
     machinery::{Key, Object},
-    volume::matching::claim_keys,
+    storage::volume::matching::claim_keys,
 };
 
 const BACKOFF_START: Duration = Duration::from_secs(1);

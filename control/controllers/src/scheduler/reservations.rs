@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     machinery::{Caches, Client, Object, podcontrol::api_message},
-    volume::matching,
+    storage::volume::matching,
 };
 
 /// How long a pod holds its node while its claims are unbound, as in kube-scheduler.

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use super::amounts::{Amounts, requests};
 use crate::{
     machinery::{Key, Object, selector::Labels},
-    volume::matching::pod_claims,
+    storage::volume::matching::pod_claims,
 };
 
 /// Protocol, address (`0.0.0.0` for all) and port on the host.

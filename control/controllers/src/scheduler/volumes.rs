@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     machinery::{Caches, Key, Object},
-    volume::matching::{self, PodClaim},
+    storage::volume::matching::{self, PodClaim},
 };
 
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";

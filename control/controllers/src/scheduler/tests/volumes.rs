@@ -14,7 +14,7 @@ use crate::{
     Api,
     machinery::{Caches, Client, Metrics, Object, Recorder, Worker, supervise},
     scheduler::{Scheduler, reservations::BIND_TIMEOUT, volumes::selected_node},
-    volume::matching::{self, BIND_COMPLETED, SELECTED_NODE},
+    storage::volume::matching::{self, BIND_COMPLETED, SELECTED_NODE},
 };
 
 /// Runs a scheduler until the result is dropped.

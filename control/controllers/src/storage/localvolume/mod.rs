@@ -24,7 +24,7 @@ use crate::{
     machinery::{
         self, Caches, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, runner::chain,
     },
-    volume::matching::{self, SELECTED_NODE},
+    storage::volume::matching::{self, SELECTED_NODE},
 };
 
 /// Annotation of a PersistentVolume that a restore gave the policy `Retain`: the UID of its claim at that time.

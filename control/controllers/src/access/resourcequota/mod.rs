@@ -20,7 +20,7 @@ use skiff_resources::quota::{self, Amounts, Evaluator};
 use tokio::time::Instant;
 
 use crate::{
-    garbage::Graph,
+    lifecycle::garbage::Graph,
     machinery::{self, Cached, Client, Error, Outcome, Queue, ROUND, Worker, client::api_error, pods},
 };
 

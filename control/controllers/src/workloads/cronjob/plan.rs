@@ -14,8 +14,8 @@ use k8s_openapi::{
 use skiff_resources::kinds::cron_job::{Schedule, ScheduleError};
 
 use crate::{
-    job::conditions::{self, COMPLETE, FAILED},
     machinery::{EventType, Object, remaining},
+    workloads::job::conditions::{self, COMPLETE, FAILED},
 };
 
 /// The annotation with the time that a Job was scheduled for. A Job that a user creates from the CronJob does not have it.

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use super::Event;
 use crate::{
     machinery::Object,
-    volume::matching::{
+    storage::volume::matching::{
         self, BOUND_BY_CONTROLLER, Mismatch, PROVISIONED_BY, claim_ref, is_released, volume_name,
         volume_phase,
     },

@@ -11,7 +11,7 @@ use skiff_resources::local_volume::{FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_D
 
 use crate::{
     machinery::Object,
-    volume::matching::{self, PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER},
+    storage::volume::matching::{self, PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER},
 };
 
 const HOSTNAME: &str = "kubernetes.io/hostname";

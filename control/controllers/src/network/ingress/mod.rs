@@ -23,8 +23,8 @@ use skiff_resources::kinds::ingress::{
 };
 
 use crate::{
-    loadbalancer,
     machinery::{self, Client, Object, Outcome, Queue, Worker},
+    network::loadbalancer,
 };
 
 /// The annotation of a Node with its [`Listeners`] as JSON.

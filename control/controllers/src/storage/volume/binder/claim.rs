@@ -11,7 +11,7 @@ use skiff_resources::kinds::{persistent_volume::CLASS_ANNOTATION, storage_class:
 use super::{Event, Write, volume::has_provisioner};
 use crate::{
     machinery::Object,
-    volume::matching::{
+    storage::volume::matching::{
         self, BETA_STORAGE_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE,
         STORAGE_PROVISIONER, claim_class, claim_phase, claim_ref, is_reserved_for, volume_name,
     },

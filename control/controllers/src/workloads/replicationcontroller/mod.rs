@@ -15,7 +15,7 @@ use k8s_openapi::{
 
 use crate::{
     machinery::selector::{self, Labels},
-    replicaset::{self, Replicated},
+    workloads::replicaset::{self, Replicated},
 };
 
 /// The controller.

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     machinery::{Object, pods, seconds},
-    replicaset::rank::first_to_go,
+    workloads::replicaset::rank::first_to_go,
 };
 
 /// The most pods that one reconcile creates, deletes or counts. It also bounds the size of `uncountedTerminatedPods`.

@@ -13,7 +13,7 @@ use skiff_resources::value::{flag, list, text};
 
 use crate::{
     PatchKind, ResourceKind,
-    crd::Definition,
+    lifecycle::crd::Definition,
     machinery::{self, Client, Error, Key, Outcome, Queue, Worker, client::api_error, listen, resource_of},
 };
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use serde_json::json;
 
 use crate::{
-    garbage::Graph,
+    lifecycle::garbage::Graph,
     machinery::{self, Client, Error, Key, Object, Outcome, Queue, Worker, client::api_error, resource_of},
 };
 use plan::{Content, Plan, plan};

@@ -6,8 +6,8 @@ use k8s_openapi::api::batch::v1::Job;
 
 use crate::{
     DeleteOptions,
-    job::conditions,
     machinery::{self, Client, Key, Outcome, Queue, Worker, listen, remaining},
+    workloads::job::conditions,
 };
 
 /// The controller.

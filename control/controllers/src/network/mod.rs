@@ -1,0 +1,6 @@
+//! Controllers that publish the endpoints and addresses of Services and Ingresses.
+
+pub mod endpointslice;
+pub mod ingress;
+pub mod ipaddress;
+pub mod loadbalancer;
