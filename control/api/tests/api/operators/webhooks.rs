@@ -1,0 +1,308 @@
+//! Admission and conversion webhooks.
+
+use std::sync::atomic::Ordering;
+
+use serde_json::{Value, json};
+
+use super::{
+    MERGE, cluster, create, definition, establish, version,
+    webhook_server::{WebhookServer, patched},
+};
+use crate::{
+    in_process::answers,
+    support::{Client, Frames},
+};
+
+const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// A webhook for objects with the label `hooked`, whose name is its path.
+fn webhook(server: &WebhookServer, path: &str, resources: &[&str]) -> Value {
+    json!({"name": format!("{path}.example.com"), "clientConfig": server.client_config(path), "sideEffects": "None",
+        "admissionReviewVersions": ["v1"], "objectSelector": {"matchLabels": {"hooked": "yes"}},
+        "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": resources}]})
+}
+
+async fn configure(admin: &Client, phase: &str, webhooks: &[Value]) -> anyhow::Result<String> {
+    let path = format!("{CONFIGURATIONS}/{phase}webhookconfigurations");
+    create(
+        admin,
+        &path,
+        json!({"metadata": {"name": "test"}, "webhooks": webhooks}),
+    )
+    .await?;
+    Ok(format!("{path}/test"))
+}
+
+fn hooked(name: &str) -> Value {
+    json!({"metadata": {"name": name, "labels": {"hooked": "yes"}}, "data": {"start": ""}})
+}
+
+fn admission(path: &str, request: &Value) -> Value {
+    let name = request["name"].as_str().unwrap_or_default();
+    match path {
+        "count" => patched(
+            json!([{"op": "add", "path": "/data/count", "value": request["object"]["data"].as_object().map_or(0, |d| d.len()).to_string()}]),
+        ),
+        "add" => patched(
+            json!([{"op": "add", "path": "/data/added", "value": "x"}, {"op": "add", "path": "/metadata/uid", "value": "forged"}]),
+        ),
+        "privilege" => patched(json!([{"op": "add", "path": "/spec/hostPID", "value": true}])),
+        "hang" => Value::Null,
+        _ if name == "bad" || request["subResource"].is_string() || request["operation"] == "DELETE" => {
+            json!({"allowed": false, "status": {"code": 403, "message": "not this one"}, "warnings": ["mind the rules"]})
+        }
+        _ => json!({"allowed": true}),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn webhooks_mutate_in_order_are_reinvoked_and_judge_the_final_object_once() -> anyhow::Result<()> {
+    let (cluster, admin, _controllers) = cluster().await?;
+    let server = WebhookServer::start(admission).await?;
+    let mut count = webhook(&server, "count", &["configmaps"]);
+    count["reinvocationPolicy"] = json!("IfNeeded");
+    let mutating = configure(
+        &admin,
+        "mutating",
+        &[count, webhook(&server, "add", &["configmaps"])],
+    )
+    .await?;
+    configure(
+        &admin,
+        "validating",
+        &[webhook(&server, "judge", &["configmaps"])],
+    )
+    .await?;
+
+    create(&admin, MAPS, json!({"metadata": {"name": "unselected"}})).await?;
+    let created = create(&admin, MAPS, hooked("good")).await?;
+    assert_eq!(created["data"], json!({"start": "", "added": "x", "count": "3"}));
+    assert_ne!(created["metadata"]["uid"], "forged");
+    let seen = server.take();
+    assert_eq!(
+        seen.iter().map(|(path, _)| path).collect::<Vec<_>>(),
+        ["count", "add", "count", "judge"]
+    );
+    assert_eq!(seen[3].1["object"]["data"], created["data"]);
+    assert_eq!(
+        seen[3].1["resource"],
+        json!({"group": "", "version": "v1", "resource": "configmaps"})
+    );
+    assert!(
+        server.connections.load(Ordering::Relaxed) < seen.len(),
+        "connections are reused"
+    );
+
+    admin.delete(&mutating, &json!({})).await?;
+    let denied = admin.post(&format!("{MAPS}?dryRun=All"), &hooked("bad")).await?;
+    let message = r#"admission webhook "judge.example.com" denied the request: not this one"#;
+    assert_eq!(
+        (denied.code, denied.json()["message"].as_str()),
+        (403, Some(message))
+    );
+    assert!(denied.warnings().contains("mind the rules"));
+    assert!(matches!(server.take().as_slice(), [(_, request)] if request["dryRun"] == true));
+    assert_eq!(admin.delete(&format!("{MAPS}/good"), &json!({})).await?.code, 403);
+    let (_, request) = &server.take()[0];
+    assert!(request["object"].is_null() && request["oldObject"]["metadata"]["name"] == "good");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pod_security_sees_mutations_and_webhooks_see_subresources() -> anyhow::Result<()> {
+    let (cluster, admin, _controllers) = cluster().await?;
+    let server = WebhookServer::start(admission).await?;
+    let labels = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
+    admin.patch("/api/v1/namespaces/default", MERGE, &labels).await?;
+    answers(&admin, "/api/v1/namespaces/default/serviceaccounts/default", 200).await?;
+    let mut judge = webhook(
+        &server,
+        "judge",
+        &["pods/exec", "pods/eviction", "pods/binding", "*/scale"],
+    );
+    judge["objectSelector"] = json!({});
+    configure(&admin, "validating", &[judge]).await?;
+    configure(&admin, "mutating", &[webhook(&server, "privilege", &["pods"])]).await?;
+
+    let pods = "/api/v1/namespaces/default/pods";
+    let spec = json!({"containers": [{"name": "c", "image": "i"}]});
+    let refused = admin
+        .post(pods, &json!({"metadata": hooked("p")["metadata"], "spec": spec}))
+        .await?;
+    assert!(
+        refused.json()["message"]
+            .as_str()
+            .unwrap()
+            .contains("hostPID=true"),
+        "{:?}",
+        refused.body
+    );
+    create(&admin, pods, json!({"metadata": {"name": "p"}, "spec": spec})).await?;
+    let sets = "/apis/apps/v1/namespaces/default/replicasets";
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": spec});
+    create(&admin, sets, json!({"metadata": {"name": "s"}, "spec": {"replicas": 0, "selector": {"matchLabels": {"a": "b"}}, "template": template}})).await?;
+    server.take();
+
+    let body = json!({"metadata": {"name": "p"}, "target": {"name": "n"}});
+    for subresource in ["exec?command=sh&stdin=true", "eviction", "binding"] {
+        assert_eq!(
+            admin.post(&format!("{pods}/p/{subresource}"), &body).await?.code,
+            403,
+            "{subresource}"
+        );
+    }
+    assert_eq!(
+        admin
+            .patch(
+                &format!("{sets}/s/scale"),
+                MERGE,
+                &json!({"spec": {"replicas": 2}})
+            )
+            .await?
+            .code,
+        403
+    );
+    let seen = server.take();
+    let kinds: Vec<_> = seen
+        .iter()
+        .map(|(_, request)| [&request["operation"], &request["object"]["kind"]])
+        .collect();
+    assert_eq!(
+        kinds,
+        [
+            ["CONNECT", "PodExecOptions"],
+            ["CREATE", "Eviction"],
+            ["CREATE", "Binding"],
+            ["UPDATE", "Scale"]
+        ]
+    );
+    assert_eq!(seen[0].1["object"]["command"], json!(["sh"]));
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_webhook_is_named_or_ignored_and_can_always_be_deleted() -> anyhow::Result<()> {
+    let (cluster, admin, _controllers) = cluster().await?;
+    let (server, stranger) = (
+        WebhookServer::start(admission).await?,
+        WebhookServer::start(admission).await?,
+    );
+    let mut untrusted = server.client_config("judge");
+    untrusted["caBundle"] = stranger.client_config("")["caBundle"].clone();
+    let absent = json!({"service": {"namespace": "default", "name": "absent"}});
+    for (index, (config, cause)) in [
+        (server.client_config("hang"), "deadline exceeded"),
+        (untrusted, "TLS handshake"),
+        (absent, "service \"absent\" not found"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let mut dead = webhook(&server, "dead", &["*/*"]);
+        (
+            dead["clientConfig"],
+            dead["objectSelector"],
+            dead["timeoutSeconds"],
+        ) = (config, json!({}), json!(if index == 0 { 1 } else { 10 }));
+        let path = configure(&admin, "validating", std::slice::from_ref(&dead)).await?;
+        let name = format!("map{index}");
+        let failed = admin.post(MAPS, &hooked(&name)).await?;
+        let message = failed.json()["message"].as_str().unwrap().to_owned();
+        assert!(
+            failed.code == 500 && message.contains("webhook \"dead.example.com\"") && message.contains(cause),
+            "{message}"
+        );
+        assert_eq!(admin.delete(&path, &json!({})).await?.code, 200);
+        dead["failurePolicy"] = json!("Ignore");
+        configure(&admin, "validating", &[dead]).await?;
+        create(&admin, MAPS, hooked(&name)).await?;
+        admin.delete(&path, &json!({})).await?;
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+/// `spec.size` of v1 is `spec.count` of v2.
+fn conversion(path: &str, request: &Value) -> Value {
+    if path != "convert" {
+        return patched(json!([{"op": "replace", "path": "/spec/size", "value": 9}]));
+    }
+    let desired = &request["desiredAPIVersion"];
+    let (from, to) = if desired == "example.com/v2" {
+        ("size", "count")
+    } else {
+        ("count", "size")
+    };
+    let convert = |object: &Value| {
+        let mut object = object.clone();
+        (object["apiVersion"], object["spec"]) = (desired.clone(), json!({to: object["spec"][from]}));
+        object
+    };
+    let objects: Vec<Value> = request["objects"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(convert)
+        .collect();
+    json!({"result": {"status": "Success"}, "convertedObjects": objects})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conversion_webhook_serves_reads_writes_watches_and_equivalent_matches() -> anyhow::Result<()> {
+    let (cluster, admin, _controllers) = cluster().await?;
+    let server = WebhookServer::start(conversion).await?;
+    let spec = |field: &str| json!({"type": "object", "properties": {field: {"type": "integer"}}});
+    let mut crd = definition(
+        "Widget",
+        json!([
+            version("v1", true, spec("size")),
+            version("v2", false, spec("count"))
+        ]),
+    );
+    crd["spec"]["conversion"] = json!({"strategy": "Webhook",
+        "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": server.client_config("convert")}});
+    establish(&admin, crd).await?;
+    let mut resize = webhook(&server, "resize", &["widgets"]);
+    (
+        resize["rules"][0]["apiVersions"],
+        resize["rules"][0]["operations"],
+    ) = (json!(["v1"]), json!(["CREATE"]));
+    configure(&admin, "mutating", &[resize]).await?;
+    let [v1, v2] =
+        ["v1", "v2"].map(|version| format!("/apis/example.com/{version}/namespaces/default/widgets"));
+    let mut watch = Frames::open(&admin, &format!("{v2}?watch=1")).await?;
+
+    let widget = json!({"apiVersion": "example.com/v2", "kind": "Widget", "metadata": hooked("w")["metadata"], "spec": {"count": 1}});
+    assert_eq!(create(&admin, &v2, widget).await?["spec"], json!({"count": 9}));
+    assert_eq!(
+        watch.next().await?.unwrap()["object"]["spec"],
+        json!({"count": 9})
+    );
+    admin
+        .patch(&format!("{v2}/w"), MERGE, &json!({"spec": {"count": 4}}))
+        .await?;
+    assert_eq!(
+        admin.get(&format!("{v1}/w")).await?.json()["spec"],
+        json!({"size": 4})
+    );
+    assert_eq!(
+        admin.get(&v2).await?.json()["items"][0]["spec"],
+        json!({"count": 4})
+    );
+
+    drop(server);
+    answers(&admin, &v2, 500).await?;
+    assert_eq!(
+        admin.get(&v1).await?.code,
+        200,
+        "the storage version needs no webhook"
+    );
+    let crd = format!("{}/widgets.example.com", super::CRDS);
+    admin.delete(&crd, &json!({})).await?;
+    answers(&admin, &crd, 404).await?;
+    cluster.stop().await;
+    Ok(())
+}

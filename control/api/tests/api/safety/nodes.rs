@@ -1,0 +1,186 @@
+//! The limits of a node's credentials.
+
+use serde_json::{Value, json};
+
+use super::{DEFAULT, MERGE, cluster, create, grant, named};
+use crate::support::{Client, Cluster, Frames, eventually};
+
+fn node(cluster: &Cluster) -> anyhow::Result<Client> {
+    cluster.client(Some(&cluster.identity("system:node:n1", &["system:nodes"])?))
+}
+
+fn pod(name: &str, node: &str) -> Value {
+    json!({"metadata": {"name": name, "labels": {"app": "a"}, "annotations": {"a": "private"}},
+        "spec": {"nodeName": node, "containers": [{"name": "c", "image": "private", "args": ["private"],
+            "env": [{"name": "A", "value": "private"}], "ports": [{"name": "http", "containerPort": 80}]}]}})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_cannot_have_itself_collected_or_take_foreign_leases() -> anyhow::Result<()> {
+    let (cluster, _) = cluster().await?;
+    let node = node(&cluster)?;
+    let owners = json!([{"apiVersion": "v1", "kind": "Namespace", "name": "x", "uid": "x"}]);
+    let owned = json!({"metadata": {"name": "n1", "ownerReferences": owners}});
+    assert_eq!(node.post("/api/v1/nodes", &owned).await?.code, 403);
+    create(&node, "/api/v1/nodes", named("n1")).await?;
+    for path in ["/api/v1/nodes/n1", "/api/v1/nodes/n1/status"] {
+        assert_eq!(node.patch(path, MERGE, &owned).await?.code, 403, "{path}");
+    }
+    let leases = |namespace| format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
+    assert_eq!(node.post(&leases("kube-system"), &named("n1")).await?.code, 403);
+    create(&node, &leases("kube-node-lease"), named("n1")).await?;
+    create(&node, &leases("kube-system"), named("load-balancer.192.0.2.1")).await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_reads_only_the_volumes_of_its_pods() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let node = node(&cluster)?;
+    let mut pod = pod("p", "n1");
+    pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "mine"}}]);
+    create(&admin, &format!("{DEFAULT}/pods"), pod).await?;
+    for (name, code) in [("mine", 200), ("other", 403)] {
+        let volume = json!({"metadata": {"name": name}, "spec": {"capacity": {"storage": "1Gi"}, "hostPath": {"path": "/x"},
+            "accessModes": ["ReadWriteOnce"], "claimRef": {"namespace": "default", "name": name}}});
+        create(&admin, "/api/v1/persistentvolumes", volume).await?;
+        assert_eq!(
+            node.get(&format!("/api/v1/persistentvolumes/{name}")).await?.code,
+            code
+        );
+    }
+    let claims = json!({"status": {"resourceClaimStatuses": [{"name": "a", "resourceClaimName": "b"}]}});
+    assert_eq!(
+        node.patch(&format!("{DEFAULT}/pods/p/status"), MERGE, &claims)
+            .await?
+            .code,
+        403
+    );
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_gets_tokens_only_for_audiences_that_the_pod_names() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let node = node(&cluster)?;
+    let pods = format!("{DEFAULT}/pods");
+    let usual = create(&admin, &pods, pod("usual", "n1")).await?;
+    let mut vault = pod("vault", "n1");
+    vault["spec"]["automountServiceAccountToken"] = json!(false);
+    vault["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "t", "audience": "vault"}}]}}]);
+    let vault = create(&admin, &pods, vault).await?;
+    let ask = async |pod: &Value, audiences: &[&str]| {
+        let (name, uid) = (&pod["metadata"]["name"], &pod["metadata"]["uid"]);
+        let request = json!({"spec": {"audiences": audiences, "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid}}});
+        anyhow::Ok(
+            node.post(&format!("{DEFAULT}/serviceaccounts/default/token"), &request)
+                .await?
+                .code,
+        )
+    };
+    assert_eq!(ask(&usual, &[]).await?, 201);
+    assert_eq!(ask(&usual, &["vault"]).await?, 403);
+    assert_eq!(ask(&vault, &["vault"]).await?, 201);
+    assert_eq!(ask(&vault, &["vault", "cloud"]).await?, 403);
+    assert_eq!(ask(&vault, &[]).await?, 403);
+    assert_eq!(ask(&named("usual"), &[]).await?, 403);
+    let rule = json!({"apiGroups": [""], "resources": ["cloud"], "verbs": ["request-serviceaccounts-token-audience"]});
+    grant(&admin, "cloud", "system:node:n1", rule).await?;
+    eventually("the role grants the audience", async || {
+        Ok(ask(&usual, &["cloud"]).await? == 201)
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_other_nodes_pods_a_node_sees_only_what_network_policies_need() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let node = node(&cluster)?;
+    let pods = format!("{DEFAULT}/pods");
+    create(&admin, &pods, pod("own", "n1")).await?;
+    create(&admin, &pods, pod("other", "n2")).await?;
+    let elsewhere = "/api/v1/pods?fieldSelector=spec.nodeName!%3Dn1";
+    // A watcher that sees everything must not share its frames with the node.
+    let mut whole = Frames::open(&admin, &format!("{elsewhere}&watch=true")).await?;
+    let mut watch = Frames::open(&node, &format!("{elsewhere}&watch=true")).await?;
+    let status = json!({"status": {"phase": "Running", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}], "message": "private"}});
+    admin
+        .patch(&format!("{pods}/other/status"), MERGE, &status)
+        .await?;
+
+    let list = node.get(elsewhere).await?.json();
+    let seen = &list["items"][0];
+    serde_json::from_value::<k8s_openapi::api::core::v1::Pod>(seen.clone())?;
+    assert_eq!(seen["metadata"]["labels"], json!({"app": "a"}));
+    let ports = json!([{"name": "http", "containerPort": 80, "protocol": "TCP"}]);
+    assert_eq!(
+        seen["spec"],
+        json!({"nodeName": "n2", "containers": [{"name": "c", "ports": ports}]})
+    );
+    assert_eq!(
+        seen["status"],
+        json!({"phase": "Running", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]})
+    );
+
+    let is_private = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("private");
+    for accept in [
+        "application/json",
+        "application/yaml",
+        "application/vnd.kubernetes.protobuf",
+        "application/json;as=Table;g=meta.k8s.io;v=v1",
+    ] {
+        for (path, is_whole) in [
+            ("/other?", false),
+            ("?", false),
+            ("?fieldSelector=spec.nodeName%3Dn2&", false),
+            ("/own?", true),
+            ("?fieldSelector=spec.nodeName%3Dn1&", true),
+        ] {
+            let answer = node
+                .send(
+                    "GET",
+                    &format!("{pods}{path}includeObject=Object"),
+                    &[("accept", accept)],
+                    "",
+                )
+                .await?;
+            assert_eq!(
+                (answer.code, is_private(&answer.body)),
+                (200, is_whole),
+                "{accept} {path}"
+            );
+        }
+    }
+    let by_name = format!("{pods}/other?watch=true&fieldSelector=spec.nodeName%3Dn1");
+    let first = Frames::open(&node, &by_name).await?.next().await?.unwrap();
+    assert!(!is_private(first.to_string().as_bytes()));
+    admin
+        .delete(&format!("{pods}/other"), &json!({"gracePeriodSeconds": 0}))
+        .await?;
+    for kind in ["ADDED", "MODIFIED", "DELETED"] {
+        assert!(is_private(whole.next().await?.unwrap().to_string().as_bytes()));
+        let event = watch.next().await?.unwrap();
+        assert!(
+            event["type"] == kind && !is_private(event.to_string().as_bytes()),
+            "{event}"
+        );
+    }
+
+    grant(
+        &admin,
+        "pods",
+        "system:node:n1",
+        json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]}),
+    )
+    .await?;
+    eventually("the role shows whole pods", async || {
+        Ok(is_private(&node.get(&pods).await?.body))
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
+}

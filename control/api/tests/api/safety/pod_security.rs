@@ -1,0 +1,90 @@
+//! Pod Security treats `image: bundle:///…` as a hostPath volume on every way into a pod.
+
+use serde_json::json;
+
+use super::{DEFAULT, MERGE, cluster, create};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bundle_is_admitted_only_where_host_paths_are() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let pods = format!("{DEFAULT}/pods");
+    let bundle = json!([{"name": "c", "image": "bundle:///srv/app"}]);
+    let pod =
+        |name: &str, containers| json!({"metadata": {"name": name}, "spec": {"containers": containers}});
+    create(&admin, &pods, pod("privileged", bundle.clone())).await?;
+    create(&admin, &pods, pod("p", json!([{"name": "c", "image": "i"}]))).await?;
+    for version in ["v1.0", "latest"] {
+        let labels = json!({"metadata": {"labels": {
+            "pod-security.kubernetes.io/enforce": "baseline",
+            "pod-security.kubernetes.io/enforce-version": version,
+            "pod-security.kubernetes.io/warn": "baseline",
+        }}});
+        let labelled = admin.patch(DEFAULT, MERGE, &labels).await?;
+        assert_eq!(
+            labelled.warnings().contains("privileged: hostPath images"),
+            version == "v1.0"
+        );
+        let image = json!({"spec": {"containers": bundle}});
+        let debug = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "bundle:///"}]}});
+        let strategic = "strategic-merge-patch+json";
+        for refused in [
+            admin.post(&pods, &pod("new", bundle.clone())).await?,
+            admin.patch(&format!("{pods}/p"), strategic, &image).await?,
+            admin
+                .patch(&format!("{pods}/p/ephemeralcontainers"), strategic, &debug)
+                .await?,
+        ] {
+            assert_eq!(refused.code, 403, "{:?}", refused.body);
+            assert!(
+                refused.json()["message"]
+                    .as_str()
+                    .unwrap()
+                    .contains("hostPath images")
+            );
+        }
+    }
+    let labels = json!({"a": "b"});
+    let deployment = json!({"metadata": {"name": "d"}, "spec": {"selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": {"containers": bundle}}}});
+    let warned = admin
+        .post("/apis/apps/v1/namespaces/default/deployments", &deployment)
+        .await?;
+    assert_eq!(warned.code, 201);
+    assert!(warned.warnings().contains("hostPath images"));
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_kind_with_a_pod_template_gets_a_warning_at_the_enforced_level() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let enforce = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
+    assert_eq!(admin.patch(DEFAULT, MERGE, &enforce).await?.code, 200);
+    let labels = json!({"a": "b"});
+    let template = |restart: &str| {
+        json!({"metadata": {"labels": labels},
+            "spec": {"hostPID": true, "restartPolicy": restart, "containers": [{"name": "c", "image": "i"}]}})
+    };
+    let service = json!({"selector": {"matchLabels": labels}, "template": template("Always")});
+    let job = json!({"template": template("Never")});
+    let cron_job = json!({"schedule": "@daily", "jobTemplate": {"spec": job}});
+    let controller = json!({"template": template("Always")});
+    for (group, plural, field, value) in [
+        ("api", "podtemplates", "template", &template("Always")),
+        ("api", "replicationcontrollers", "spec", &controller),
+        ("apis/apps", "replicasets", "spec", &service),
+        ("apis/apps", "statefulsets", "spec", &service),
+        ("apis/apps", "daemonsets", "spec", &service),
+        ("apis/batch", "jobs", "spec", &job),
+        ("apis/batch", "cronjobs", "spec", &cron_job),
+    ] {
+        let path = format!("/{group}/v1/namespaces/default/{plural}");
+        let created = admin
+            .post(&path, &json!({"metadata": {"name": "a"}, field: value}))
+            .await?;
+        assert_eq!(created.code, 201, "{:?}", created.body);
+        assert!(created.warnings().contains("hostPID=true"), "{plural}");
+    }
+    cluster.stop().await;
+    Ok(())
+}

@@ -1,0 +1,289 @@
+//! An unreadable object in the store harms nothing but itself, and can be deleted.
+
+use serde_json::{Value, json};
+
+use super::{DEFAULT, MERGE, RBAC, cluster, create, grant, named};
+use crate::support::{Cluster, Frames, eventually, put_raw};
+
+/// The ways in which an object can be unreadable.
+#[derive(Clone, Copy, Debug)]
+pub enum Damage {
+    TooDeep,
+    WrongType,
+    Truncated,
+    Binary,
+    LostKey,
+}
+
+/// Damages the object under `/registry/{key}`.
+pub async fn damage(cluster: &Cluster, key: &str, damage: Damage) -> anyhow::Result<()> {
+    let key = format!("/registry/{key}");
+    let old = cluster.store.get(key.as_bytes()).expect("an object").value;
+    let append = |member: &str| [&old[..old.len() - 1], b",", member.as_bytes(), b"}"].concat();
+    let new = match damage {
+        Damage::TooDeep => append(&format!("\"x\":{}{}", "[".repeat(127), "]".repeat(127))),
+        Damage::WrongType => String::from_utf8_lossy(&old)
+            .replace("\"creationTimestamp\":\"", "\"creationTimestamp\":\"x")
+            .into(),
+        Damage::Truncated => old[..old.len() - 2].to_vec(),
+        Damage::Binary => vec![0xff, 0, 0xfe],
+        Damage::LostKey => vec![1; 64],
+    };
+    put_raw(&cluster.store, &key, new).await
+}
+
+fn names(list: &Value) -> Vec<&Value> {
+    list["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|item| &item["metadata"]["name"])
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_and_watches_go_on_and_get_names_the_remedy() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let maps = format!("{DEFAULT}/configmaps");
+    let bad = format!("{maps}/bad");
+    create(&admin, &maps, named("good")).await?;
+    for how in [
+        Damage::TooDeep,
+        Damage::WrongType,
+        Damage::Truncated,
+        Damage::Binary,
+        Damage::LostKey,
+    ] {
+        let held = json!({"metadata": {"name": "bad", "finalizers": ["example.com/a"]}});
+        let version = create(&admin, &maps, held).await?["metadata"]["resourceVersion"].take();
+        let from = format!("{maps}?watch=true&resourceVersion={}", version.as_str().unwrap());
+        let mut running = [
+            Frames::open(&admin, &from).await?,
+            Frames::open(&admin, &format!("{from}&labelSelector=!x")).await?,
+        ];
+        damage(&cluster, "core/configmaps/default/bad", how).await?;
+
+        for refused in [
+            admin.get(&bad).await?,
+            admin.patch(&bad, MERGE, &json!({})).await?,
+        ] {
+            let status = refused.json();
+            assert_eq!(
+                (refused.code, &status["reason"]),
+                (500, &json!("StorageReadError")),
+                "{how:?}"
+            );
+            assert!(
+                status["message"]
+                    .as_str()
+                    .unwrap()
+                    .ends_with("kubectl delete configmaps bad -n default")
+            );
+        }
+        for query in ["", "?limit=1", "?labelSelector=!x"] {
+            let list = admin.get(&format!("{maps}{query}")).await?;
+            assert_eq!(names(&list.json()), ["good"], "{how:?} {query}");
+            assert!(list.warnings().contains("default/bad"), "{how:?} {query}");
+        }
+        for accept in [
+            "application/json;as=Table;g=meta.k8s.io;v=v1",
+            "application/vnd.kubernetes.protobuf",
+        ] {
+            assert_eq!(
+                admin.send("GET", &maps, &[("accept", accept)], "").await?.code,
+                200
+            );
+        }
+        // The right to list one name does not tell of others.
+        assert_eq!(
+            admin
+                .get(&format!("{maps}?fieldSelector=metadata.name%3Db"))
+                .await?
+                .warnings(),
+            ""
+        );
+
+        let mut new = Frames::open(&admin, &format!("{maps}?watch=true")).await?;
+        assert_eq!(new.next().await?.unwrap()["object"]["metadata"]["name"], "good");
+        let change = json!({"data": {"a": format!("{how:?}")}});
+        admin.patch(&format!("{maps}/good"), MERGE, &change).await?;
+        for watch in &mut running {
+            assert_eq!(watch.next().await?.unwrap()["type"], "DELETED");
+            assert_eq!(watch.next().await?.unwrap()["object"]["data"], change["data"]);
+        }
+
+        assert_eq!(
+            admin
+                .delete(&bad, &json!({"propagationPolicy": "Orphan"}))
+                .await?
+                .code,
+            409
+        );
+        assert_eq!(admin.delete(&bad, &json!({"dryRun": ["All"]})).await?.code, 200);
+        let by_label = admin
+            .delete(&format!("{maps}?labelSelector=x"), &json!({}))
+            .await?;
+        assert!(by_label.warnings().contains("default/bad"));
+        assert_eq!(admin.get(&bad).await?.code, 500);
+        assert_eq!(admin.delete(&bad, &json!({})).await?.code, 200);
+        assert_eq!(admin.get(&bad).await?.code, 404);
+    }
+    create(&admin, &maps, named("bad")).await?;
+    damage(&cluster, "core/configmaps/default/bad", Damage::Binary).await?;
+    assert_eq!(admin.delete(&maps, &json!({})).await?.code, 200);
+    assert_eq!(admin.get(&bad).await?.code, 404);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_object_that_is_too_deep_only_for_lists_is_served_by_name() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let revisions = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    let (path, key) = (
+        format!("{revisions}/deep"),
+        "/registry/apps/controllerrevisions/default/deep",
+    );
+    for (depth, code) in [(124, 200), (127, 200), (128, 500)] {
+        let object = json!({"metadata": {"name": "deep"}, "revision": 1, "data": {"k": "HERE"}});
+        create(&admin, revisions, object).await?;
+        let nested = format!("{}{}", "[".repeat(depth - 2), "]".repeat(depth - 2));
+        let stored = cluster.store.get(key.as_bytes()).unwrap().value;
+        let stored = String::from_utf8_lossy(&stored).replace("\"HERE\"", &nested);
+        put_raw(&cluster.store, key, stored.clone().into_bytes()).await?;
+
+        let answer = admin.get(&path).await?;
+        assert_eq!(answer.code, code, "{depth} levels");
+        if code == 200 {
+            assert_eq!(answer.json(), serde_json::from_str::<Value>(&stored)?);
+        }
+        assert!(names(&admin.get(revisions).await?.json()).is_empty());
+        assert_eq!(admin.delete(&path, &json!({})).await?.code, 200);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rbac_fails_closed_for_that_object_only() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let bob = cluster.client(Some(&cluster.identity("bob", &[])?))?;
+    let answers = async |resource: &str, code: u16| {
+        let path = format!("{DEFAULT}/{resource}");
+        eventually(&format!("{resource} answer {code}"), async || {
+            Ok(bob.get(&path).await?.code == code)
+        })
+        .await
+    };
+    for resource in ["pods", "secrets", "services"] {
+        grant(
+            &admin,
+            resource,
+            "bob",
+            json!({"apiGroups": [""], "resources": [resource], "verbs": ["list"]}),
+        )
+        .await?;
+        answers(resource, 200).await?;
+    }
+    damage(
+        &cluster,
+        "rbac.authorization.k8s.io/clusterroles//pods",
+        Damage::TooDeep,
+    )
+    .await?;
+    answers("pods", 403).await?;
+    admin
+        .delete(&format!("{RBAC}/clusterrolebindings/secrets"), &json!({}))
+        .await?;
+    answers("secrets", 403).await?;
+    answers("services", 200).await?;
+
+    // A server starts, and builds its policy, with a built-in role and its own endpoints damaged.
+    damage(
+        &cluster,
+        "rbac.authorization.k8s.io/clusterroles//view",
+        Damage::Binary,
+    )
+    .await?;
+    damage(&cluster, "core/endpoints/default/kubernetes", Damage::Binary).await?;
+    let second = Cluster::start_over(&cluster.store).await?;
+    let bob = second.client(Some(&second.identity("bob", &[])?))?;
+    eventually("it is ready", async || Ok(bob.get("/readyz").await?.code == 200)).await?;
+    assert_eq!(bob.get(&format!("{DEFAULT}/services")).await?.code, 200);
+    assert_eq!(
+        admin.get(&format!("{DEFAULT}/endpoints/kubernetes")).await?.code,
+        200
+    );
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admission_and_the_node_authorizer_go_on() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let node = cluster.client(Some(&cluster.identity("system:node:n1", &["system:nodes"])?))?;
+    create(&admin, &format!("{DEFAULT}/limitranges"), named("l")).await?;
+    damage(&cluster, "core/limitranges/default/l", Damage::TooDeep).await?;
+    damage(
+        &cluster,
+        "scheduling.k8s.io/priorityclasses//system-node-critical",
+        Damage::Truncated,
+    )
+    .await?;
+    let pods = format!("{DEFAULT}/pods");
+    for name in ["bad", "good"] {
+        create(&admin, &format!("{DEFAULT}/secrets"), named(name)).await?;
+        let spec = json!({"nodeName": "n1", "imagePullSecrets": [{"name": name}], "containers": [{"name": "c", "image": "i"}]});
+        create(&admin, &pods, json!({"metadata": {"name": name}, "spec": spec})).await?;
+    }
+    damage(&cluster, "core/pods/default/bad", Damage::WrongType).await?;
+    assert_eq!(
+        names(
+            &node
+                .get("/api/v1/pods?fieldSelector=spec.nodeName%3Dn1")
+                .await?
+                .json()
+        ),
+        ["good"]
+    );
+    assert_eq!(node.get(&format!("{DEFAULT}/secrets/good")).await?.code, 200);
+    assert_eq!(node.get(&format!("{DEFAULT}/secrets/bad")).await?.code, 403);
+    assert_eq!(node.delete(&format!("{pods}/bad"), &json!({})).await?.code, 403);
+
+    // The Pod Security level of an unreadable namespace is not taken for `privileged`.
+    damage(&cluster, "core/namespaces//default", Damage::Binary).await?;
+    let image = json!({"spec": {"containers": [{"name": "c", "image": "bundle:///"}]}});
+    assert_eq!(
+        admin
+            .patch(&format!("{pods}/good"), "strategic-merge-patch+json", &image)
+            .await?
+            .code,
+        500
+    );
+    assert_eq!(admin.delete(DEFAULT, &json!({})).await?.code, 200);
+    create(&admin, "/api/v1/namespaces", named("default")).await?;
+    assert_eq!(admin.get(&format!("{pods}/good")).await?.code, 200);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_service_frees_its_address_and_port_and_no_others() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let services = format!("{DEFAULT}/services");
+    let service = |name: &str, number: u16| {
+        json!({"metadata": {"name": name}, "spec": {"type": "NodePort", "clusterIP": format!("10.96.0.{number}"),
+            "ports": [{"port": 80, "nodePort": 30000 + number}]}})
+    };
+    create(&admin, &services, service("bad", 20)).await?;
+    damage(&cluster, "core/services/default/bad", Damage::Binary).await?;
+    create(&admin, &services, service("bad-too", 11)).await?;
+    assert_eq!(admin.post(&services, &service("next", 20)).await?.code, 422);
+    assert_eq!(
+        admin.delete(&format!("{services}/bad"), &json!({})).await?.code,
+        200
+    );
+    assert_eq!(admin.post(&services, &service("next", 11)).await?.code, 422);
+    create(&admin, &services, service("next", 20)).await?;
+    cluster.stop().await;
+    Ok(())
+}
