@@ -1,7 +1,10 @@
 //! The rules of the built-in Ingress that the API server and the agent must apply alike. It knows no Kubernetes types.
+//!
+//! Each module is one rule. Start at [`class::is_built_in`] in `class.rs`, which decides whether an Ingress is served at all.
 
 pub mod annotations;
 pub mod claims;
+pub mod class;
 pub mod secret_changes;
 
 /// Bounds the Secrets that one Ingress makes every node read.

@@ -3,6 +3,10 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use serde_json::Value;
+use skiff_ingress_rules::class as rules;
+pub use skiff_ingress_rules::class::{
+    BUILT_IN_CLASS, BUILT_IN_CONTROLLER, CLASS_ANNOTATION, DEFAULT_ANNOTATION,
+};
 
 use super::declared::Declared;
 use crate::{
@@ -11,20 +15,16 @@ use crate::{
     value::{get, get_mut, has, int, list, set_default, text},
 };
 
-/// The predecessor of `spec.ingressClassName`.
-pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// The name of the built-in IngressClass.
-pub const BUILT_IN_CLASS: &str = "skiff";
-/// `spec.controller` of the classes that the nodes serve.
-pub const BUILT_IN_CONTROLLER: &str = "skiff.dev/ingress";
-/// Marks the default IngressClass with the value `true`.
-pub const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 const SPEC: Path<'static> = Path::root("spec");
 const MAX_CONTROLLER_BYTES: usize = 250;
 
 /// Whether an IngressClass is marked as the default.
 pub fn is_default_class(class: &Value) -> bool {
-    class["metadata"]["annotations"][DEFAULT_ANNOTATION] == "true"
+    rules::marks_default(default_annotation(class))
+}
+
+fn default_annotation(class: &Value) -> Option<&str> {
+    class["metadata"]["annotations"][DEFAULT_ANNOTATION].as_str()
 }
 
 /// Returns the class that an Ingress names, by its field or else by the legacy annotation.
@@ -34,15 +34,11 @@ pub fn class_name(ingress: &Value) -> Option<&str> {
         .or(class_annotation(ingress))
 }
 
-/// The fields of an IngressClass that decide which controller serves an Ingress.
+/// An IngressClass as [`is_built_in`] reads it.
 #[derive(Clone, Copy, Debug)]
 pub struct Class<'a> {
-    /// Its name.
-    pub name: &'a str,
-    /// `spec.controller`.
-    pub controller: &'a str,
-    /// Whether it is marked as the default.
-    pub is_default: bool,
+    name: &'a str,
+    fields: rules::Class,
 }
 
 impl<'a> Class<'a> {
@@ -50,19 +46,14 @@ impl<'a> Class<'a> {
     pub fn of(class: &'a Value) -> Self {
         Self {
             name: text(class, "metadata.name"),
-            controller: text(class, "spec.controller"),
-            is_default: is_default_class(class),
+            fields: rules::Class::new(class["spec"]["controller"].as_str(), default_annotation(class)),
         }
     }
 }
 
-/// Whether the nodes serve an Ingress that names this class. They serve none without the built-in class, and one that names no
-/// class only if every default class is theirs. The agent applies the same rule (`ingress/class.rs`).
+/// Whether the nodes serve an Ingress that names this class, by [`skiff_ingress_rules::class::is_built_in`].
 pub fn is_built_in(named: Option<&str>, classes: &[Class<'_>]) -> bool {
-    let is_ours = |class: &Class<'_>| class.controller == BUILT_IN_CONTROLLER;
-    let exists = |name| classes.iter().any(|class| class.name == name && is_ours(class));
-    let mut defaults = classes.iter().filter(|class| class.is_default).peekable();
-    exists(BUILT_IN_CLASS) && named.map_or_else(|| defaults.peek().is_some() && defaults.all(is_ours), exists)
+    rules::is_built_in(named, classes.iter().map(|class| (class.name, class.fields)))
 }
 
 pub(crate) const INGRESS: Declared = Declared {

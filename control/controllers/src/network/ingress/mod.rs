@@ -18,9 +18,7 @@ use k8s_openapi::api::{
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
-use skiff_resources::kinds::ingress::{
-    BUILT_IN_CLASS, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, is_built_in,
-};
+use skiff_ingress_rules::class::{BUILT_IN_CLASS, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, is_built_in};
 
 use crate::{
     machinery::{self, Client, Object, Outcome, Queue, Worker},
@@ -89,15 +87,18 @@ impl Controller {
             return Ok(None);
         }
         let classes = caches.ingress_classes.all();
-        let classes: Vec<_> = classes.iter().map(|object| class(object)).collect();
-        let is_disabled = classes.iter().all(|class| class.name != BUILT_IN_CLASS);
+        let classes: Vec<_> = classes
+            .iter()
+            .map(|object| (object.name(), class(object)))
+            .collect();
+        let is_disabled = classes.iter().all(|(name, _)| *name != BUILT_IN_CLASS);
         let (addresses, none) = (addresses(&caches.nodes.all()), Addresses::default());
         let mut before = std::mem::take(&mut *self.written.lock());
         let (mut outcome, mut wrote) = (Ok(None), false);
         for ingress in ingresses {
             let (named, current) = (class_name(&ingress), status(&ingress));
             let previous = before.remove(ingress.uid());
-            let is_served = is_built_in(named, &classes);
+            let is_served = is_built_in(named, classes.iter().copied());
             let is_stale =
                 previous.as_deref() == Some(current) || is_disabled && named == Some(BUILT_IN_CLASS);
             let wanted = match (is_served, is_stale) {
@@ -130,16 +131,12 @@ impl Controller {
     }
 }
 
-fn class(class: &IngressClass) -> Class<'_> {
+fn class(class: &IngressClass) -> Class {
     let controller = class.spec.as_ref().and_then(|spec| spec.controller.as_deref());
-    Class {
-        name: class.name(),
-        controller: controller.unwrap_or_default(),
-        is_default: class
-            .annotations()
-            .get(DEFAULT_ANNOTATION)
-            .is_some_and(|value| value == "true"),
-    }
+    Class::new(
+        controller,
+        class.annotations().get(DEFAULT_ANNOTATION).map(String::as_str),
+    )
 }
 
 fn class_name(ingress: &Ingress) -> Option<&str> {

@@ -1,0 +1,100 @@
+//! Decides from the IngressClasses which Ingresses the nodes serve.
+
+/// The predecessor of `spec.ingressClassName`. The field takes precedence.
+pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+/// The name of the built-in IngressClass.
+pub const BUILT_IN_CLASS: &str = "skiff";
+/// `spec.controller` of the classes that the nodes serve.
+pub const BUILT_IN_CONTROLLER: &str = "skiff.dev/ingress";
+/// Marks the default IngressClass with the value `true`.
+pub const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
+
+/// The fields of an IngressClass that decide which controller serves an Ingress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Class {
+    /// Whether `spec.controller` is [`BUILT_IN_CONTROLLER`].
+    pub is_ours: bool,
+    /// Whether it is marked as the default.
+    pub is_default: bool,
+}
+
+impl Class {
+    /// Interprets `spec.controller` and the value of [`DEFAULT_ANNOTATION`].
+    pub fn new(controller: Option<&str>, default_annotation: Option<&str>) -> Self {
+        Self {
+            is_ours: controller == Some(BUILT_IN_CONTROLLER),
+            is_default: marks_default(default_annotation),
+        }
+    }
+}
+
+/// Whether this value of [`DEFAULT_ANNOTATION`] makes a class the default.
+pub fn marks_default(annotation: Option<&str>) -> bool {
+    annotation == Some("true")
+}
+
+/// Whether the nodes serve an Ingress that names the class `named`, given all classes with their names. They serve none without the
+/// built-in class, and one that names no class only if there is a default class and every default class is theirs.
+pub fn is_built_in<'a>(named: Option<&str>, classes: impl Iterator<Item = (&'a str, Class)> + Clone) -> bool {
+    let is_ours = |wanted: &str| {
+        classes
+            .clone()
+            .any(|(name, class)| name == wanted && class.is_ours)
+    };
+    let mut defaults = classes.clone().filter(|(_, class)| class.is_default).peekable();
+    is_ours(BUILT_IN_CLASS)
+        && named.map_or_else(
+            || defaults.peek().is_some() && defaults.all(|(_, class)| class.is_ours),
+            is_ours,
+        )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether an Ingress is served that names no class, `skiff` and `other`.
+    fn served(classes: &[(&str, bool, bool)]) -> [bool; 3] {
+        let classes = classes
+            .iter()
+            .map(|&(name, is_ours, is_default)| (name, Class { is_ours, is_default }));
+        [None, Some("skiff"), Some("other")].map(|named| is_built_in(named, classes.clone()))
+    }
+
+    #[test]
+    fn an_ingress_without_a_class_is_served_only_if_every_default_class_is_ours() {
+        assert_eq!(
+            served(&[("skiff", true, true), ("other", false, false)]),
+            [true, true, false]
+        );
+        assert_eq!(
+            served(&[("skiff", true, true), ("other", false, true)]),
+            [false, true, false]
+        );
+        assert_eq!(
+            served(&[("skiff", true, false), ("other", true, false)]),
+            [false, true, true]
+        );
+    }
+
+    #[test]
+    fn nothing_is_served_without_the_built_in_class() {
+        assert_eq!(served(&[("other", true, true)]), [false; 3]);
+        assert_eq!(
+            served(&[("skiff", false, false), ("other", true, true)]),
+            [false; 3]
+        );
+    }
+
+    #[test]
+    fn only_the_exact_values_make_a_class_ours_or_the_default() {
+        let class = Class::new(Some(BUILT_IN_CONTROLLER), Some("true"));
+        assert!(class.is_ours && class.is_default);
+        for class in [
+            Class::new(None, None),
+            Class::new(Some("example.test/ingress"), Some("True")),
+        ] {
+            assert!(!class.is_ours && !class.is_default);
+        }
+    }
+}
