@@ -259,28 +259,16 @@ pub fn named_nodes(spec: &PodSpec) -> Option<BTreeSet<&str>> {
 pub fn matches_term(term: &NodeSelectorTerm, node: &Node) -> bool {
     let expressions = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();
-    let name = node.name().to_owned();
     (!expressions.is_empty() || !fields.is_empty())
         && expressions
             .iter()
-            .all(|r| requirement(r, node.labels().get(&r.key)))
+            .all(|r| requirement(r, node.labels().get(&r.key).map(String::as_str)))
         && fields
             .iter()
-            .all(|r| requirement(r, (r.key == "metadata.name").then_some(&name)))
+            .all(|r| requirement(r, (r.key == "metadata.name").then_some(node.name())))
 }
 
-fn requirement(requirement: &NodeSelectorRequirement, value: Option<&String>) -> bool {
+fn requirement(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     let values = requirement.values.as_deref().unwrap_or_default();
-    let number = |s: &String| s.parse::<i64>().ok();
-    let bound = values.first().and_then(number);
-    let actual = value.and_then(number);
-    match requirement.operator.as_str() {
-        "In" => value.is_some_and(|v| values.contains(v)),
-        "NotIn" => value.is_none_or(|v| !values.contains(v)),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => actual.zip(bound).is_some_and(|(a, b)| a > b),
-        "Lt" => actual.zip(bound).is_some_and(|(a, b)| a < b),
-        _ => false,
-    }
+    skiff_placement::requirement_matches(&requirement.operator, values, value)
 }

@@ -15,32 +15,17 @@ pub fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
 
 /// Whether a toleration covers a taint.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let filled = |s: &Option<String>| s.clone().filter(|s| !s.is_empty());
-    let key = filled(&toleration.key);
-    filled(&toleration.effect).is_none_or(|e| e == taint.effect)
-        && key.as_ref().is_none_or(|k| *k == taint.key)
-        && match toleration.operator.as_deref() {
-            Some("Exists") => true,
-            Some("") | None | Some("Equal") => {
-                key.is_some()
-                    && toleration.value.as_deref().unwrap_or_default()
-                        == taint.value.as_deref().unwrap_or_default()
-            }
-            Some(order @ ("Gt" | "Lt")) => {
-                let number = |s: &Option<String>| s.as_deref().and_then(|s| s.parse::<i64>().ok());
-                match (number(&taint.value), number(&toleration.value)) {
-                    (Some(is), Some(than)) => {
-                        if order == "Gt" {
-                            is > than
-                        } else {
-                            is < than
-                        }
-                    }
-                    _ => false,
-                }
-            }
-            Some(_) => false,
-        }
+    let toleration = skiff_placement::Toleration {
+        key: toleration.key.as_deref().unwrap_or_default(),
+        operator: toleration.operator.as_deref().unwrap_or_default(),
+        value: toleration.value.as_deref().unwrap_or_default(),
+        effect: toleration.effect.as_deref().unwrap_or_default(),
+    };
+    toleration.tolerates(skiff_placement::Taint {
+        key: &taint.key,
+        value: taint.value.as_deref().unwrap_or_default(),
+        effect: &taint.effect,
+    })
 }
 
 /// For how long a pod may stay on its node: zero when it has to go; none when nothing drives it away. Each taint is tolerated for a time
