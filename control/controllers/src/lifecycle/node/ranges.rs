@@ -8,11 +8,8 @@ use std::{fmt, ops::RangeInclusive};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::Namespace;
 use serde::{Deserialize, Serialize};
+pub use skiff_names::pod_ranges::{ANNOTATION, NAMESPACE};
 
-/// The Namespace with the annotation.
-pub const NAMESPACE: &str = "kube-system";
-/// The annotation.
-pub const ANNOTATION: &str = "skiff.dev/pod-ranges";
 /// The prefix length of a node's IPv4 range, unless another is chosen.
 pub const DEFAULT_MASK: u8 = 24;
 /// The prefix lengths that may be chosen.

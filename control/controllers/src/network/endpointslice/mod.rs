@@ -16,12 +16,13 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::{Pod, Service};
+use skiff_names::{endpoint_slice::SERVICE_NAME, topology::ZONE};
 
 use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Error, Key, Object, Outcome, Queue, Worker, selector},
 };
-use slices::{MANAGED_BY, MANAGER, Plan, SERVICE_NAME, plan};
+use slices::{MANAGED_BY, MANAGER, Plan, plan};
 use trigger::{Triggers, annotate};
 
 /// The EndpointSlice controller.
@@ -70,7 +71,7 @@ impl Controller {
             .collect();
         let zone = |node: &str| {
             let node = caches.nodes.get("", node)?;
-            node.labels().get("topology.kubernetes.io/zone").cloned()
+            node.labels().get(ZONE).cloned()
         };
         let pods = pods_of(caches, &service);
         self.queue.pace(&key, pods.len());

@@ -14,12 +14,11 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use skiff_names::endpoint_slice::SERVICE_NAME;
 
 use super::backends::{self, Backend, Port};
 use crate::machinery::{Object, selector::Labels};
 
-/// Label: the service of a slice.
-pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Label: who keeps a slice.
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// That is us.

@@ -19,14 +19,13 @@ use k8s_openapi::api::{
 use parking_lot::Mutex;
 use serde::Deserialize;
 use skiff_ingress_rules::class::{BUILT_IN_CLASS, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, is_built_in};
+use skiff_names::ingress::LISTENERS;
 
 use crate::{
     machinery::{self, Client, Object, Outcome, Queue, Worker},
     network::loadbalancer,
 };
 
-/// The annotation of a Node with its [`Listeners`] as JSON.
-const LISTENERS: &str = "skiff.dev/ingress";
 /// Every node receives every status, so its size must not grow with the cluster.
 const MAX_ADDRESSES: usize = 64;
 /// The pause after a reconcile that wrote, so that nodes which start to listen together cause few writes.
@@ -35,6 +34,7 @@ const KEY: &str = "all";
 
 type Addresses = Arc<[IngressLoadBalancerIngress]>;
 
+/// The value of a Node's [`LISTENERS`] annotation.
 #[derive(Deserialize)]
 struct Listeners {
     http: Option<SocketAddr>,

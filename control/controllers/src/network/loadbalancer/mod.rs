@@ -19,21 +19,13 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
+use skiff_names::{
+    endpoint_slice::SERVICE_NAME,
+    load_balancer::{EXCLUDED, FROM_POOL, LOWEST_PORT, SERVED},
+};
 
 use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker};
 pub use pool::{Pool, Refusal};
-
-/// Label of a slice: its service.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// Label of a node that load balancers leave out.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// Condition of a service: it has an address of the pool, which agents may therefore answer for.
-const FROM_POOL: &str = "skiff.dev/AddressFromPool";
-
-/// Annotation of a node: the comma-separated UIDs of the services that it can listen for at its own addresses.
-const SERVED: &str = "skiff.dev/load-balancers";
-/// Annotation of a node: the lowest port that it may listen on.
-const LOWEST_PORT: &str = "skiff.dev/lowest-port";
 
 /// The controller.
 pub struct Controller {

@@ -16,7 +16,7 @@ use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
-use skiff_resources::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
+use skiff_names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
 
 use self::plan::{Reclaim, Refusal};
 use crate::{

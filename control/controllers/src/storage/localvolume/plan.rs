@@ -7,7 +7,7 @@ use k8s_openapi::api::{
     },
     storage::v1::StorageClass,
 };
-use skiff_resources::local_volume::{FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_DIR};
+use skiff_names::local_volume::{FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_DIR};
 
 use crate::{
     machinery::Object,

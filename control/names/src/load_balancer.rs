@@ -1,0 +1,12 @@
+//! Names by which the control plane and the agents coordinate Services of type LoadBalancer.
+
+/// Label of a Node that load balancers leave out.
+pub const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// Condition of a Service: its address is from the pool, so agents may announce it.
+pub const FROM_POOL: &str = "skiff.dev/AddressFromPool";
+/// Annotation of a Node: the comma-separated UIDs of the Services that it can listen for at its own addresses.
+pub const SERVED: &str = "skiff.dev/load-balancers";
+/// Annotation of a Node: the lowest port that it may listen on.
+pub const LOWEST_PORT: &str = "skiff.dev/lowest-port";
+/// Name prefix of the Leases in `kube-system` by which nodes elect the one that announces an address. The address follows.
+pub const LEASE_PREFIX: &str = "load-balancer.";

@@ -1,0 +1,8 @@
+//! Annotations by which a node tells the other nodes how to reach it.
+
+/// Annotation of a Node: the public key of its tunnel, in base64.
+pub const TUNNEL_KEY: &str = "skiff.dev/tunnel-key";
+/// Annotation of a Node: the address and UDP port of its tunnel.
+pub const TUNNEL_ENDPOINT: &str = "skiff.dev/tunnel-endpoint";
+/// Annotation of a Node: the address and TCP port at which its agent accepts other nodes' streams.
+pub const RELAY_ENDPOINT: &str = "skiff.dev/relay-endpoint";
