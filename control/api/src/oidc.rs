@@ -180,13 +180,13 @@ impl Oidc {
             issuer.trim_end_matches('/')
         );
         let discovery: Value = dialer.get_json(storage, &url, &self.trust, MAX_DOCUMENT).await?;
-        let named = meta::text(&discovery, &["issuer"]);
+        let named = meta::text(&discovery, "issuer");
         if named != issuer {
             return Err(format!(
                 "{url} names the issuer {named:?}, which differs from --oidc-issuer-url"
             ));
         }
-        let url = meta::text(&discovery, &["jwks_uri"]);
+        let url = meta::text(&discovery, "jwks_uri");
         let keys = KeySet::parse(&dialer.get_json(storage, url, &self.trust, MAX_DOCUMENT).await?);
         if keys.is_empty() {
             return Err(format!("{url} lists no RSA or EC signing key"));

@@ -136,8 +136,7 @@ impl View {
             Shape::Metadata { beta } => Bytes::from(partial(bytes, beta)),
             Shape::Table { beta } => {
                 let value = value();
-                let metadata =
-                    json!({"resourceVersion": meta::text(&value, &["metadata", "resourceVersion"])});
+                let metadata = json!({"resourceVersion": meta::text(&value, "metadata.resourceVersion")});
                 let columns = if headers { columns(resource) } else { Vec::new() };
                 let row = row(resource, bytes, &value, self.include, beta, meta::now());
                 table(beta, &metadata, columns, &[row])

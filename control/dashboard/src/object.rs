@@ -75,7 +75,7 @@ pub trait Object {
 
 impl Object for Value {
     fn at(&self, path: &str) -> &Value {
-        path.split('.').fold(self, |value, field| &value[field])
+        skiff_json_path::get(self, path).unwrap_or(&Value::Null)
     }
 }
 

@@ -135,7 +135,7 @@ impl<'a> Attributes<'a> {
 /// The name of an object in a refusal, which may come before its name is generated. Source: `extractResourceName` in Kubernetes.
 pub(super) fn name_or_prefix(object: &Value) -> &str {
     match meta::name(object) {
-        "" => meta::text(object, &["metadata", "generateName"]),
+        "" => meta::text(object, "metadata.generateName"),
         name => name,
     }
 }

@@ -47,8 +47,8 @@ pub(super) fn check(
             )
         }
         _ => {
-            let kind = meta::text(new, &["roleRef", "kind"]);
-            let role = meta::text(new, &["roleRef", "name"]);
+            let kind = meta::text(new, "roleRef.kind");
+            let role = meta::text(new, "roleRef.name");
             let plural = if kind == "Role" { "roles" } else { "clusterroles" };
             let rules = policy.role_rules(kind, namespace, role);
             ("bind", rules, (plural.to_owned(), role.to_owned()))

@@ -259,7 +259,8 @@ fn created(ingress: &Value) -> i64 {
 }
 
 fn record_of(ingress: &Value) -> Record {
-    Record::parse(meta::text(ingress, &["metadata", "annotations", ANNOTATION]))
+    let record = ingress["metadata"]["annotations"][ANNOTATION].as_str();
+    Record::parse(record.unwrap_or_default())
 }
 
 fn write(ingress: &mut Value, record: &Record) {

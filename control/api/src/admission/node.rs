@@ -160,7 +160,7 @@ pub(super) fn check_update(
         return super::node_volume::check_update(node, new, old).or_else(refuse);
     }
     if resource.is("", "pods") {
-        let bound = meta::text(old, &["spec", "nodeName"]);
+        let bound = meta::text(old, "spec.nodeName");
         if part != Part::Status {
             return refuse(format!("node \"{node}\" can only update the status of pods"));
         }
@@ -183,7 +183,7 @@ pub(super) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Valu
     let Some(node) = ctx.user.node() else {
         return Ok(());
     };
-    if resource.is("", "pods") && meta::text(old, &["spec", "nodeName"]) != node {
+    if resource.is("", "pods") && meta::text(old, "spec.nodeName") != node {
         let why = format!("node \"{node}\" can only delete pods with spec.nodeName set to itself");
         return Err(Status::forbidden(resource, meta::name(old), &why));
     }

@@ -44,7 +44,7 @@ pub(super) fn resolve_priority(
     resource: &Resource,
     pod: &mut Value,
 ) -> Result<(), Status> {
-    let class = meta::text(pod, &["spec", "priorityClassName"]).to_owned();
+    let class = meta::text(pod, "spec.priorityClassName").to_owned();
     let row = storage.resource("scheduling.k8s.io", "v1", "priorityclasses");
     let (value, policy) = if class.is_empty() {
         let default = match row {

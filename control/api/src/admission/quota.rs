@@ -111,7 +111,7 @@ impl Write<'_> {
         let stored = current.as_ref().map(|entry| entry.mod_revision);
         let seen = self
             .old
-            .and_then(|old| meta::text(old, &["metadata", "resourceVersion"]).parse().ok());
+            .and_then(|old| meta::text(old, "metadata.resourceVersion").parse().ok());
         (stored != seen).then_some(Error::Conflict { key, current })
     }
 

@@ -108,8 +108,9 @@ pub(super) fn layout<'a>(
     object: &Value,
 ) -> Option<skiff_schema::Layout<'a>> {
     match attributes.payload {
-        Some(_) => skiff_schema::lookup(meta::text(object, &["apiVersion"]), meta::text(object, &["kind"]))
-            .map(Into::into),
+        Some(_) => {
+            skiff_schema::lookup(meta::text(object, "apiVersion"), meta::text(object, "kind")).map(Into::into)
+        }
         None => matched.schema.layout(),
     }
 }
@@ -153,7 +154,7 @@ pub(super) async fn accept_mutation(
             .in_version(resource, mutated)
             .await
             .map_err(|status| status.message)?;
-    } else if let Some(ty) = skiff_schema::lookup(meta::text(&mutated, &["apiVersion"]), &resource.kind) {
+    } else if let Some(ty) = skiff_schema::lookup(meta::text(&mutated, "apiVersion"), &resource.kind) {
         skiff_schema::canonicalize(&mut mutated, ty);
     }
     let defaulted = resource.strategy.default_within_limit(&mut mutated);

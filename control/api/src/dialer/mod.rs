@@ -58,10 +58,10 @@ pub(crate) struct Remote {
 impl Remote {
     /// Reads an object with `url` or `service`, and `caBundle`.
     pub(crate) fn of(config: &Value) -> Self {
-        let trust = Trust::of(meta::text(config, &["caBundle"]));
+        let trust = Trust::of(meta::text(config, "caBundle"));
         if let Some(service) = config.get("service") {
             let [namespace, name, path] =
-                ["namespace", "name", "path"].map(|field| meta::text(service, &[field]));
+                ["namespace", "name", "path"].map(|field| meta::text(service, field));
             return Self {
                 service: Some((namespace.to_owned(), name.to_owned())),
                 host: format!("{name}.{namespace}.svc"),
@@ -74,7 +74,7 @@ impl Remote {
                 identity: None,
             };
         }
-        Self::at(&meta::text(config, &["url"]).parse().unwrap_or_default(), trust)
+        Self::at(&meta::text(config, "url").parse().unwrap_or_default(), trust)
     }
 
     fn at(url: &Uri, trust: Trust) -> Self {

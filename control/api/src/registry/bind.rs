@@ -44,7 +44,7 @@ impl Registry {
         let ctx = self
             .admit_payload(ctx, &target, (Operation::Create, "binding"), &mut object, None)
             .await?;
-        let node = meta::text(&object, &["target", "name"]).to_owned();
+        let node = meta::text(&object, "target.name").to_owned();
         Ok((
             Binding {
                 node,
@@ -183,7 +183,7 @@ fn bound(target: &Target<'_>, pod: &Value, binding: &Binding) -> Result<Value, S
             target.name
         )));
     }
-    let node = meta::text(pod, &["spec", "nodeName"]);
+    let node = meta::text(pod, "spec.nodeName");
     if !node.is_empty() {
         return Err(refused(format!(
             "pod {} is already assigned to node \"{node}\"",

@@ -10,7 +10,7 @@ use super::meta;
 const TEMPLATE: &str = "/spec/template";
 
 fn type_of(object: &Value) -> Option<Type> {
-    skiff_schema::lookup(meta::text(object, &["apiVersion"]), meta::text(object, &["kind"]))
+    skiff_schema::lookup(meta::text(object, "apiVersion"), meta::text(object, "kind"))
 }
 
 /// Puts an object in the stored shape into canonical form. Kinds without a built-in type are left alone.

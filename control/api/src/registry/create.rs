@@ -63,7 +63,7 @@ impl Registry {
         // The name is generated only now, as in Kubernetes: mutating admission sees the prefix alone.
         let prefix = meta::name(&object)
             .is_empty()
-            .then(|| meta::text(&object, &["metadata", "generateName"]).to_owned());
+            .then(|| meta::text(&object, "metadata.generateName").to_owned());
         for _ in 0..prefix.as_ref().map_or(1, |_| NAME_TRIES) {
             if let Some(prefix) = &prefix {
                 meta::metadata(&mut object).insert("name".into(), json!(names::generate(prefix)));

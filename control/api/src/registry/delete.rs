@@ -105,14 +105,14 @@ impl DeleteOptions {
             (None, Value::Bool(false)) => Some(Propagation::Background),
             (None, _) => None,
         };
-        let text = |path: &[&str]| Some(meta::text(value, path).to_owned()).filter(|t| !t.is_empty());
+        let text = |path: &str| Some(meta::text(value, path).to_owned()).filter(|t| !t.is_empty());
         Ok(Self {
             grace_seconds: value["gracePeriodSeconds"].as_i64(),
             propagation,
             asks_dependents_deleted: value["orphanDependents"] == false,
             preconditions: Preconditions {
-                uid: text(&["preconditions", "uid"]),
-                resource_version: text(&["preconditions", "resourceVersion"]),
+                uid: text("preconditions.uid"),
+                resource_version: text("preconditions.resourceVersion"),
             },
         })
     }
@@ -352,8 +352,8 @@ fn grace(resource: &Resource, object: &Value, asked: Option<i64>) -> i64 {
         return 0;
     };
     if resource.is("", "pods") {
-        let scheduled = !meta::text(object, &["spec", "nodeName"]).is_empty();
-        let ended = matches!(meta::text(object, &["status", "phase"]), "Succeeded" | "Failed");
+        let scheduled = !meta::text(object, "spec.nodeName").is_empty();
+        let ended = matches!(meta::text(object, "status.phase"), "Succeeded" | "Failed");
         if !scheduled || ended {
             return 0;
         }

@@ -26,7 +26,7 @@ impl Registry {
         let mut options = options.clone();
         for _ in 0..TRIES {
             let pod = self.get_value(target).await?;
-            let revision = meta::text(&pod, &["metadata", "resourceVersion"])
+            let revision = meta::text(&pod, "metadata.resourceVersion")
                 .parse()
                 .unwrap_or_default();
             options.preconditions.check(target, &pod, revision)?;
@@ -54,12 +54,12 @@ impl Registry {
         pod: &Value,
         options: &DeleteOptions,
     ) -> Result<(), Status> {
-        let phase = meta::text(pod, &["status", "phase"]);
+        let phase = meta::text(pod, "status.phase");
         let is_over = matches!(phase, "Succeeded" | "Failed") || meta::deleting(pod);
         let mut options = options.clone();
         // One that goes because it is not ready may have become so meanwhile.
         if !is_over && (phase == "Pending" || !self.take_from_budget(ctx, target, pod).await?) {
-            let seen = meta::text(pod, &["metadata", "resourceVersion"]);
+            let seen = meta::text(pod, "metadata.resourceVersion");
             options.preconditions.resource_version = Some(seen.to_owned());
         }
         if !ctx.dry_run && !meta::deleting(pod) {

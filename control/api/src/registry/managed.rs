@@ -25,13 +25,13 @@ pub(super) fn track(
     old: Option<&Value>,
     new: &mut Value,
 ) -> Result<(), Status> {
-    let api_version = meta::text(new, &["apiVersion"]).to_owned();
+    let api_version = meta::text(new, "apiVersion").to_owned();
     let Some(ty) = resource.schema.layout() else {
         return Ok(());
     };
     let time = match old {
         Some(_) => meta::rfc3339(meta::now()),
-        None => meta::text(new, &["metadata", "creationTimestamp"]).to_owned(),
+        None => meta::text(new, "metadata.creationTimestamp").to_owned(),
     };
     let writer = Writer {
         manager: ctx.manager(),

@@ -169,8 +169,8 @@ impl Registry {
         for _ in 0..RETRIES {
             let old = self.get_scale(target).await?;
             let mut new = change(&old)?;
-            let seen = meta::text(&old, &["metadata", "resourceVersion"]);
-            if ![seen, "", "0"].contains(&meta::text(&new, &["metadata", "resourceVersion"])) {
+            let seen = meta::text(&old, "metadata.resourceVersion");
+            if ![seen, "", "0"].contains(&meta::text(&new, "metadata.resourceVersion")) {
                 break;
             }
             let ctx = self
@@ -204,7 +204,7 @@ impl Registry {
                     check(target, Some(replicas))?;
                     let mut new = (**old).clone();
                     set(&mut new, paths.spec_replicas, json!(replicas));
-                    let version = meta::text(scale, &["metadata", "resourceVersion"]);
+                    let version = meta::text(scale, "metadata.resourceVersion");
                     if !version.is_empty() {
                         new["metadata"]["resourceVersion"] = json!(version);
                     }

@@ -47,7 +47,7 @@ impl Registry {
     ) -> Result<Written, Status> {
         let resource = target.resource;
         check_identity(target, &object)?;
-        let version = meta::text(&object, &["metadata", "resourceVersion"]);
+        let version = meta::text(&object, "metadata.resourceVersion");
         let uid = meta::uid(&object).to_owned();
         let is_to_be_made = || {
             part == Part::Main && resource.rules.create_on_update && self.store().get(&target.key()).is_none()
@@ -247,7 +247,7 @@ fn check_metadata(target: &Target<'_>, old: &Value, entry: &Entry, new: &mut Val
     let resource = target.resource;
     fill_namespace(resource, target.namespace, new)?;
     check_identity(target, new)?;
-    let version = meta::text(new, &["metadata", "resourceVersion"]);
+    let version = meta::text(new, "metadata.resourceVersion");
     if !matches!(version, "" | "0") && version != entry.mod_revision.to_string() {
         if version.parse::<u64>().is_err() {
             let error = FieldError {

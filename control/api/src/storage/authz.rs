@@ -136,7 +136,7 @@ impl Graph for Storage {
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
         if resource == "persistentvolumes" {
             let volume = self.peek("", resource, "", name).unwrap_or_default();
-            let claim = |field| meta::text(&volume, &["spec", "claimRef", field]);
+            let claim = |field| meta::text(&volume["spec"]["claimRef"], field);
             let is_claimed = !claim("namespace").is_empty();
             return is_claimed
                 && self.refers(node, "persistentvolumeclaims", claim("namespace"), claim("name"));
@@ -147,7 +147,7 @@ impl Graph for Storage {
 
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String> {
         let pod = self.peek("", "pods", namespace, pod)?;
-        Some(meta::text(&pod, &["spec", "nodeName"]).to_owned())
+        Some(meta::text(&pod, "spec.nodeName").to_owned())
     }
 
     fn stores(&self, node: &str, volume: &str) -> bool {
@@ -157,7 +157,7 @@ impl Graph for Storage {
 
     fn runs_as(&self, node: &str, namespace: &str, service_account: &str) -> bool {
         self.pods_on(node, namespace)
-            .any(|pod| meta::text(&pod, &["spec", "serviceAccountName"]) == service_account)
+            .any(|pod| meta::text(&pod, "spec.serviceAccountName") == service_account)
     }
 
     fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {

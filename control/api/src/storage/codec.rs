@@ -223,7 +223,7 @@ pub(super) fn serialize(object: &Value) -> Bytes {
     let (before, after) = bytes.split_at(at as usize);
     [
         before,
-        meta::text(object, &["metadata", "resourceVersion"]).as_bytes(),
+        meta::text(object, "metadata.resourceVersion").as_bytes(),
         after,
     ]
     .concat()

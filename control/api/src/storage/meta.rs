@@ -1,18 +1,7 @@
 //! Small helpers over `metadata` and over time.
 
 use serde_json::{Map, Value};
-
-/// A string field at a path of keys; empty when missing.
-pub(crate) fn text<'a>(object: &'a Value, path: &[&str]) -> &'a str {
-    let mut at = object;
-    for key in path {
-        match at.get(key) {
-            Some(next) => at = next,
-            None => return "",
-        }
-    }
-    at.as_str().unwrap_or_default()
-}
+pub(crate) use skiff_json_path::text;
 
 /// A new uid: a random UUID, without a system call for each.
 pub(crate) fn new_uid() -> String {
@@ -23,17 +12,17 @@ pub(crate) fn new_uid() -> String {
 
 /// `metadata.name`.
 pub(crate) fn name(object: &Value) -> &str {
-    text(object, &["metadata", "name"])
+    text(object, "metadata.name")
 }
 
 /// `metadata.namespace`.
 pub(crate) fn namespace(object: &Value) -> &str {
-    text(object, &["metadata", "namespace"])
+    text(object, "metadata.namespace")
 }
 
 /// `metadata.uid`.
 pub(crate) fn uid(object: &Value) -> &str {
-    text(object, &["metadata", "uid"])
+    text(object, "metadata.uid")
 }
 
 /// `metadata`, made if it is not there.

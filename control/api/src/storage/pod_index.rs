@@ -51,6 +51,6 @@ impl Storage {
         let prefix = prefix("", "pods", Some(namespace).filter(|name| !name.is_empty()));
         let entries = self.store().indexed(&prefix, node.as_bytes()).entries;
         let pods = entries.into_iter().filter_map(|entry| self.parse(&entry).ok());
-        pods.filter(move |pod| meta::text(pod, &["spec", "nodeName"]) == node)
+        pods.filter(move |pod| meta::text(pod, "spec.nodeName") == node)
     }
 }

@@ -7,6 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use skiff_json_path::text;
 
 use crate::{Attributes, Decision, User};
 
@@ -59,11 +60,8 @@ impl Policy {
         let mut policy = Self::default();
         let (mut cluster_roles, mut bindings) = (BTreeMap::new(), Vec::new());
         for object in objects {
-            let (namespace, name) = (
-                text(object, "/metadata/namespace"),
-                text(object, "/metadata/name"),
-            );
-            match text(object, "/kind") {
+            let (namespace, name) = (text(object, "metadata.namespace"), text(object, "metadata.name"));
+            match text(object, "kind") {
                 "ClusterRole" => {
                     cluster_roles.insert(name, object);
                 }
@@ -89,19 +87,19 @@ impl Policy {
     }
 
     fn add_binding(&mut self, binding: &Value) {
-        let kind = text(binding, "/kind");
-        let namespace = (kind == "RoleBinding").then(|| text(binding, "/metadata/namespace").to_owned());
-        let (role_kind, role) = (text(binding, "/roleRef/kind"), text(binding, "/roleRef/name"));
+        let kind = text(binding, "kind");
+        let namespace = (kind == "RoleBinding").then(|| text(binding, "metadata.namespace").to_owned());
+        let (role_kind, role) = (text(binding, "roleRef.kind"), text(binding, "roleRef.name"));
         let Some(rules) = self.find_role(role_kind, namespace.as_deref().unwrap_or_default(), role) else {
             return;
         };
         let name = match &namespace {
-            Some(namespace) => format!("{}/{namespace}", text(binding, "/metadata/name")),
-            None => text(binding, "/metadata/name").to_owned(),
+            Some(namespace) => format!("{}/{namespace}", text(binding, "metadata.name")),
+            None => text(binding, "metadata.name").to_owned(),
         };
         for subject in binding["subjects"].as_array().into_iter().flatten() {
-            let subject_name = text(subject, "/name");
-            let subject_kind = text(subject, "/kind");
+            let subject_name = text(subject, "name");
+            let subject_kind = text(subject, "kind");
             let key = match subject_kind {
                 "User" => Subject::User(subject_name.to_owned()),
                 "Group" => Subject::Group(subject_name.to_owned()),
@@ -333,13 +331,6 @@ fn has(values: &[String], wanted: &str) -> bool {
     values.iter().any(|v| v == "*" || v == wanted)
 }
 
-fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object
-        .pointer(pointer)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-}
-
 fn rules_of(role: &Value) -> Vec<PolicyRule> {
     let rules = role["rules"].as_array().into_iter().flatten();
     rules
@@ -382,13 +373,13 @@ fn selects(selector: &Value, labels: &Value) -> bool {
         .is_none_or(|wanted| wanted.iter().all(|(key, value)| labels.get(key) == Some(value)));
     let matches_expressions = selector["matchExpressions"].as_array().is_none_or(|expressions| {
         expressions.iter().all(|e| {
-            let label = labels.get(text(e, "/key"));
+            let label = labels.get(text(e, "key"));
             let listed = || {
                 e["values"]
                     .as_array()
                     .is_some_and(|v| label.is_some_and(|l| v.contains(l)))
             };
-            match text(e, "/operator") {
+            match text(e, "operator") {
                 "In" => listed(),
                 "NotIn" => !listed(),
                 "Exists" => label.is_some(),

@@ -84,8 +84,8 @@ pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<R
             "name in URL does not match name in Binding object",
         ));
     }
-    let kind = registry::meta::text(&object, &["target", "kind"]);
-    let node = registry::meta::text(&object, &["target", "name"]);
+    let kind = registry::meta::text(&object, "target.kind");
+    let node = registry::meta::text(&object, "target.name");
     let mut wrong = Vec::new();
     if !matches!(kind, "" | "Node") {
         wrong.push(format!(

@@ -40,7 +40,7 @@ pub(crate) async fn answer(
             &object["spec"],
         )?,
         "localsubjectaccessreviews" => {
-            let asked = meta::text(&object, &["spec", "resourceAttributes", "namespace"]);
+            let asked = meta::text(&object, "spec.resourceAttributes.namespace");
             if asked != namespace {
                 return Err(invalid(
                     resource,
@@ -56,7 +56,7 @@ pub(crate) async fn answer(
             )?
         }
         "selfsubjectrulesreviews" => {
-            let namespace = meta::text(&object, &["spec", "namespace"]);
+            let namespace = meta::text(&object, "spec.namespace");
             if namespace.is_empty() {
                 return Err(Status::bad_request("no namespace on request"));
             }
@@ -91,8 +91,8 @@ fn subject(resource: &Resource, spec: &Value) -> Result<User, Status> {
             .collect()
     };
     let user = User {
-        name: meta::text(spec, &["user"]).to_owned(),
-        uid: meta::text(spec, &["uid"]).to_owned(),
+        name: meta::text(spec, "user").to_owned(),
+        uid: meta::text(spec, "uid").to_owned(),
         groups: strings(&spec["groups"]),
         extra: spec["extra"]
             .as_object()
@@ -116,19 +116,19 @@ fn access(app: &App, resource: &Resource, user: &User, spec: &Value) -> Result<V
     let path = spec.get("nonResourceAttributes").filter(|v| v.is_object());
     let what = match (object, path) {
         (Some(a), None) => Attributes {
-            verb: meta::text(a, &["verb"]),
-            group: meta::text(a, &["group"]),
-            resource: meta::text(a, &["resource"]),
-            subresource: meta::text(a, &["subresource"]),
-            namespace: meta::text(a, &["namespace"]),
-            name: meta::text(a, &["name"]),
-            label_selector: meta::text(a, &["labelSelector", "rawSelector"]),
-            field_selector: meta::text(a, &["fieldSelector", "rawSelector"]),
+            verb: meta::text(a, "verb"),
+            group: meta::text(a, "group"),
+            resource: meta::text(a, "resource"),
+            subresource: meta::text(a, "subresource"),
+            namespace: meta::text(a, "namespace"),
+            name: meta::text(a, "name"),
+            label_selector: meta::text(a, "labelSelector.rawSelector"),
+            field_selector: meta::text(a, "fieldSelector.rawSelector"),
             path: "",
         },
         (None, Some(a)) => Attributes {
-            verb: meta::text(a, &["verb"]),
-            path: meta::text(a, &["path"]),
+            verb: meta::text(a, "verb"),
+            path: meta::text(a, "path"),
             ..Attributes::default()
         },
         (Some(_), Some(a)) => {

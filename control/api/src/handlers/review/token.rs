@@ -34,7 +34,7 @@ fn strings(value: &Value) -> Vec<String> {
 /// # Errors
 /// 400 without a token.
 pub(super) async fn review(app: &App, spec: &Value) -> Result<Value, Status> {
-    let token = meta::text(spec, &["token"]);
+    let token = meta::text(spec, "token");
     if token.is_empty() {
         return Err(Status::bad_request(
             "token is required for TokenReview in authentication",
@@ -147,7 +147,7 @@ fn check_audiences(
         .iter()
         .flat_map(|volume| list(volume, "projected.sources"));
     let mut tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
-    let is_projected = tokens.any(|token| match meta::text(token, &["audience"]) {
+    let is_projected = tokens.any(|token| match meta::text(token, "audience") {
         "" => audience == issuer,
         named => audience == named,
     });
@@ -172,9 +172,9 @@ fn bind(
     reference: &Value,
     request: &mut token::Request,
 ) -> Result<(), Status> {
-    let kind = meta::text(reference, &["kind"]);
-    let name = meta::text(reference, &["name"]);
-    let uid = meta::text(reference, &["uid"]);
+    let kind = meta::text(reference, "kind");
+    let name = meta::text(reference, "name");
+    let uid = meta::text(reference, "uid");
     let refuse = |why: &str| Status::forbidden(target.resource, target.name, why);
     if let Some(node) = user.node()
         && kind != "Pod"
@@ -204,13 +204,13 @@ fn bind(
         "" => Ok(()),
         "Pod" => {
             let pod = find("pods", target.namespace)?;
-            if meta::text(&pod, &["spec", "serviceAccountName"]) != target.name {
+            if meta::text(&pod, "spec.serviceAccountName") != target.name {
                 return Err(Status::bad_request(format!(
                     "cannot bind token for serviceaccount \"{}\" to pod running with different serviceaccount name.",
                     target.name
                 )));
             }
-            let node = meta::text(&pod, &["spec", "nodeName"]);
+            let node = meta::text(&pod, "spec.nodeName");
             if let Some(asking) = user.node()
                 && asking != node
             {

@@ -119,7 +119,7 @@ pub(crate) async fn answer(
         name: &info.name,
     };
     let pod = app.registry.get_value(&target).await?;
-    let node = meta::text(&pod, &["spec", "nodeName"]).to_owned();
+    let node = meta::text(&pod, "spec.nodeName").to_owned();
     let path = path(&target, &info.subresource, &pod, &call.query)?;
     if node.is_empty() {
         if !connect {

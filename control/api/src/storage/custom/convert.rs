@@ -158,7 +158,7 @@ impl Storage {
 
 /// Prunes and defaults a stored object by the schema of its own version, which may have changed since it was written.
 fn coerce(definition: &Definition, object: &mut Value) -> Result<(), Status> {
-    if let Some(schema) = definition.schemas.get(meta::text(object, &["apiVersion"])) {
+    if let Some(schema) = definition.schemas.get(meta::text(object, "apiVersion")) {
         schema.prune(object).map_err(Status::internal)?;
         // An object that a later schema makes too large is served with the defaults that fit, so that it can be repaired or deleted.
         let _ = schema.root.apply_defaults(object);
