@@ -7,8 +7,9 @@ use k8s_openapi::{
     api::core::v1::{Pod, PodTemplateSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use skiff_error_chain::chain;
 
-use super::{Client, Error, EventType, Object, runner::chain};
+use super::{Client, Error, EventType, Object};
 use crate::DeleteOptions;
 
 /// Pods created or deleted at the same time.

@@ -225,9 +225,7 @@ impl<K: Clone + Eq + Hash> State<K> {
 
 /// The delay after `failures` in a row: doubling from 10 ms to a minute, spread by a fifth to either side.
 pub fn backoff(failures: u32) -> Duration {
-    let delay = BACKOFF_START
-        .saturating_mul(1 << failures.saturating_sub(1).min(16))
-        .min(BACKOFF_CAP);
+    let delay = skiff_backoff::delay(BACKOFF_START, BACKOFF_CAP, failures.saturating_sub(1));
     delay.mul_f64(rand::rng().random_range(0.8..1.2))
 }
 

@@ -3,6 +3,7 @@
 use std::{fmt::Display, hash::Hash, panic::AssertUnwindSafe, time::Duration};
 
 use futures::{FutureExt as _, StreamExt, stream::FuturesUnordered};
+use skiff_error_chain::chain;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::Instrument as _;
 
@@ -97,15 +98,4 @@ impl Worker {
         self.metrics.panics.inc();
         tracing::error!(controller = self.name, "controller panicked and will retry");
     }
-}
-
-/// An error with its causes, for one log line or one event.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

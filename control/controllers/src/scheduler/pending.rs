@@ -165,9 +165,7 @@ impl Pending {
     /// Starts the pod's next back-off.
     fn delay(&mut self, uid: &str, now: Instant) {
         if let Some(waiting) = self.pods.get_mut(uid) {
-            let delay = BACKOFF_START
-                .saturating_mul(1 << waiting.attempts.min(8))
-                .min(BACKOFF_CAP);
+            let delay = skiff_backoff::delay(BACKOFF_START, BACKOFF_CAP, waiting.attempts);
             waiting.attempts += 1;
             waiting.back_off = now + delay;
         }

@@ -6,12 +6,13 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use skiff_error_chain::chain;
 use tokio::sync::Semaphore;
 
 use super::{NAME, nominations::recorded_node, write::modify};
 use crate::{
     DeleteOptions,
-    machinery::{Client, Error, EventType, Object, pods, runner::chain},
+    machinery::{Client, Error, EventType, Object, pods},
 };
 
 /// Reports without victims written at the same time.

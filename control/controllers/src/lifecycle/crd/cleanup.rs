@@ -4,6 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use skiff_error_chain::chain;
 use skiff_resources::kinds::custom_resource_definition::CLEANUP_FINALIZER;
 
 use super::Definition;
@@ -67,7 +68,7 @@ impl Controller {
             ),
             Err(error) => (
                 "InstanceDeletionFailed",
-                format!("could not issue all deletes: {}", machinery::runner::chain(error)),
+                format!("could not issue all deletes: {}", chain(error)),
             ),
         };
         new.status

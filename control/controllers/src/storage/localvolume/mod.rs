@@ -16,14 +16,13 @@ use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
+use skiff_error_chain::chain;
 use skiff_names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
 
 use self::plan::{Reclaim, Refusal};
 use crate::{
     DeleteOptions,
-    machinery::{
-        self, Caches, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, runner::chain,
-    },
+    machinery::{self, Caches, Client, EventType, Key, Object, Outcome, Queue, Worker, listen},
     storage::volume::matching::{self, SELECTED_NODE},
 };
 

@@ -6,11 +6,10 @@ use k8s_openapi::{
     api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use skiff_error_chain::chain;
 
 use super::matching;
-use crate::machinery::{
-    self, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, pods, runner::chain,
-};
+use crate::machinery::{self, Client, EventType, Key, Object, Outcome, Queue, Worker, listen, pods};
 
 /// The controller. Its keys are pods.
 pub struct Controller {

@@ -4,32 +4,34 @@ use std::{collections::HashMap, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 
-const INITIAL: SignedDuration = SignedDuration::from_secs(1);
-const MAX: SignedDuration = SignedDuration::from_mins(15);
+const INITIAL: Duration = Duration::from_secs(1);
+const MAX: Duration = Duration::from_mins(15);
+/// Twice the longest delay.
+const RESET_AFTER: SignedDuration = SignedDuration::from_secs(2 * MAX.as_secs().cast_signed());
 
 /// The recent replacements for one generation of one DaemonSet.
 #[derive(Clone, Debug, Default)]
 pub struct Backoff {
     /// The time of the last replacement and the delay after it, by node.
-    nodes: HashMap<String, (Timestamp, SignedDuration)>,
+    nodes: HashMap<String, (Timestamp, Duration)>,
 }
 
 impl Backoff {
     /// The time until a failed pod on `node` may be replaced, or `None` if it may be now.
     pub fn remaining(&self, node: &str, now: Timestamp) -> Option<Duration> {
         let (last, delay) = self.nodes.get(node)?;
-        let left = *delay - now.duration_since(*last);
+        let left = SignedDuration::try_from(*delay).ok()? - now.duration_since(*last);
         left.is_positive().then(|| left.unsigned_abs())
     }
 
-    /// Records a replacement, which doubles the node's delay. Nodes without one for twice the longest delay start over.
+    /// Records a replacement, which doubles the node's delay. Nodes without one for `RESET_AFTER` start over.
     pub fn record(&mut self, node: &str, now: Timestamp) {
         self.nodes
-            .retain(|_, (last, _)| now.duration_since(*last) < MAX * 2);
+            .retain(|_, (last, _)| now.duration_since(*last) < RESET_AFTER);
         let delay = self
             .nodes
             .get(node)
-            .map_or(INITIAL, |(_, delay)| (*delay * 2).min(MAX));
+            .map_or(INITIAL, |(_, delay)| skiff_backoff::doubled(*delay, MAX));
         self.nodes.insert(node.to_owned(), (now, delay));
     }
 }

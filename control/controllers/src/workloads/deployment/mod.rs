@@ -10,11 +10,12 @@ mod tests;
 use std::{collections::HashSet, sync::Arc};
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use skiff_error_chain::chain;
 
 use crate::{
     DeleteOptions,
     machinery::{
-        self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, listen, ownership, runner,
+        self, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, listen, ownership,
         selector::{self, Labels},
     },
 };
@@ -159,9 +160,7 @@ impl Controller {
         } else if error.is_namespace_terminating() {
             return Ok(None);
         } else {
-            let cause = error
-                .api()
-                .map_or_else(|| runner::chain(&error), |e| e.message.clone());
+            let cause = error.api().map_or_else(|| chain(&error), |e| e.message.clone());
             let message = format!("Failed to create new replica set {:?}: {cause}", set.name());
             status::set(
                 status,

@@ -8,15 +8,16 @@ use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use super::pod;
 use crate::machinery::{Object, pods, remaining};
 
-const FIRST_SECONDS: i64 = 10;
-const MAX_SECONDS: i64 = 600;
+const FIRST_DELAY: Duration = Duration::from_secs(10);
+const MAX_DELAY: Duration = Duration::from_mins(10);
 /// The number of failures at which the delay reaches its maximum.
 const MAX_FAILURES: usize = 7;
 
 /// The time left to wait after `failures` in a row, the last of them at `last`.
 pub fn delay(failures: usize, last: Timestamp, now: Timestamp) -> Option<Duration> {
     let doublings = failures.min(MAX_FAILURES).checked_sub(1)?;
-    remaining(last, (FIRST_SECONDS << doublings).min(MAX_SECONDS), now)
+    let delay = skiff_backoff::delay(FIRST_DELAY, MAX_DELAY, doublings as u32);
+    remaining(last, delay.as_secs().cast_signed(), now)
 }
 
 /// The latest failures of a Job since its last success.
