@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::{Method, Response};
+use tracing::Instrument as _;
 
 use crate::{
     app::App,
@@ -27,9 +28,9 @@ pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Re
         return dispatch(app, call).await;
     }
     let same = app.clone();
-    let answered = app
-        .shards
-        .aside(Box::pin(async move { dispatch(&same, call).await }));
+    let answered = app.shards.aside(Box::pin(
+        async move { dispatch(&same, call).await }.in_current_span(),
+    ));
     answered
         .await
         .ok_or_else(|| Status::unavailable("the server is shutting down"))?

@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Instant};
 use http::{HeaderValue, Method, Request, Response, header};
 use hyper::body::Incoming;
 use skiff_resources::Resource;
+use tracing::{Instrument as _, Span, field};
 
 pub(crate) use peer::Peer;
 
@@ -29,13 +30,33 @@ use crate::{
     status::Status,
 };
 
-/// Answers one request.
+/// Answers one request, within its span.
 pub(crate) async fn handle(
     app: Arc<App>,
     request: Request<Incoming>,
     peer: &Peer,
     hold: &mut Hold,
 ) -> Response<Body> {
+    let span = request_span(&request);
+    respond(app, request, peer, hold).instrument(span).await
+}
+
+/// Creates the span of a request. It holds neither the query nor a header, because both may carry credentials.
+fn request_span<B>(request: &Request<B>) -> Span {
+    tracing::info_span!(
+        "request",
+        method = %request.method(),
+        path = request.uri().path(),
+        user = field::Empty
+    )
+}
+
+/// Adds the authenticated user to the current request's span.
+fn record_user(name: &str) {
+    Span::current().record("user", name);
+}
+
+async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &mut Hold) -> Response<Body> {
     let begun = Instant::now();
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let info = Arc::new(RequestInfo::parse(request.method(), request.uri().path(), &query));
@@ -141,6 +162,7 @@ async fn admit(
     let member = peer.member(app);
     authn::take_websocket_token(request.headers_mut());
     let user = authn::authenticate(app, request.headers(), certificate.as_ref()).await?;
+    record_user(&user.name);
     if let Some(tap) = trail.and_then(|trail| trail.identified(&user)) {
         request.extensions_mut().insert(tap);
     }
@@ -176,4 +198,31 @@ async fn admit(
         annotations: trail.map(Trail::annotations).unwrap_or_default(),
     };
     Ok((call, member))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_shows_method_path_and_user_but_no_query_or_token() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt()
+            .with_max_level(tracing::Level::INFO)
+            .with_ansi(false)
+            .with_writer(log.reopen().unwrap())
+            .finish();
+        let request = Request::get("/api/v1/pods?token=secret")
+            .header(header::AUTHORIZATION, "Bearer secret")
+            .body(())
+            .unwrap();
+        tracing::subscriber::with_default(subscriber, || {
+            let _entered = request_span(&request).entered();
+            record_user("ada");
+            tracing::warn!("trouble");
+        });
+        let line = std::fs::read_to_string(log.path()).unwrap();
+        let span = r#"request{method=GET path="/api/v1/pods" user="ada"}"#;
+        assert!(line.contains(span) && !line.contains("secret"), "{line}");
+    }
 }

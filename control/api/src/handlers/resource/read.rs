@@ -102,9 +102,10 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
     }
     // It may take seconds, for which Raft's tasks on this runtime must not wait.
     let permit = RENDERING.acquire().await;
+    let span = tracing::Span::current();
     let rendered = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        render()
+        span.in_scope(render)
     });
     rendered.await.map_err(Status::internal)?
 }
