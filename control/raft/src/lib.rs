@@ -11,7 +11,6 @@
 //! Nothing is acknowledged, and no vote or acknowledgement leaves, before it is on disk. A failed fsync closes the
 //! group (writes refused, reads of the state machine go on); a full disk makes it wait.
 
-mod causes;
 mod confirmed;
 pub mod core;
 mod direct;
@@ -30,7 +29,6 @@ mod storage;
 mod transport;
 mod writer;
 
-pub use causes::chain;
 pub use confirmed::accept_loss;
 pub use disk::LogError;
 pub use files::{FileHealth, free_space};

@@ -206,7 +206,7 @@ pub(crate) fn log_failed(path: &Path) -> impl FnOnce(skiff_raft::OpenError) -> O
     move |error| match error.is_damage() {
         true => OpenError::Damaged {
             path,
-            reason: skiff_raft::chain(&error),
+            reason: skiff_error_chain::chain(&error),
         },
         false => OpenError::Log(error),
     }

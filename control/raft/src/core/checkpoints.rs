@@ -6,8 +6,9 @@ use raft::{
     Storage as _,
     eraftpb::{Message, Snapshot},
 };
+use skiff_error_chain::chain;
 
-use super::{Checkpointing, Core, LogDisk, Now, Output, Task, chain};
+use super::{Checkpointing, Core, LogDisk, Now, Output, Task};
 use crate::{
     log::{decode_members, encode_members},
     machine::{Position, StateMachine},

@@ -31,9 +31,9 @@ use raft::{
     eraftpb::{ConfState, Entry, Message, MessageType},
 };
 use rand::{RngExt, rngs::StdRng};
+use skiff_error_chain::chain;
 
 pub use crate::{
-    causes::chain,
     disk::{LogDisk, LogError, Record},
     log::{encode_members, members_of_one, open_log},
     writer::{Report, Task, gather},
