@@ -1,11 +1,13 @@
 //! Private files: 0600 in a 0700 directory, written beside and renamed, synced before the rename.
 
 use std::{
-    fs::{DirBuilder, File, OpenOptions},
-    io::{ErrorKind, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    fs::{DirBuilder, File},
+    io::ErrorKind,
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
 };
+
+use skiff_atomic_file::AtomicFile;
 
 use super::PkiError;
 
@@ -58,26 +60,15 @@ pub(super) fn write_private_bytes(path: &Path, bytes: &[u8]) -> Result<(), PkiEr
         path: path.into(),
         source,
     };
-    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     let is_private = path
         .metadata()
         .is_ok_and(|found| found.permissions().mode() & 0o777 == 0o600);
     let is_current = is_private && std::fs::read(path).is_ok_and(|found| found == bytes);
-    let replace = || {
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)
-    };
     let write = || {
         if !is_current {
-            replace().inspect_err(|_| drop(std::fs::remove_file(&temporary)))?;
+            return AtomicFile::new(path).private().shared().write(bytes);
         }
+        // An earlier writer may have been killed between its rename and this fsync.
         match path.parent() {
             Some(dir) => File::open(dir)?.sync_all(),
             None => Ok(()),

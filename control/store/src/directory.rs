@@ -11,6 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use skiff_atomic_file::AtomicFile;
+
 use crate::{checkpoint::Image, machine::Keeper};
 
 /// How long to wait for one who is just leaving: a store that was dropped, or a process that was killed.
@@ -245,41 +247,12 @@ fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-const UNFINISHED: &str = "tmp";
-
-/// Whether a file is what [`replace`] has not finished.
+/// Returns whether `path` is the temporary file of an interrupted [`replace`]. [`AtomicFile`] names it `NAME.tmp`.
 pub(crate) fn is_unfinished(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == UNFINISHED)
+    path.extension().is_some_and(|extension| extension == "tmp")
 }
 
-/// Writes a file anew: a temporary one beside it, fsync, rename, fsync of the directory. After a crash the path
-/// holds the old content or the new, whole.
+/// Replaces a file atomically and durably, with mode 0600.
 pub(crate) fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-    let temporary = path.with_extension(UNFINISHED);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
-    let written = write(&mut file).and_then(|()| file.sync_all());
-    if let Err(error) = written {
-        // Space matters when the disk is full; that the removal fails too changes nothing.
-        std::fs::remove_file(&temporary).ok();
-        return Err(error);
-    }
-    put_in_place(&temporary, path)
-}
-
-/// Gives a file, which is on disk, the name of another one beside it; that is on disk too when this returns.
-///
-/// # Errors
-/// Those of the file system.
-pub fn put_in_place(file: &Path, path: &Path) -> io::Result<()> {
-    std::fs::rename(file, path)?;
-    match path.parent() {
-        Some(here) if here.as_os_str().is_empty() => sync_dir(Path::new(".")),
-        Some(parent) => sync_dir(parent),
-        None => Ok(()),
-    }
+    AtomicFile::new(path).private().write_with(write)
 }

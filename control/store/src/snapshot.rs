@@ -11,9 +11,9 @@ use std::{
     sync::Arc,
 };
 
+pub use skiff_atomic_file::rename_synced as put_in_place;
 use skiff_raft::{Members, Position, Replayed, StateMachine, core::members_of_one, replay};
 
-pub use crate::directory::put_in_place;
 use crate::{
     Config, OpenError, Revision,
     checkpoint::Image,
