@@ -26,6 +26,7 @@ use std::{
 
 use parking_lot::Mutex;
 use skiff_api::members::{Announcement, BoxStream, StreamKind};
+use skiff_backoff::Backoff;
 use skiff_raft::{
     Transport,
     eraftpb::{Message, MessageType},
@@ -345,26 +346,12 @@ impl Transport for PeerTransport {
     }
 }
 
-/// Pauses between attempts: they grow, and differ from member to member.
-struct Backoff {
-    next: Duration,
-}
+/// The delays between attempts to connect to a member.
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
-const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-
-impl Default for Backoff {
-    fn default() -> Self {
-        Self { next: SHORTEST_PAUSE }
-    }
-}
-
-impl Backoff {
-    fn pause(&mut self) -> Duration {
-        let pause = self.next.mul_f64(0.5 + rand::random::<f64>());
-        self.next = (self.next * 2).min(LONGEST_PAUSE);
-        pause
-    }
+/// Returns the next delay times a random factor in `[0.5, 1.5)`, so that members retry at different times.
+fn reconnect_delay(backoff: &mut Backoff) -> Duration {
+    backoff.next_delay().mul_f64(0.5 + rand::random::<f64>())
 }
 
 /// The nodes whose streams were found at another member, and at which.

@@ -28,7 +28,7 @@ use tokio::{
     sync::{mpsc, watch},
 };
 
-use super::{Backoff, Peers, stream::read_frame};
+use super::{Peers, RECONNECT_BACKOFF, reconnect_delay, stream::read_frame};
 
 /// Bytes that are written, and counted as there, at once.
 const CHUNK: usize = 256 << 10;
@@ -152,7 +152,7 @@ pub(super) async fn send(
     while let Some(mut message) = slot.recv().await {
         let data = std::mem::take(&mut message.mut_snapshot().data);
         tracing::info!(member = id, bytes = data.len(), "sending a snapshot");
-        let mut backoff = Backoff::default();
+        let mut backoff = RECONNECT_BACKOFF;
         let mut progress = Instant::now();
         let mut reached = 0;
         let arrived = loop {
@@ -170,7 +170,7 @@ pub(super) async fn send(
             if progress.elapsed() > PATIENCE {
                 break false;
             }
-            tokio::time::sleep(backoff.pause()).await;
+            tokio::time::sleep(reconnect_delay(&mut backoff)).await;
         };
         tracing::info!(member = id, arrived, "snapshot sent");
         if let Some(store) = peers.store.get() {

@@ -11,7 +11,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Backoff, Peers};
+use super::{Peers, RECONNECT_BACKOFF, reconnect_delay};
 
 /// Longer than any message: Raft sends at most 1 MiB of entries at once, or one that is longer.
 const LONGEST: usize = 64 << 20;
@@ -29,7 +29,7 @@ pub(super) async fn send(
     mut address: watch::Receiver<SocketAddr>,
     mut queue: mpsc::Receiver<Message>,
 ) {
-    let mut backoff = Backoff::default();
+    let mut backoff = RECONNECT_BACKOFF;
     let mut complaint = Complaint::default();
     loop {
         let at = *address.borrow_and_update();
@@ -41,7 +41,7 @@ pub(super) async fn send(
                 } else {
                     tracing::debug!(member = id, address = %at, "connected to a member");
                 }
-                backoff = Backoff::default();
+                backoff.reset();
                 tokio::select! {
                     ended = write(stream, &mut queue) => match ended {
                         Ok(()) => return,
@@ -62,7 +62,7 @@ pub(super) async fn send(
                 }
             }
         }
-        let pause = tokio::time::sleep(backoff.pause());
+        let pause = tokio::time::sleep(reconnect_delay(&mut backoff));
         tokio::pin!(pause);
         loop {
             tokio::select! {
