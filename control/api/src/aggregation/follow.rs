@@ -9,6 +9,7 @@ use http_body_util::BodyExt as _;
 use percent_encoding::utf8_percent_encode;
 use serde_json::{Value, json};
 use skiff_auth::User;
+use skiff_backoff::Backoff;
 use skiff_resources::value::{list, text};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -59,7 +60,7 @@ impl Follower {
         if !self.resource.is_watchable {
             return std::future::pending().await;
         }
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let started = Instant::now();
             if let Err(error) = self.list_and_watch().await {
@@ -67,10 +68,9 @@ impl Follower {
                 tracing::debug!(group, plural, %error, "following an aggregated resource failed");
             }
             if started.elapsed() > MAX_BACKOFF {
-                backoff = MIN_BACKOFF;
+                backoff.reset();
             }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            sleep(backoff.next_delay()).await;
         }
     }
 

@@ -8,6 +8,7 @@ use std::{
 
 use serde_json::{Value, json};
 use skiff_auth::User;
+use skiff_backoff::Backoff;
 use skiff_resources::Part;
 use skiff_store::{Compare, Op, Txn};
 
@@ -27,11 +28,10 @@ pub(super) fn context() -> RequestContext {
 /// Creates what is missing and brings roles up to date. Tries until it works: at a start without quorum that can
 /// take a while.
 pub(crate) async fn run(registry: &Registry, advertise: SocketAddr) {
-    let mut pause = Duration::from_millis(20);
+    let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
     while let Err(error) = everything(registry, advertise).await {
         tracing::warn!(%error, "failed to create the bootstrap objects; retrying");
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(5));
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -5,8 +5,6 @@
 
 use std::{
     fs, io,
-    io::Write as _,
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -15,6 +13,7 @@ use aes_gcm::{
     aead::{Aead as _, Payload},
 };
 use parking_lot::RwLock;
+use skiff_atomic_file::AtomicFile;
 
 /// File of the keys before, 32 bytes each, the latest first; beside that of the present one.
 pub const FORMER_SECRETS_KEYS: &str = "former-secrets.keys";
@@ -158,25 +157,8 @@ fn read(path: &Path) -> Result<Vec<Key>, KeyError> {
 
 /// Writes a file of mode 0600 so that a crash leaves the one before or this one.
 fn write(path: &Path, bytes: &[u8]) -> Result<(), KeyError> {
-    let failed = |source| failed(path, source);
-    let temporary = path.with_extension("new");
-    let _ = fs::remove_file(&temporary);
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&temporary)
-        .map_err(failed)?;
-    file.write_all(bytes)
-        .and_then(|()| file.sync_all())
-        .map_err(failed)?;
-    fs::rename(&temporary, path).map_err(failed)?;
-    if let Some(parent) = path.parent().filter(|p| !p.as_os_str().is_empty()) {
-        fs::File::open(parent)
-            .and_then(|d| d.sync_all())
-            .map_err(failed)?;
-    }
-    Ok(())
+    let written = AtomicFile::new(path).private().write(bytes);
+    written.map_err(|source| failed(path, source))
 }
 
 fn failed(path: &Path, source: io::Error) -> KeyError {
