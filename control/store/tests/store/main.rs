@@ -1,7 +1,8 @@
 //! The store as its callers see it, on a real directory.
 
+mod crash;
 mod disk;
-#[path = "../wires/mod.rs"]
+mod snapshot;
 mod wires;
 
 use std::{sync::OnceLock, time::Duration};

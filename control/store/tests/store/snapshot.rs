@@ -1,26 +1,14 @@
 //! Snapshots as files, and stores that are looked at while they do not run.
 
-mod wires;
-
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use skiff_store::{
-    Config, Error, Op, OpenError, Range, Store, Txn, Value,
+    Config, Error, OpenError, Range, Store,
     snapshot::{self, Offline, REVISIONS_AHEAD},
 };
-use wires::Wires;
 
-fn put(key: &str, value: &str) -> Txn {
-    let value = Value {
-        bytes: Bytes::copy_from_slice(value.as_bytes()),
-        revision_at: None,
-    };
-    Txn {
-        compare: vec![],
-        ops: vec![Op::Put(Bytes::copy_from_slice(key.as_bytes()), value)],
-    }
-}
+use super::{put, wires::Wires};
 
 fn all(store: &Store) -> Vec<(Bytes, Bytes)> {
     let page = store.range(&Range::default()).unwrap();

@@ -86,7 +86,7 @@ fn everything_acknowledged_is_there_after_kill_9_at_any_moment() {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "child_writes_until_it_is_killed",
+                "crash::child_writes_until_it_is_killed",
                 "--nocapture",
                 "--test-threads=1",
             ])
