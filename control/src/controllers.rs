@@ -1,4 +1,4 @@
-//! The registry as controllers see it: the same checks as for any client, without HTTP in between. Requests for
+//! Implements the controllers' [`Api`] on the registry, with the same checks as for any client but without HTTP. Requests for
 //! aggregated kinds go to their extension API servers.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use skiff_auth::User;
 use skiff_controllers::{Api, ApiError, Binding, PatchKind, ResourceKind, ResourceName, WatchEvent};
 use skiff_resources::{Part, Resource};
 
-/// One controller's access, under its own name.
+/// One controller's API client, with its own identity.
 pub struct ControllerApi {
     registry: Registry,
     extensions: Extensions,
@@ -26,7 +26,7 @@ pub struct ControllerApi {
 }
 
 impl ControllerApi {
-    /// For the controller of this name: `system:serviceaccount:kube-system:<name>`, the scheduler as
+    /// Authenticates the controller as `system:serviceaccount:kube-system:<name>`, or the scheduler as
     /// `system:kube-scheduler`.
     pub fn new(registry: Registry, extensions: Extensions, name: &str) -> Self {
         let user = match name {
@@ -48,7 +48,7 @@ impl ControllerApi {
         }
     }
 
-    /// The aggregated resources, but for those with the name of a stored one.
+    /// Returns the aggregated resources, except those with the name of a stored one.
     fn aggregated(&self) -> Vec<ExtensionResource> {
         let mut resources = self.extensions.resources().to_vec();
         resources.retain(|resource| !self.is_stored(resource));
@@ -62,7 +62,7 @@ impl ControllerApi {
             .any(|row| row.is(&resource.group, &resource.plural))
     }
 
-    /// The resource, if an extension API server has it.
+    /// Returns the resource, if an extension API server serves it.
     fn remote(&self, r: ResourceName<'_>) -> Option<ExtensionResource> {
         let resources = self.extensions.resources();
         let found = resources
@@ -164,7 +164,7 @@ impl Api for ControllerApi {
         if let Some(remote) = self.remote(r) {
             let listed = self.send(Method::GET, &remote, (namespace, ""), None).await?;
             let items = listed["items"].as_array().into_iter().flatten();
-            // Namespace deletion deletes whatever is listed, so a server that ignores the namespace must not be believed.
+            // Namespace deletion deletes whatever is listed, so a server that ignores the namespace must not be trusted.
             let items =
                 items.filter(|item| namespace.is_empty() || item["metadata"]["namespace"] == namespace);
             return Ok(items.cloned().map(Arc::new).collect());
@@ -382,7 +382,7 @@ fn event(change: Change) -> WatchEvent {
     }
 }
 
-/// The sub-resources that controllers write.
+/// Maps the subresources that controllers write.
 fn part(subresource: &str) -> Part {
     match subresource {
         "" => Part::Main,

@@ -1,6 +1,9 @@
-//! Controllers and scheduler: level-triggered, one key at a time, desired and observed in, a plan out, then carried
-//! out. They run on the Raft leader, in the server's process, and reach the API through the [`Api`] trait: the same
-//! admission, validation and conflicts as any client, without HTTP in between.
+//! The controllers and the scheduler. Each controller is level-triggered: for one key at a time, it computes a plan from the desired
+//! and the observed state, and then applies it. They run in the server process on the Raft leader, and reach the API through the
+//! [`Api`] trait, with the same admission, validation and conflicts as any client but without HTTP.
+//!
+//! The main path starts at [`run`] in this file. `registration.rs` lists the controllers, and `machinery/` has the caches, queue and
+//! client that they share.
 
 mod access;
 mod lifecycle;
@@ -40,7 +43,7 @@ pub struct ResourceName<'a> {
     pub plural: &'a str,
 }
 
-/// An API error as controllers need to tell them apart.
+/// An API error, with the fields that controllers decide on.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{reason} ({code}): {message}")]
 pub struct ApiError {
@@ -48,24 +51,24 @@ pub struct ApiError {
     pub code: u16,
     /// Kubernetes' reason: `NotFound`, `Conflict`, `AlreadyExists`, `Expired` …
     pub reason: String,
-    /// Text.
+    /// The message.
     pub message: String,
 }
 
-/// One watch event. Objects are JSON, in the bytes that the store has: they cost nothing to keep.
+/// One watch event. Objects are JSON that shares the store's bytes, so keeping them costs no memory.
 #[derive(Clone, Debug)]
 pub enum WatchEvent {
-    /// Everything that exists follows, up to [`Synced`](Self::Synced).
+    /// Starts a list of all objects, which ends with [`Synced`](Self::Synced).
     Listing,
     /// Created or changed, or listed.
     Applied(Bytes),
     /// Deleted; the last state.
     Deleted(Bytes),
-    /// What was not listed does not exist.
+    /// Ends a list. An object that was not in it does not exist.
     Synced,
 }
 
-/// How a patch is to be read.
+/// The format of a patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatchKind {
     /// RFC 7386.
@@ -76,7 +79,7 @@ pub enum PatchKind {
     Strategic,
 }
 
-/// How to delete.
+/// The preconditions and options of a delete.
 #[derive(Clone, Debug, Default)]
 pub struct DeleteOptions {
     /// Only the object with this uid.
@@ -106,20 +109,20 @@ pub trait Api: Send + Sync + 'static {
     async fn list_metadata(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
         self.list(r, namespace).await
     }
-    /// Follows the objects of a resource whose JSON, without spaces between its parts, is `wanted`: first a listing, then changes, as many
-    /// at once as there are, or none if there were only others. An object that is wanted no more is told once again, deletions always are,
-    /// and so is what is stored encrypted. Ends by itself only when the server stops; after being left behind it lists again.
+    /// Watches the objects of a resource whose compact JSON passes the filter `wanted`: first a list, then batches of changes. A batch is
+    /// empty if the filter dropped all of it. An object that stops passing is sent once more; deletions and objects that are encrypted at
+    /// rest are always sent. The stream ends only when the server stops, and relists after it has fallen behind.
     fn watch(&self, r: ResourceName<'_>, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>>;
-    /// Creates; `metadata.namespace` in the object says where.
+    /// Creates an object in its `metadata.namespace`.
     async fn create(&self, r: ResourceName<'_>, object: &Value) -> Result<Arc<Value>, ApiError>;
-    /// Replaces; the object's resourceVersion is the precondition. `subresource` is empty, `status`, `finalize`, …
+    /// Replaces an object; its resourceVersion is the precondition. `subresource` is empty, `status`, `finalize`, …
     async fn update(
         &self,
         r: ResourceName<'_>,
         subresource: &str,
         object: &Value,
     ) -> Result<Arc<Value>, ApiError>;
-    /// Patches.
+    /// Patches an object or its subresource.
     async fn patch(
         &self,
         r: ResourceName<'_>,
@@ -129,7 +132,7 @@ pub trait Api: Send + Sync + 'static {
         kind: PatchKind,
         patch: &Value,
     ) -> Result<Arc<Value>, ApiError>;
-    /// Deletes.
+    /// Deletes an object.
     async fn delete(
         &self,
         r: ResourceName<'_>,
@@ -177,7 +180,7 @@ pub struct Binding {
     pub node: String,
 }
 
-/// One stored kind, for the controllers that look at all of them.
+/// One stored kind, for the controllers that handle all kinds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ResourceKind {
     /// API group, empty for core.
@@ -197,7 +200,7 @@ pub struct ResourceKind {
 }
 
 impl ResourceKind {
-    /// Its resource.
+    /// Returns the name of its resource.
     pub fn name(&self) -> ResourceName<'_> {
         ResourceName {
             group: &self.group,
@@ -214,23 +217,23 @@ pub struct Config {
     pub root_ca: tokio::sync::watch::Receiver<String>,
     /// Signs approved CertificateSigningRequests; without one they stay unsigned.
     pub certificate_authority: Option<Arc<dyn CertificateAuthority>>,
-    /// Pods of the cluster get addresses from here; every node gets a part (`spec.podCIDR`), and with a second range, of IPv6,
-    /// behind a comma a /64 beside it.
+    /// The cluster's pod range, of which every node gets a subnet (`spec.podCIDR`). An IPv6 range may follow after a comma; every node then
+    /// gets a /64 too.
     pub pod_cidr: String,
-    /// The prefix length of a node's IPv4 part.
+    /// The prefix length of a node's IPv4 subnet.
     pub node_cidr_mask_size: u8,
     /// A node whose Lease is older than this is not ready. Kubernetes: 40 s.
     pub node_grace_seconds: u64,
-    /// Addresses for services of type LoadBalancer; without, they have those of the nodes.
+    /// Addresses for Services of type LoadBalancer. Without a pool they get the addresses of the nodes.
     pub load_balancer_pool: Option<Pool>,
     /// Whether the HorizontalPodAutoscaler controller runs.
     pub has_autoscaler: bool,
-    /// Where the controllers count their work.
+    /// The controllers' work queue metrics.
     pub metrics: Metrics,
 }
 
 /// After a panic in a shared cache, all controllers start again after this time.
-const RESTART: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs all controllers and the scheduler until `stop` is cancelled (leadership lost or shutdown). Returns when
 /// all have ended. `api` gives each controller its own identity by name.
@@ -239,18 +242,18 @@ const RESTART: Duration = Duration::from_secs(5);
 pub async fn run(api: impl Fn(&'static str) -> Arc<dyn Api>, config: Config, stop: CancellationToken) {
     loop {
         let term = stop.child_token();
-        // Not one expression: the reference must not live on in the future.
+        // Two statements, so that the future does not hold the reference.
         let running = run_with(&api, config.clone(), Clock::system(), term);
         running.await;
-        // Only a panic gets here without `stop`. Everything is read anew, from an empty cache.
+        // Only a panic gets here without `stop`. The next round starts with empty caches.
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RESTART) => {}
+            () = tokio::time::sleep(RESTART_DELAY) => {}
         }
     }
 }
 
-/// [`run`] with a clock to choose. Tasks start at the call; `api` is used only then.
+/// [`run`] with a given clock. Tasks start at the call; `api` is used only then.
 pub(crate) fn run_with(
     api: &dyn Fn(&'static str) -> Arc<dyn Api>,
     config: Config,

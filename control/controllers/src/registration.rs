@@ -19,14 +19,14 @@ use crate::{
 };
 
 /// Controllers that have registered their listeners and not started yet.
-pub struct Registered<'a> {
+pub struct ControllerList<'a> {
     client: &'a dyn Fn(&'static str) -> Client,
     metrics: Metrics,
     /// One future per controller.
     pub controllers: Vec<BoxFuture<'static, ()>>,
 }
 
-impl Registered<'_> {
+impl ControllerList<'_> {
     /// Adds a controller: its name in logs and metrics, the name of its ServiceAccount and bootstrap role, and its constructor.
     fn add<C: Controller>(
         &mut self,
@@ -42,8 +42,8 @@ impl Registered<'_> {
 
 /// Constructs every controller. Call it before the caches are fed, so that no listener misses an object.
 #[rustfmt::skip]
-pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config, graph: &Arc<garbage::Graph>) -> Registered<'a> {
-    let mut list = Registered { client, metrics: config.metrics.clone(), controllers: Vec::new() };
+pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config, graph: &Arc<garbage::Graph>) -> ControllerList<'a> {
+    let mut list = ControllerList { client, metrics: config.metrics.clone(), controllers: Vec::new() };
     let node_settings = node::Settings { pod_cidr: config.pod_cidr.clone(), node_cidr_mask_size: config.node_cidr_mask_size, grace: Duration::from_secs(config.node_grace_seconds) };
     list.add("deployment", "deployment-controller", deployment::Controller::new);
     list.add("replicaset", "replicaset-controller", replicaset::Controller::new);

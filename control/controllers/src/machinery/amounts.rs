@@ -1,4 +1,4 @@
-//! Counts that may be given as a share.
+//! Counts that may be given as a percentage.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 

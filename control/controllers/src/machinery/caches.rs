@@ -26,10 +26,10 @@ use crate::{Api, lifecycle::crd::Definition};
 
 /// The namespace of node heartbeats.
 pub const NODE_LEASES: &str = "kube-node-lease";
-/// What is in those alone.
-const OF_NODES: &str = r#""namespace":"kube-node-lease""#;
-/// What is in the ConfigMaps with the cluster's CA alone.
-const ROOT_CA: &str = r#""name":"kube-root-ca.crt""#;
+/// The JSON fragment that selects the Leases of nodes.
+const NODE_LEASE_FILTER: &str = r#""namespace":"kube-node-lease""#;
+/// The JSON fragment that selects the ConfigMaps with the cluster's CA.
+const ROOT_CA_FILTER: &str = r#""name":"kube-root-ca.crt""#;
 
 /// An object that has a cache.
 pub trait Cached: Object {
@@ -58,7 +58,7 @@ macro_rules! caches {
         })*
 
         impl Caches {
-            /// Starts to follow everything, until `stop`.
+            /// Starts the watches of all caches, which run until `stop`.
             pub fn feed(self: &Arc<Self>, api: &Arc<dyn Api>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
                 $({
                     let (caches, api, stop) = (self.clone(), api.clone(), stop.clone());
@@ -71,7 +71,7 @@ macro_rules! caches {
                 })*
             }
 
-            /// Waits until all are complete.
+            /// Waits until all caches are synced.
             pub async fn synced(&self) {
                 $(self.$field.synced().await;)*
             }
@@ -83,7 +83,7 @@ caches! {
     certificate_requests: CertificateSigningRequest = Cache::default();
     claims: PersistentVolumeClaim = Cache::default();
     cluster_roles: ClusterRole = Cache::default();
-    config_maps: ConfigMap = Cache::new(|json| json.contains(ROOT_CA)).in_rounds();
+    config_maps: ConfigMap = Cache::new(|json| json.contains(ROOT_CA_FILTER)).coalescing();
     controller_revisions: ControllerRevision = Cache::default();
     cron_jobs: CronJob = Cache::default();
     daemon_sets: DaemonSet = Cache::default();
@@ -96,7 +96,7 @@ caches! {
     ingresses: Ingress = Cache::default();
     ip_addresses: IPAddress = Cache::default();
     jobs: Job = Cache::default();
-    leases: Lease = Cache::new(|json| json.contains(OF_NODES));
+    leases: Lease = Cache::new(|json| json.contains(NODE_LEASE_FILTER));
     migrations: StorageVersionMigration = Cache::default();
     namespaces: Namespace = Cache::default();
     nodes: Node = Cache::default().always_decoded();

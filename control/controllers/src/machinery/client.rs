@@ -22,24 +22,24 @@ pub enum Error {
         resource: String,
         /// Namespace and name.
         object: String,
-        /// What it said.
+        /// The API's error.
         source: ApiError,
     },
-    /// An object does not have the form of its kind.
+    /// An object cannot be converted between JSON and its type.
     #[error("{resource} can't be encoded or decoded")]
-    Form {
+    Conversion {
         /// Plural.
         resource: &'static str,
-        /// Why.
+        /// The cause.
         source: serde_json::Error,
     },
-    /// Not now; the reason is in the text.
+    /// Retry later, for this reason.
     #[error("{0}")]
     Wait(&'static str),
 }
 
 impl Error {
-    /// What the API said, if it was the API.
+    /// Returns the API's error, if this is one.
     pub fn api(&self) -> Option<&ApiError> {
         match self {
             Self::Api { source, .. } => Some(source),
@@ -47,29 +47,29 @@ impl Error {
         }
     }
 
-    /// The object is not there.
+    /// Whether the object does not exist.
     pub fn is_not_found(&self) -> bool {
         self.api().is_some_and(|e| e.code == 404)
     }
 
-    /// The object is stored, but the API cannot read it.
+    /// Whether the object is stored, but the API cannot read it.
     pub fn is_unreadable(&self) -> bool {
         self.api().is_some_and(|e| e.reason == "StorageReadError")
     }
 
-    /// It exists already.
+    /// Whether the object exists already.
     pub fn is_already_exists(&self) -> bool {
         self.api()
             .is_some_and(|e| e.code == 409 && e.reason == "AlreadyExists")
     }
 
-    /// Somebody else changed it first: read again and retry.
+    /// Whether another writer changed the object first. Read it again and retry.
     pub fn is_conflict(&self) -> bool {
         self.api()
             .is_some_and(|e| e.code == 409 && e.reason != "AlreadyExists")
     }
 
-    /// Nothing can be created in a namespace that is being deleted: harmless.
+    /// Whether a create was refused because the namespace is being deleted, which is harmless.
     pub fn is_namespace_terminating(&self) -> bool {
         self.api()
             .is_some_and(|e| e.code == 403 && e.message.contains("being terminated"))
@@ -83,14 +83,14 @@ pub struct Client {
     pub name: &'static str,
     /// The API.
     pub api: Arc<dyn Api>,
-    /// What is known.
+    /// The shared caches.
     pub caches: Arc<Caches>,
     clock: Clock,
     recorder: Recorder,
 }
 
 impl Client {
-    /// A client of one controller.
+    /// Creates the client of one controller.
     pub fn new(
         name: &'static str,
         api: Arc<dyn Api>,
@@ -107,12 +107,12 @@ impl Client {
         }
     }
 
-    /// Now.
+    /// Returns the current time.
     pub fn now(&self) -> Timestamp {
         self.clock.now()
     }
 
-    /// Now, as Kubernetes writes it.
+    /// Returns the current time in whole seconds, as Kubernetes writes it.
     pub fn time(&self) -> Time {
         seconds(self.now())
     }
@@ -231,14 +231,14 @@ impl Client {
         let resource = resource_of::<T>();
         T::cache(&self.caches)
             .written(value)
-            .map_err(|source| Error::Form {
+            .map_err(|source| Error::Conversion {
                 resource: resource.plural,
                 source,
             })
     }
 }
 
-/// Wraps an API error with what was tried.
+/// Wraps an API error with the verb and object of the request.
 pub fn api_error(
     verb: &'static str,
     resource: ResourceName<'_>,
@@ -256,7 +256,7 @@ pub fn api_error(
 }
 
 fn encode<T: Object>(resource: ResourceName<'static>, object: &T) -> Result<Value, Error> {
-    serde_json::to_value(object).map_err(|source| Error::Form {
+    serde_json::to_value(object).map_err(|source| Error::Conversion {
         resource: resource.plural,
         source,
     })

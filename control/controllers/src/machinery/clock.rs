@@ -1,4 +1,4 @@
-//! Wall-clock time that tests can steer.
+//! Wall-clock time that tests can control.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ impl Clock {
         }
     }
 
-    /// Now.
+    /// Returns the current time.
     pub fn now(&self) -> Timestamp {
         match self.base {
             None => Timestamp::now(),

@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Client, Clock, Object, resource_of, seconds};
 use crate::{Api, PatchKind};
 
-/// Events that wait to be written; more are dropped, for events must never slow their sender.
-const WAITING: usize = 4096;
+/// The most Events that wait to be written. More are dropped, because Events must never slow their sender.
+const QUEUE_CAPACITY: usize = 4096;
 /// Events written at the same time.
 const PARALLEL: NonZeroUsize = NonZeroUsize::new(16).unwrap();
 
@@ -26,20 +26,20 @@ const PARALLEL: NonZeroUsize = NonZeroUsize::new(16).unwrap();
 pub enum EventType {
     /// Expected.
     Normal,
-    /// Something to look at.
+    /// May need attention.
     Warning,
 }
 
 /// Records events.
 #[derive(Clone)]
 pub struct Recorder {
-    send: mpsc::Sender<Recorded>,
-    receive: Arc<Mutex<Option<mpsc::Receiver<Recorded>>>>,
+    send: mpsc::Sender<QueuedEvent>,
+    receive: Arc<Mutex<Option<mpsc::Receiver<QueuedEvent>>>>,
     correlator: Arc<Mutex<Correlator>>,
     clock: Clock,
 }
 
-struct Recorded {
+struct QueuedEvent {
     api: Arc<dyn Api>,
     identity: Identity,
     component: &'static str,
@@ -60,7 +60,7 @@ struct Identity {
 impl Recorder {
     /// A recorder; [`Recorder::run`] writes what it records.
     pub fn new(clock: Clock) -> Self {
-        let (send, receive) = mpsc::channel(WAITING);
+        let (send, receive) = mpsc::channel(QUEUE_CAPACITY);
         Self {
             send,
             receive: Arc::new(Mutex::new(Some(receive))),
@@ -88,8 +88,7 @@ impl Recorder {
             event_type,
             reason,
         };
-        // `From` in `kubectl describe`: the scheduler goes by its profile's name there, and evictions are the business of a
-        // controller of their own.
+        // `From` in `kubectl describe`: the scheduler appears under its profile's name, and evictions under a separate controller's.
         let component = match (client.name, reason) {
             ("kube-scheduler", _) => "default-scheduler",
             ("persistent-volume-binder", _) => "persistentvolume-controller",
@@ -113,7 +112,7 @@ impl Recorder {
         }) else {
             return;
         };
-        let event = Recorded {
+        let event = QueuedEvent {
             api: client.api.clone(),
             identity,
             component,
@@ -139,7 +138,7 @@ impl Recorder {
 }
 
 /// Updates the Event, or creates it if it is new or has expired.
-async fn write(event: Recorded) {
+async fn write(event: QueuedEvent) {
     let (resource, namespace) = (resource_of::<Event>(), namespace_of(&event.identity));
     let Write {
         name,
@@ -177,7 +176,7 @@ fn namespace_of(identity: &Identity) -> &str {
     }
 }
 
-fn event_object(event: &Recorded) -> Event {
+fn event_object(event: &QueuedEvent) -> Event {
     let about = &event.identity;
     let text = |s: &str| (!s.is_empty()).then(|| s.to_owned());
     Event {

@@ -1,4 +1,4 @@
-//! From changes to keys: what several controllers listen for.
+//! Cache listeners that map changes to queue keys, shared by several controllers.
 
 use std::sync::Arc;
 
@@ -6,13 +6,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::{Cached, Caches, Key, Object, Queue, selector};
 
-/// Adds the key of each object of a kind that changes or goes.
+/// Queues the key of each object of a kind that changes or is deleted.
 pub fn own_keys<T: Cached>(caches: &Caches, queue: &Arc<Queue<Key>>) {
     let queue = queue.clone();
     T::cache(caches).listen(move |old, new| new.or(old).into_iter().for_each(|o| queue.add(o.key())));
 }
 
-/// Adds the key of each namespace that is made or changes.
+/// Queues the key of each namespace that is created or changes.
 pub fn namespaces(caches: &Caches, queue: &Arc<Queue<Key>>) {
     let queue = queue.clone();
     caches
@@ -20,8 +20,8 @@ pub fn namespaces(caches: &Caches, queue: &Arc<Queue<Key>>) {
         .listen(move |_, new| new.into_iter().for_each(|n| queue.add(n.key())));
 }
 
-/// Adds, for each child that changes or goes, the parent that controls it; for a child without a controller, the
-/// parents in its namespace that select it, for they may adopt it.
+/// Queues the controlling parent of each child that changes or is deleted. For a child without a controller, queues the parents in its
+/// namespace that select it, since they may adopt it.
 pub fn keys_of_parents<P: Cached, C: Cached>(
     caches: &Arc<Caches>,
     queue: &Arc<Queue<Key>>,
@@ -55,7 +55,7 @@ pub fn keys_of_selecting_parents<P: Cached, C: Cached>(
     });
 }
 
-/// Adds the keys that `keys` derives from each change of an object, given its state before and after.
+/// Queues the keys that `keys` derives from each change of an object, given its state before and after.
 pub fn related<T: Cached>(
     caches: &Arc<Caches>,
     queue: &Arc<Queue<Key>>,

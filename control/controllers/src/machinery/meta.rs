@@ -1,4 +1,4 @@
-//! What all objects have in common, read without the rest.
+//! Parses an object's metadata without the rest of its JSON.
 
 use std::{borrow::Cow, fmt};
 
@@ -8,7 +8,7 @@ use serde::{
     de::{IgnoredAny, MapAccess, Visitor},
 };
 
-/// Metadata of an object in JSON, as far as it matters for objects of any kind.
+/// The metadata fields that matter for objects of any kind.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Meta<'a> {
@@ -26,11 +26,11 @@ pub struct Meta<'a> {
 }
 
 impl<'a> Meta<'a> {
-    /// Of an object in JSON. What follows its metadata, in the bytes of the store nearly everything, is not looked at.
+    /// Parses the metadata of an object, and stops there. In the store's bytes, nearly everything else comes after it.
     pub fn of(json: &'a [u8]) -> Result<Self, serde_json::Error> {
         let mut metadata = None;
         let whole = serde_json::Deserializer::from_slice(json).deserialize_map(Search(&mut metadata));
-        // That something follows is an error to the parser.
+        // The parser reports the unread rest as an error.
         metadata.map_or_else(|| whole.map(|()| Self::default()), Ok)
     }
 

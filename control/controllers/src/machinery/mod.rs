@@ -1,8 +1,8 @@
-//! What all controllers share: one cache per resource, a keyed queue, writes that the cache sees at once, events.
+//! The parts that all controllers share: one cache per resource, a keyed queue, a write-through client, and Events.
 //!
-//! The way of a change: [`cache`] (fed by the watch and by own writes) → listeners → [`queue`] → [`runner`] (never
-//! two runs for one key) → a controller's `plan` and `act` → [`client`] → API and, at once, the cache again. Because a
-//! controller reads its own writes, it needs no record of writes it still expects to see.
+//! The path of a change: [`cache`] (fed by the watch and by own writes) → listeners → [`queue`] → [`runner`] (never two runs for one key) → a
+//! controller's `plan` and `act` → [`client`] → API and, at once, the cache again. Because a controller reads its own writes, it does not
+//! need Kubernetes' expectations.
 
 pub mod amounts;
 pub mod cache;
@@ -37,5 +37,5 @@ pub use object::{Key, Object, resource_of};
 pub use queue::Queue;
 pub use runner::{Outcome, Worker};
 
-/// How long changes gather where nobody waits for what follows from them. The first after a quiet while is looked at at once.
-pub const ROUND: Duration = Duration::from_millis(20);
+/// How long changes coalesce where latency does not matter. The first change after a quiet period is handled at once.
+pub const COALESCE_DELAY: Duration = Duration::from_millis(20);

@@ -20,7 +20,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// A key.
+    /// Creates a key.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -45,7 +45,7 @@ static NO_LABELS: BTreeMap<String, String> = BTreeMap::new();
 pub trait Object:
     Metadata<Ty = ObjectMeta> + DeserializeOwned + Serialize + Clone + PartialEq + Send + Sync + 'static
 {
-    /// Name, empty before the API gave one.
+    /// The name, empty until the API has generated one.
     fn name(&self) -> &str {
         self.metadata().name.as_deref().unwrap_or_default()
     }
@@ -53,7 +53,7 @@ pub trait Object:
     fn namespace(&self) -> &str {
         self.metadata().namespace.as_deref().unwrap_or_default()
     }
-    /// uid.
+    /// The UID.
     fn uid(&self) -> &str {
         self.metadata().uid.as_deref().unwrap_or_default()
     }

@@ -1,5 +1,5 @@
-//! Who owns what: a controller adopts objects that match its selector and have no controller, and releases those that
-//! it owns and that no longer match.
+//! Adoption and release: a controller adopts objects that match its selector and have no controller, and releases those that it owns and that
+//! no longer match.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::{Cached, Client, Error, Object, selector};
 
-/// What to do about the objects in sight of one owner.
+/// The objects that one owner keeps, adopts and releases.
 #[derive(Debug)]
 pub struct Claims<T> {
     /// Owned and matching.
@@ -57,8 +57,8 @@ impl Client {
         self.claim(owner, claims(owner, wanted, candidates)).await
     }
 
-    /// Carries out claims; returns the objects owned afterwards. Adoption asks the API first whether the owner is
-    /// still there: an owner that was deleted and made anew must not take what the garbage collector is after.
+    /// Applies claims, and returns the objects owned afterwards. Adoption first checks with a live read that the owner exists: one that was
+    /// deleted and recreated must not adopt objects that the garbage collector is deleting.
     pub async fn claim<O: Cached, T: Cached>(
         &self,
         owner: &O,

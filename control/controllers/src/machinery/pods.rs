@@ -1,4 +1,4 @@
-//! What controllers ask about pods.
+//! Accessors and predicates for pods.
 
 use std::time::Duration;
 
@@ -24,18 +24,18 @@ pub fn phase(pod: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// Whether all its containers have ended for good.
+/// Whether the pod is in a terminal phase.
 pub fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Whether its node did not even begin with it: nothing is known of any container.
+/// Whether its node rejected the pod before starting it, so that it has no container status.
 pub fn was_refused(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     phase(pod) == "Failed" && status.is_none_or(|s| s.container_statuses.iter().flatten().next().is_none())
 }
 
-/// A condition.
+/// Returns the condition of this type.
 pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
     pod.status
         .as_ref()?
@@ -45,7 +45,7 @@ pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
         .find(|c| c.type_ == type_)
 }
 
-/// Says in the condition `DisruptionTarget` why a pod is about to be deleted.
+/// Sets the condition `DisruptionTarget`, which says why a pod is about to be deleted.
 pub fn set_disruption_target(pod: &mut Pod, reason: &str, message: &str, now: Time) {
     let status = pod.status.get_or_insert_default();
     let conditions = status.conditions.get_or_insert_default();

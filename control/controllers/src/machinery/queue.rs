@@ -157,7 +157,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
             *count
         };
         state.add_at(key.clone(), Instant::now() + backoff(count));
-        // A change that came in meanwhile must not get around the delay.
+        // A change that arrived meanwhile must not bypass the backoff.
         state.dirty.remove(&key);
         state.finish(key);
         drop(state);
@@ -181,7 +181,7 @@ impl<K> Drop for State<K> {
 }
 
 impl<K: Clone + Eq + Hash> State<K> {
-    /// Returns whether the consumer must look at the queue again.
+    /// Returns whether the consumer must be woken.
     fn add(&mut self, key: K) -> bool {
         if self.active.contains(&key) {
             self.dirty.insert(key);

@@ -9,10 +9,10 @@ use tracing::Instrument as _;
 
 use super::{Error, Metrics, Queue, metrics::QueueMetrics};
 
-/// What a run of one key returns: when to run again without a change, or why it failed.
+/// The result of a reconcile: the delay after which to run again without a change, or the error.
 pub type Outcome = Result<Option<Duration>, Error>;
 
-/// Even when no event is missed, everything is looked at again this often.
+/// The interval at which all keys are reconciled, even if no event was missed.
 const RESYNC: Duration = Duration::from_secs(10 * 60);
 
 /// Runs the reconciles of one controller.
@@ -82,7 +82,7 @@ impl Worker {
         let failures = queue.failed(key);
         match error {
             None => self.report_panic(),
-            // Conflicts are how concurrent writers take turns; only a row of them is worth a line.
+            // Conflicts are normal among concurrent writers; only a series of them is worth a warning.
             Some(error) if (error.is_conflict() || matches!(error, Error::Wait(_))) && failures < 5 => {
                 tracing::debug!(error = chain(&error), "will retry");
             }

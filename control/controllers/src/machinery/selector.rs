@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 /// Labels of an object.
 pub type Labels = BTreeMap<String, String>;
 
-/// Whether `labels` match. An empty selector matches everything; a requirement that can't be understood nothing.
+/// Whether `labels` match. An empty selector matches everything, and an unknown operator nothing.
 pub fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
     selector
         .match_labels

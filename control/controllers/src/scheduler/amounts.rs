@@ -9,7 +9,7 @@ use k8s_openapi::{
 
 use crate::machinery::pods;
 
-/// What a pod without a request counts as in scores, so that such pods spread too.
+/// The request that scoring assumes for a pod without one, so that such pods spread too.
 const DEFAULT_CPU_MILLI: i64 = 100;
 const DEFAULT_MEMORY: i64 = 200 << 20;
 
@@ -31,7 +31,7 @@ pub struct Amounts {
 const MAX_REQUEST: i64 = 1 << 48;
 
 impl Amounts {
-    /// From a resource list.
+    /// Converts a resource list.
     pub fn of(list: Option<&BTreeMap<String, Quantity>>) -> Self {
         let mut amounts = Self::default();
         for (name, quantity) in list.into_iter().flatten() {
@@ -51,12 +51,12 @@ impl Amounts {
         amounts
     }
 
-    /// Adds.
+    /// Adds `other`.
     pub fn add(&mut self, other: &Self) {
         self.combine(other, i64::saturating_add);
     }
 
-    /// Takes away.
+    /// Subtracts `other`.
     pub fn subtract(&mut self, other: &Self) {
         self.combine(other, i64::saturating_sub);
     }
@@ -85,7 +85,7 @@ impl Amounts {
             || self.other.iter().any(is_larger)
     }
 
-    /// For scores: what is not asked for counts as a little.
+    /// Returns CPU and memory for scoring, with defaults for missing requests.
     pub fn for_score(&self) -> (i64, i64) {
         let or = |value, default| if value == 0 { default } else { value };
         (
@@ -95,9 +95,9 @@ impl Amounts {
     }
 }
 
-/// What a pod asks for: the larger of its containers together and each init container with the sidecars started
-/// before it, and the overhead (Kubernetes, "Init containers", resource sharing; "Sidecar containers"). Requests of
-/// the pod as a whole replace the sum. During a resize, a container counts as the maximum of what it asks for and what its node gave it.
+/// Returns a pod's effective requests: the larger of its containers together and each init container with the sidecars started before it,
+/// plus the overhead (Kubernetes, "Init containers", resource sharing; "Sidecar containers"). Pod-level requests replace the sum. During a
+/// resize, a container counts as the maximum of its request and its node's allocation.
 pub fn requests(pod: &Pod) -> Amounts {
     let Some(spec) = &pod.spec else {
         return Amounts::default();

@@ -138,7 +138,7 @@ impl Work {
         }
     }
 
-    /// Frees an assumed pod's room. Whatever the pod has become decides what is next.
+    /// Frees an assumed pod's room. The pod's current state decides the next step.
     pub fn unassume(&mut self, pod: &Pod, now: Instant) {
         let uid = pod.uid();
         let Some(assumed) = self.assumed.remove(uid) else {

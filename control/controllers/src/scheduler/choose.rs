@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use rand::seq::IndexedRandom as _;
 
 use super::{
-    filter::{Reason, Wanted, named_nodes},
+    filter::{PodContext, Reason, named_nodes},
     message::{self, NO_NODES, NOT_HELPFUL, Tally},
     preemption::{Candidate, NO_VICTIMS, Preemption, is_leaving},
     reservations::Assignment,
@@ -47,7 +47,7 @@ impl Work {
         let caches = &*self.client.caches;
         let volumes = PodVolumes::new(pod, caches, &self.snapshot, &self.reservations);
         let volumes = volumes.map_err(|error| self.refuse_claim(&error))?;
-        let wanted = Wanted::new(
+        let wanted = PodContext::new(
             pod,
             volumes,
             &self.snapshot,
@@ -64,7 +64,7 @@ impl Work {
         })
     }
 
-    fn best_node(&self, wanted: &Wanted<'_>) -> Result<&Node, Vec<Refused<'_>>> {
+    fn best_node(&self, wanted: &PodContext<'_>) -> Result<&Node, Vec<Refused<'_>>> {
         let nominated = self.nominations.node_of(wanted.pod.uid());
         if let Some((node, state)) = nominated.and_then(|name| self.snapshot.node(name))
             && wanted.fits(node, state).is_ok()
@@ -143,7 +143,7 @@ impl Work {
         }
     }
 
-    fn refuse(&self, wanted: &Wanted<'_>, refused: &[Refused<'_>]) -> Refusal {
+    fn refuse(&self, wanted: &PodContext<'_>, refused: &[Refused<'_>]) -> Refusal {
         let total = self.snapshot.existing().count();
         if total == 0 {
             return without_nodes();
@@ -192,7 +192,11 @@ impl Work {
     }
 
     /// Returns the pod's nominated node while pods of lower priority are still leaving it.
-    fn awaited_node<'n>(&self, wanted: &Wanted<'_>, crowded: &[(&'n Node, &NodeState)]) -> Option<&'n Node> {
+    fn awaited_node<'n>(
+        &self,
+        wanted: &PodContext<'_>,
+        crowded: &[(&'n Node, &NodeState)],
+    ) -> Option<&'n Node> {
         let nominated = self.nominations.node_of(wanted.pod.uid())?;
         let (node, state) = crowded.iter().find(|(node, _)| node.name() == nominated)?;
         let mut lower = state
@@ -207,7 +211,7 @@ impl Work {
     /// Finds the cheapest preemption, or counts the reasons against each node.
     fn best_candidate<'n>(
         &self,
-        wanted: &Wanted<'_>,
+        wanted: &PodContext<'_>,
         crowded: &[(&'n Node, &'n NodeState)],
     ) -> Result<Candidate<'n>, Tally> {
         let mut tally = Tally::default();

@@ -1,4 +1,4 @@
-//! Which nodes can take a pod, and why the others can't.
+//! Filters the nodes that can take a pod, with reasons for the others.
 
 use std::collections::BTreeSet;
 
@@ -21,9 +21,9 @@ use crate::{
 /// Why a node can't take a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reason {
-    /// As Kubernetes says it.
+    /// The message, in Kubernetes' wording.
     pub text: String,
-    /// Whether room made on the node would help.
+    /// Whether freeing room on the node would help.
     pub is_room: bool,
 }
 
@@ -43,8 +43,8 @@ pub fn no_room(text: impl Into<String>) -> Vec<Reason> {
     }]
 }
 
-/// A pod to place, with what is worked out once for all nodes.
-pub struct Wanted<'a> {
+/// A pod to place, with the state that is computed once for all nodes.
+pub struct PodContext<'a> {
     pub pod: &'a Pod,
     pub spec: &'a PodSpec,
     pub requests: Amounts,
@@ -54,7 +54,7 @@ pub struct Wanted<'a> {
     nominations: &'a Nominations,
 }
 
-/// Hypothetical changes to one node's pods, as far as they matter to one [`Wanted`].
+/// Hypothetical changes to one node's pods, as far as they matter to one [`PodContext`].
 #[derive(Clone, Default)]
 pub struct Delta {
     pods: i64,
@@ -65,8 +65,8 @@ pub struct Delta {
     topology: TopologyDelta,
 }
 
-impl<'a> Wanted<'a> {
-    /// Works it out. `None`: a pod without a spec.
+impl<'a> PodContext<'a> {
+    /// Computes the state. `None` for a pod without a spec.
     pub fn new(
         pod: &'a Pod,
         volumes: PodVolumes,
@@ -88,7 +88,7 @@ impl<'a> Wanted<'a> {
 
     /// Whether `node` can take it; the reasons are those of the first rule that it breaks.
     pub fn fits(&self, node: &Node, state: &NodeState) -> Result<(), Vec<Reason>> {
-        self.fits_but_for_others(node)?;
+        self.fits_ignoring_pods(node)?;
         self.fits_among_pods(node, state, &Delta::default())?;
         self.volumes.assign(node).map(drop)
     }
@@ -129,8 +129,8 @@ impl<'a> Wanted<'a> {
         self.topology.account(&mut delta.topology, placed, node, sign);
     }
 
-    /// The rules in which other pods play no part.
-    fn fits_but_for_others(&self, node: &Node) -> Result<(), Vec<Reason>> {
+    /// Checks the rules that do not depend on other pods.
+    fn fits_ignoring_pods(&self, node: &Node) -> Result<(), Vec<Reason>> {
         // There are no ResourceClaims, and no node has devices to allocate.
         if self.spec.resource_claims.iter().flatten().next().is_some() {
             return Err(never("cannot allocate all claims"));

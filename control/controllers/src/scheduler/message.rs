@@ -1,4 +1,4 @@
-//! Why a pod can't be placed, in Kubernetes' words.
+//! The messages for an unschedulable pod, in Kubernetes' wording.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Scheduler: finds a node for every pod without one.
 //!
-//! One task owns all state: the [`snapshot`] of nodes, the [`pending`] pods. It takes in what changed, places all
-//! pods that are due ([`filter`], then [`score`]), counts them as placed at once, and binds them in one call; while
-//! that is under way the next ones collect. What does not fit waits for a change ([`message`] says why).
+//! One task owns all state: the [`snapshot`] of nodes and the [`pending`] pods. It applies changes, places all pods that are due ([`filter`],
+//! then [`score`]), assumes them as bound at once, and binds them in one call, during which the next batch collects. An unschedulable pod
+//! waits for a change ([`message`] says why).
 //!
 //! ```text
 //! pending ─► choose ─► fits ─► assumed ─► claims bound (reservations) ─► bind
@@ -13,12 +13,12 @@
 mod amounts;
 mod bind;
 mod choose;
-mod company;
 pub(crate) mod filter;
 mod message;
 mod nominations;
 mod pending;
 mod preemption;
+mod prerequisites;
 mod report;
 mod reservations;
 mod score;
@@ -73,14 +73,14 @@ impl machinery::Controller for Scheduler {
         let mut work = Work::new(self.client.clone());
         // After a panic the snapshot starts empty again.
         let caches = &self.client.caches;
-        work.take_in(Changes {
+        work.apply_changes(Changes {
             pods: caches.pods.uids(),
             nodes: caches.nodes.keys().into_iter().map(|key| key.name).collect(),
             ..Changes::default()
         });
         loop {
             let changes = std::mem::take(&mut *self.inbox.changes.lock());
-            work.take_in(changes);
+            work.apply_changes(changes);
             work.place_due();
             let next = work.next_deadline();
             let timer = async {

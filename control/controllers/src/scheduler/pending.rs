@@ -9,7 +9,7 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
 
-use super::{company, snapshot::priority};
+use super::{prerequisites, snapshot::priority};
 use crate::{
     machinery::{Key, Object},
     storage::volume::matching::claim_keys,
@@ -24,27 +24,27 @@ const RETRY: Duration = Duration::from_secs(60);
 struct Waiting {
     pod: Arc<Pod>,
     attempts: u32,
-    /// Not before.
+    /// The end of its backoff.
     back_off: Instant,
-    /// Only after a change, or at this time.
+    /// If set, it is retried only after a change, or at this time.
     parked_until: Option<Instant>,
     arrival: u64,
     /// Whether a new or changed volume or StorageClass may let it fit.
     awaits_storage: bool,
 }
 
-/// All of them, by uid.
+/// All pending pods, by UID.
 #[derive(Default)]
 pub struct Pending {
     pods: HashMap<String, Waiting>,
     arrivals: u64,
-    /// Parked pods that may fit once others are there, by what these must be: the same for the pods of one controller, so that
-    /// a placement looks at few of them.
-    lonely: HashMap<String, HashSet<String>>,
+    /// Parked pods that may fit once others are placed, by [`prerequisites::key`]. The pods of one controller share a key, so a placement
+    /// checks few of them.
+    by_prerequisite: HashMap<String, HashSet<String>>,
 }
 
 impl Pending {
-    /// Takes in a pod; one whose spec or labels changed may be tried at once.
+    /// Adds or updates a pod. One whose spec or labels changed may be tried at once.
     pub fn offer(&mut self, pod: Arc<Pod>, now: Instant) {
         if let Some(known) = self.pods.get_mut(pod.uid()) {
             let same = known.pod.spec == pod.spec && known.pod.labels() == pod.labels();
@@ -98,33 +98,33 @@ impl Pending {
         }
     }
 
-    /// No longer waits.
+    /// Removes a pod that is no longer pending.
     pub fn remove(&mut self, uid: &str) {
-        let company = self.pods.remove(uid).and_then(|w| company::name(&w.pod));
-        if let Some(company) = company
-            && let Some(lonely) = self.lonely.get_mut(&company)
+        let prerequisite = self.pods.remove(uid).and_then(|w| prerequisites::key(&w.pod));
+        if let Some(prerequisite) = prerequisite
+            && let Some(uids) = self.by_prerequisite.get_mut(&prerequisite)
         {
-            lonely.remove(uid);
-            if lonely.is_empty() {
-                self.lonely.remove(&company);
+            uids.remove(uid);
+            if uids.is_empty() {
+                self.by_prerequisite.remove(&prerequisite);
             }
         }
     }
 
-    /// Something changed that may let a parked pod fit.
+    /// Unparks the pods after a change that may let them fit.
     pub fn wake(&mut self) {
         self.pods.values_mut().for_each(|w| w.parked_until = None);
     }
 
-    /// A pod was placed, which parked ones may have waited for.
-    pub fn wake_company(&mut self, placed: &Pod) {
+    /// Unparks the pods that may have waited for `placed`.
+    pub fn wake_for_prerequisite(&mut self, placed: &Pod) {
         let pods = &mut self.pods;
-        self.lonely.retain(|_, lonely| {
-            let one = lonely.iter().next().and_then(|uid| pods.get(uid));
-            if one.is_some_and(|one| !company::includes(&one.pod, placed)) {
+        self.by_prerequisite.retain(|_, uids| {
+            let one = uids.iter().next().and_then(|uid| pods.get(uid));
+            if one.is_some_and(|one| !prerequisites::includes(&one.pod, placed)) {
                 return true;
             }
-            for uid in lonely.iter() {
+            for uid in uids.iter() {
                 if let Some(waiting) = pods.get_mut(uid) {
                     waiting.parked_until = None;
                 }
@@ -150,14 +150,17 @@ impl Pending {
         self.pods.values().map(Waiting::when).min()
     }
 
-    /// The pod does not fit anywhere: it waits for a change, and its back-off doubles.
+    /// Parks an unschedulable pod until a change, and doubles its backoff.
     pub fn park(&mut self, uid: &str, awaits_storage: bool, now: Instant) {
         self.delay(uid, now);
         if let Some(waiting) = self.pods.get_mut(uid) {
             waiting.parked_until = Some(now + RETRY);
             waiting.awaits_storage = awaits_storage;
-            if let Some(company) = company::name(&waiting.pod) {
-                self.lonely.entry(company).or_default().insert(uid.to_owned());
+            if let Some(prerequisite) = prerequisites::key(&waiting.pod) {
+                self.by_prerequisite
+                    .entry(prerequisite)
+                    .or_default()
+                    .insert(uid.to_owned());
             }
         }
     }

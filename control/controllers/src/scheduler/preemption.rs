@@ -1,4 +1,4 @@
-//! Chooses the lower-priority pods to delete for a pod that fits nowhere. Pure; [`report`](super::report) carries the choice out.
+//! Chooses the lower-priority pods to delete for a pod that fits nowhere. No I/O: [`report`](super::report) carries the choice out.
 
 use std::{cmp::Reverse, collections::HashSet, sync::Arc};
 
@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::Node, policy::v1::PodDisruptionBudget};
 
 use super::{
-    filter::{Delta, Reason, Wanted, no_room},
+    filter::{Delta, PodContext, Reason, no_room},
     snapshot::{NodeState, Placed, priority},
 };
 use crate::machinery::{Object, selector};
@@ -45,7 +45,7 @@ impl Candidate<'_> {
 
 /// One pod's search for victims.
 pub struct Preemption<'a> {
-    pub wanted: &'a Wanted<'a>,
+    pub wanted: &'a PodContext<'a>,
     pub budgets: &'a [Arc<PodDisruptionBudget>],
     /// UIDs of earlier victims, whose deletion may not show yet.
     pub evicted: &'a HashSet<String>,

@@ -1,10 +1,9 @@
-//! Which of the nodes that can take a pod is the best. Each rule gives 0 to 100 points, times its weight
-//! (Kubernetes' default weights).
+//! Scores the nodes that can take a pod. Each rule gives 0 to 100 points, times its weight (Kubernetes' default weights).
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::{
-    filter::{Wanted, is_tolerated, matches_term},
+    filter::{PodContext, is_tolerated, matches_term},
     snapshot::{NodeState, Placed},
 };
 use crate::machinery::{Object, selector};
@@ -17,13 +16,13 @@ const POD_AFFINITY: i64 = 2;
 const NODE_AFFINITY: i64 = 2;
 const TAINTS: i64 = 3;
 
-/// How many pods of the same group are on a node.
+/// The group whose pods are spread over the nodes.
 pub enum Group<'a> {
     /// The same controller.
     Owner(&'a str),
-    /// The same services: their selectors together.
+    /// The same Services, with all their selectors.
     Services(Vec<std::collections::BTreeMap<String, String>>),
-    /// None.
+    /// No group.
     Alone,
 }
 
@@ -43,8 +42,8 @@ impl Group<'_> {
     }
 }
 
-/// Points of each node, in order.
-pub fn score(wanted: &Wanted<'_>, group: &Group<'_>, nodes: &[(&Node, &NodeState)]) -> Vec<i64> {
+/// Returns the score of each node, in order.
+pub fn score(wanted: &PodContext<'_>, group: &Group<'_>, nodes: &[(&Node, &NodeState)]) -> Vec<i64> {
     let mut totals: Vec<i64> = nodes.iter().map(|(_, state)| resources(wanted, state)).collect();
     let mut add = |weight: i64, points: Vec<i64>| {
         totals
@@ -54,7 +53,7 @@ pub fn score(wanted: &Wanted<'_>, group: &Group<'_>, nodes: &[(&Node, &NodeState
     };
     let raw = |f: &dyn Fn(&Node, &NodeState) -> i64| nodes.iter().map(|(n, s)| f(n, s)).collect::<Vec<_>>();
 
-    let soft = raw(&|node, _| wanted.topology.crowd(node).unwrap_or(0));
+    let soft = raw(&|node, _| wanted.topology.spread_count(node).unwrap_or(0));
     add(SPREAD, fewest(&soft));
     add(SPREAD, fewest(&raw(&|_, state| group.count(wanted.pod, state))));
     add(
@@ -69,8 +68,8 @@ pub fn score(wanted: &Wanted<'_>, group: &Group<'_>, nodes: &[(&Node, &NodeState
     totals
 }
 
-/// Much left, and cpu and memory left in like proportion.
-fn resources(wanted: &Wanted<'_>, state: &NodeState) -> i64 {
+/// Favours nodes with much CPU and memory left, and in equal proportion.
+fn resources(wanted: &PodContext<'_>, state: &NodeState) -> i64 {
     let (cpu, memory) = wanted.requests.for_score();
     let fraction = |used: i64, all: i64| {
         if all <= 0 {
@@ -87,7 +86,7 @@ fn resources(wanted: &Wanted<'_>, state: &NodeState) -> i64 {
     LEAST_ALLOCATED * least + BALANCED * balanced
 }
 
-fn node_preference(wanted: &Wanted<'_>, node: &Node) -> i64 {
+fn node_preference(wanted: &PodContext<'_>, node: &Node) -> i64 {
     let affinity = wanted
         .spec
         .affinity
@@ -101,7 +100,7 @@ fn node_preference(wanted: &Wanted<'_>, node: &Node) -> i64 {
     matching.map(|t| i64::from(t.weight)).sum()
 }
 
-fn discouraging(wanted: &Wanted<'_>, node: &Node) -> i64 {
+fn discouraging(wanted: &PodContext<'_>, node: &Node) -> i64 {
     let tolerations = wanted.spec.tolerations.as_deref().unwrap_or_default();
     let taints = node.spec.iter().flat_map(|s| s.taints.iter().flatten());
     let soft = taints.filter(|t| t.effect == "PreferNoSchedule" && !is_tolerated(t, tolerations));

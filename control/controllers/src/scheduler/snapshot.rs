@@ -1,5 +1,5 @@
-//! What the scheduler knows of nodes and the pods on them, including pods it has placed and whose binding is under
-//! way. Kept up to date step by step, never copied.
+//! The scheduler's view of nodes and their pods, including assumed pods whose binding is in flight. It is updated incrementally, never
+//! copied.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -19,7 +19,7 @@ use crate::{
 /// Protocol, address (`0.0.0.0` for all) and port on the host.
 pub type HostPort = (String, String, i32);
 
-/// A node.
+/// A node and the pods on it.
 #[derive(Default)]
 pub struct NodeState {
     /// `None`: pods name it, but it does not exist (yet, or any more).
@@ -36,7 +36,7 @@ pub struct NodeState {
     pub by_owner: HashMap<String, i64>,
 }
 
-/// What counts of a pod on a node. Whole pods would take ten times the memory.
+/// The fields of a placed pod that affect scheduling. Whole pods would take ten times the memory.
 #[derive(PartialEq)]
 pub struct Placed {
     pub namespace: String,
@@ -52,7 +52,7 @@ pub struct Placed {
     pub claims: Vec<String>,
     /// uid of the controller.
     owner: Option<String>,
-    /// The whole pod, if it has rules about others.
+    /// The whole pod, if it has pod affinity or anti-affinity.
     pub affine: Option<Arc<Pod>>,
 }
 
@@ -92,7 +92,7 @@ pub struct Snapshot {
     placed: HashMap<String, String>,
     /// uids of pods with pod (anti-)affinity, which others must be checked against.
     pub affine: HashSet<String>,
-    /// Each set of labels once: the pods of one controller have the same.
+    /// Interned label sets: the pods of one controller share theirs.
     labels: HashSet<Arc<Labels>>,
     /// Number of pods by priority.
     priorities: BTreeMap<i32, i64>,
@@ -101,7 +101,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Takes in a node. Returns whether a pod that did not fit might fit now.
+    /// Adds or updates a node. Returns whether an unschedulable pod might fit now.
     pub fn set_node(&mut self, node: Arc<Node>) -> bool {
         let state = self.nodes.entry(node.name().to_owned()).or_default();
         let relevant = state.node.as_ref().is_none_or(|old| {
@@ -122,7 +122,7 @@ impl Snapshot {
         relevant
     }
 
-    /// A node is gone; its pods stay counted until they are gone too.
+    /// Removes a node. Its pods stay counted until they are deleted.
     pub fn remove_node(&mut self, name: &str) {
         if let Some(state) = self.nodes.get_mut(name) {
             state.node = None;
@@ -166,13 +166,13 @@ impl Snapshot {
         placement
     }
 
-    /// Takes a pod away. Returns the node it was on.
+    /// Removes a pod, and returns the node that it was on.
     pub fn remove(&mut self, uid: &str) -> Option<String> {
         self.affine.remove(uid);
         let name = self.placed.remove(uid)?;
         let state = self.nodes.get_mut(&name)?;
         let placed = state.pods.remove(uid)?;
-        // The last one that has them, beside the set itself.
+        // Only this pod and the interning set hold the labels.
         if Arc::strong_count(&placed.labels) == 2 {
             self.labels.remove(&placed.labels);
         }
@@ -292,5 +292,5 @@ pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
     host.collect()
 }
 
-/// The address that means all.
+/// The wildcard address.
 pub const ANY: &str = "0.0.0.0";

@@ -1,5 +1,4 @@
-//! Rules about other pods: affinity, anti-affinity and spreading over topology domains. Worked out once per pod to
-//! be placed; per node only look-ups remain.
+//! Pod affinity, anti-affinity and topology spread constraints. The counts are computed once per pod; each node then needs only lookups.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -24,7 +23,7 @@ use crate::machinery::{
 /// A label of nodes and one of its values.
 type Domain = (String, String);
 
-/// What is worked out for one pod.
+/// The counts that are computed once for one pod.
 pub struct Topology<'a> {
     pod: &'a Pod,
     namespaces: &'a Cache<Namespace>,
@@ -191,7 +190,7 @@ fn preferred_terms(pod: &Pod) -> impl Iterator<Item = (i64, &PodAffinityTerm)> {
 }
 
 impl<'a> Topology<'a> {
-    /// Works it out.
+    /// Computes the counts for a pod.
     pub fn new(
         pod: &'a Pod,
         spec: &'a PodSpec,
@@ -346,12 +345,12 @@ impl<'a> Topology<'a> {
             .sum()
     }
 
-    /// How crowded the domains of the preferred spread constraints are on a node; `None` without such constraints.
-    pub fn crowd(&self, node: &Node) -> Option<i64> {
+    /// Returns the number of matching pods in a node's domains of the preferred spread constraints; `None` without such constraints.
+    pub fn spread_count(&self, node: &Node) -> Option<i64> {
         let soft = self.spread.iter().filter(|s| !s.is_required);
         let counts = soft.map(|s| {
             let value = node.labels().get(&s.constraint.topology_key);
-            // A node without the label is in no domain: last choice.
+            // A node without the label is in no domain, and ranks last.
             value.map_or(i64::from(i32::MAX), |v| s.counts.get(v).copied().unwrap_or(0))
         });
         counts.fold(None, |sum: Option<i64>, n| Some(sum.unwrap_or(0) + n))

@@ -74,7 +74,7 @@ impl Work {
     }
 
     /// Brings the state in line with the caches, and wakes the pending pods that may fit now.
-    pub fn take_in(&mut self, changes: Changes) {
+    pub fn apply_changes(&mut self, changes: Changes) {
         let now = Instant::now();
         let mut may_fit = false;
         for name in &changes.nodes {
@@ -87,7 +87,7 @@ impl Work {
             }
         }
         for (uid, key) in &changes.pods {
-            may_fit |= self.take_in_pod(uid, key, now);
+            may_fit |= self.apply_pod_change(uid, key, now);
         }
         if may_fit {
             self.pending.wake();
@@ -101,12 +101,12 @@ impl Work {
     }
 
     /// Returns whether room became free.
-    fn take_in_pod(&mut self, uid: &str, key: &Key, now: Instant) -> bool {
+    fn apply_pod_change(&mut self, uid: &str, key: &Key, now: Instant) -> bool {
         let pod = self.current(uid, key).filter(|pod| !pods::is_terminal(pod));
         match pod {
             Some(pod) if !pods::node_name(&pod).is_empty() => {
                 let node = pods::node_name(&pod);
-                // Somebody else has bound it elsewhere: there is room again where we had placed it.
+                // Another client has bound it to a different node, which frees the room that was assumed.
                 let moved = self.assumed.remove(uid).is_some_and(|ours| ours.node != node);
                 self.reservations.remove(uid);
                 self.place(&pod, node, now) || moved
@@ -153,7 +153,7 @@ impl Work {
         let nominated = self.nominations.remove(pod.uid());
         let placement = self.snapshot.place(pod, node);
         if placement.is_new {
-            self.pending.wake_company(pod);
+            self.pending.wake_for_prerequisite(pod);
         }
         if placement.has_shrunk {
             self.activate_nominated(node, now);
@@ -232,7 +232,7 @@ impl Work {
         }
     }
 
-    /// Says on the pod and in an event why it waits.
+    /// Reports in the pod's status and in an event why it is pending.
     pub fn fail(&mut self, report: Report) {
         let message = report.message.clone();
         self.client
@@ -246,7 +246,7 @@ impl Work {
         }
     }
 
-    /// Takes in the result of a background write.
+    /// Applies the result of a background write.
     pub fn finish(&mut self, done: Done) {
         match done {
             Done::Bound(bound) => self.finish_binding(bound),
@@ -270,7 +270,7 @@ impl Work {
     }
 }
 
-/// Whether it is for us to place.
+/// Whether this scheduler is to place the pod.
 pub fn is_ours(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let gated = spec.scheduling_gates.as_ref().is_some_and(|g| !g.is_empty());

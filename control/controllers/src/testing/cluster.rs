@@ -1,4 +1,4 @@
-//! A whole cluster in memory: the API, all controllers, and nodes whose agents say what real ones would.
+//! A whole cluster in memory: the API, all controllers, and simulated node agents.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,16 +22,16 @@ use crate::{
 pub struct Cluster {
     pub api: Arc<MemoryApi>,
     pub clock: Clock,
-    /// What is to be in `kube-root-ca.crt`.
+    /// The content of `kube-root-ca.crt`.
     pub root_ca: tokio::sync::watch::Sender<String>,
     pub certificate_authority: Option<Arc<dyn crate::CertificateAuthority>>,
-    /// Of load balancers.
+    /// The pool of load balancer addresses.
     pub pool: Option<crate::Pool>,
     running: Option<(CancellationToken, JoinHandle<()>)>,
 }
 
 impl Cluster {
-    /// With the namespaces `default` and `kube-node-lease`, and controllers not running yet.
+    /// Creates a cluster with the namespaces `default` and `kube-node-lease`. The controllers do not run yet.
     pub fn new() -> Self {
         let clock = Clock::of_tokio(Timestamp::from_second(1_700_000_000).unwrap());
         let api = MemoryApi::new(clock.clone());
@@ -70,7 +70,7 @@ impl Cluster {
         self.running = Some((stop, task));
     }
 
-    /// Ends all controllers.
+    /// Stops all controllers.
     pub async fn stop(&mut self) {
         if let Some((stop, task)) = self.running.take() {
             stop.cancel();
@@ -85,7 +85,7 @@ impl Cluster {
         self.start();
     }
 
-    /// A node that is ready, with a fresh lease.
+    /// Adds a ready node with a fresh Lease.
     pub fn node(&self, name: &str, cpu: &str) {
         self.api.put::<Node>(json!({
             "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
@@ -109,17 +109,17 @@ impl Cluster {
         });
     }
 
-    /// Now, as text with microseconds.
+    /// Returns the current time as text, with microseconds.
     fn micro(&self) -> String {
         self.clock.now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
     }
 
-    /// Now, as text.
+    /// Returns the current time as text.
     pub fn time(&self) -> String {
         self.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
     }
 
-    /// Plays the agents' part once: bound pods become ready, terminating ones go. Returns whether anything changed.
+    /// Simulates one step of the agents: bound pods become ready, and terminating ones are removed. Returns whether anything changed.
     pub fn agents(&self, can_start: impl Fn(&Pod) -> bool) -> bool {
         let mut changed = false;
         for pod in self.api.all::<Pod>() {

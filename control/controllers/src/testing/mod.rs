@@ -1,5 +1,5 @@
-//! An API server in memory, as far as controllers can tell: revisions, conflicts, watch, generateName, graceful
-//! deletion and finalizers. It can be told to die between any two writes.
+//! An in-memory API server with the behaviour that controllers depend on: revisions, conflicts, watch, generateName, graceful deletion and
+//! finalizers. It can be made to fail between any two writes.
 
 pub mod cluster;
 pub mod crash;
@@ -33,7 +33,7 @@ pub use cluster::Cluster;
 type Id = (ResourceName<'static>, String, String);
 type Wanted = fn(&str) -> bool;
 
-/// A name that the server can keep.
+/// Leaks a resource name, so that the server can store it.
 fn leak(r: ResourceName<'_>) -> ResourceName<'static> {
     let [group, version, plural] = [r.group, r.version, r.plural].map(|text| &*text.to_owned().leak());
     ResourceName {
@@ -50,7 +50,7 @@ fn json_of(object: &Value) -> Bytes {
 /// The server.
 pub struct MemoryApi {
     state: Mutex<State>,
-    /// Writes left before every call fails; negative: no end.
+    /// Writes left before every call fails; negative for no limit.
     budget: AtomicI64,
 }
 
@@ -85,7 +85,7 @@ fn id_of(r: ResourceName<'static>, object: &Value) -> Id {
 }
 
 impl MemoryApi {
-    /// Empty.
+    /// Creates an empty server.
     pub fn new(clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(State {
@@ -100,7 +100,7 @@ impl MemoryApi {
         })
     }
 
-    /// Dies after `writes` more writes; `None`: lives on.
+    /// Fails every call after `writes` more writes, or never with `None`.
     pub fn die_after(&self, writes: Option<i64>) {
         self.budget.store(writes.unwrap_or(-1), Ordering::SeqCst);
     }
@@ -110,12 +110,12 @@ impl MemoryApi {
         self.budget.load(Ordering::SeqCst) == 0
     }
 
-    /// How many writes there were.
+    /// Returns the number of writes so far.
     pub fn writes(&self) -> u64 {
         self.state.lock().writes
     }
 
-    /// How many calls of bind there were.
+    /// Returns the number of calls of bind so far.
     pub fn binds(&self) -> u64 {
         self.state.lock().binds
     }

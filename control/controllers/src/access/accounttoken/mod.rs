@@ -1,5 +1,5 @@
-//! Secrets of the type `kubernetes.io/service-account-token` get what a client of the API needs, and end with their account, which owns
-//! them. The token itself is put in by the API server, which has the keys, once the uid of the account is noted.
+//! Fills in the Secrets of the type `kubernetes.io/service-account-token`, and makes their ServiceAccount their owner, so that they are
+//! deleted with it. The API server, which has the keys, adds the token once the account's UID is recorded.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -31,14 +31,14 @@ const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
-    /// Secrets of the type. No others are kept: they may be many, and large.
-    known: Arc<Mutex<BTreeSet<Key>>>,
+    /// The keys of the token Secrets. Other Secrets are not cached, because they may be many and large.
+    secrets: Arc<Mutex<BTreeSet<Key>>>,
     ca: watch::Receiver<String>,
 }
 
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
-        let all = || self.known.lock().iter().cloned().collect::<Vec<_>>();
+        let all = || self.secrets.lock().iter().cloned().collect::<Vec<_>>();
         let mut ca = self.ca.clone();
         let renewing = async {
             while ca.changed().await.is_ok() {
@@ -54,25 +54,25 @@ impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client, ca: watch::Receiver<String>) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
-        let known: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
-        let (q, k) = (queue.clone(), known.clone());
+        let secrets: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
+        let (q, k) = (queue.clone(), secrets.clone());
         client.caches.service_accounts.listen(move |old, new| {
-            // The Secret may have been there first.
+            // The Secret may be older than its account.
             if let (None, Some(account)) = (old, new) {
-                let known = k.lock();
-                let near = known.iter().filter(|key| key.namespace == account.namespace());
+                let secrets = k.lock();
+                let near = secrets.iter().filter(|key| key.namespace == account.namespace());
                 near.for_each(|key| q.add(key.clone()));
             }
         });
         Self {
             client,
             queue,
-            known,
+            secrets,
             ca,
         }
     }
 
-    /// Finds the Secrets of the type.
+    /// Watches the token Secrets.
     async fn follow(&self) {
         #[derive(Deserialize)]
         struct Head {
@@ -90,7 +90,7 @@ impl Controller {
                     if let Some(head) = head.filter(|head| head.r#type.as_deref() == Some(TYPE)) {
                         let (namespace, name) = (head.metadata.namespace, head.metadata.name);
                         let key = Key::new(namespace.unwrap_or_default(), name.unwrap_or_default());
-                        self.known.lock().insert(key.clone());
+                        self.secrets.lock().insert(key.clone());
                         self.queue.add(key);
                     }
                 }
@@ -104,7 +104,7 @@ impl Controller {
         let (namespace, name) = (key.namespace.as_str(), key.name.as_str());
         let secret = match self.client.api.get(SECRETS, namespace, name).await {
             Err(error) if error.code == 404 => {
-                self.known.lock().remove(&key);
+                self.secrets.lock().remove(&key);
                 return Ok(None);
             }
             found => found.map_err(api_error("get", SECRETS, namespace, name))?,
@@ -130,7 +130,7 @@ impl Controller {
     }
 }
 
-/// What a Secret lacks to be one of this account, as a merge patch.
+/// Returns the merge patch that completes a Secret for this account.
 fn missing(secret: &Value, account: &ServiceAccount, ca: &str) -> Option<Value> {
     let metadata = &secret["metadata"];
     let noted = metadata["annotations"][ACCOUNT_UID].as_str();
@@ -146,7 +146,7 @@ fn missing(secret: &Value, account: &ServiceAccount, ca: &str) -> Option<Value> 
         .as_array()
         .cloned()
         .unwrap_or_default();
-    if !owners.iter().any(|known| known["uid"] == owner["uid"]) {
+    if !owners.iter().any(|other| other["uid"] == owner["uid"]) {
         owners.push(owner);
     }
     new["metadata"]["ownerReferences"] = json!(owners);

@@ -1,5 +1,4 @@
-//! ClusterRoles that aggregate others show what they take in. What they allow does not wait for this: the API server works that out by
-//! itself.
+//! Fills in the `rules` of aggregated ClusterRoles. Authorization does not wait for this: the API server aggregates the rules itself.
 
 use std::sync::Arc;
 
@@ -26,7 +25,7 @@ impl Controller {
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();
-        // Any role may be taken in by any other, so all are looked at together.
+        // Any role may aggregate any other, so one reconcile covers all.
         client.caches.cluster_roles.listen(move |_, _| q.add(all()));
         Self { client, queue }
     }
@@ -52,27 +51,27 @@ fn all() -> Key {
     Key::new("", "all")
 }
 
-/// The rules of the roles that a role takes in, if it shows others. What those take in themselves comes with their next change.
+/// Returns the aggregated rules of a role, if they differ from its `rules`. Nested aggregation follows with the inner role's next change.
 fn outdated(role: &ClusterRole, roles: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>> {
     let selectors = role
         .aggregation_rule
         .as_ref()?
         .cluster_role_selectors
         .as_deref()?;
-    let is_taken_in = |other: &ClusterRole| {
+    let is_aggregated = |other: &ClusterRole| {
         other.name() != role.name() && selectors.iter().any(|s| selector::matches(s, other.labels()))
     };
     let mut rules: Vec<PolicyRule> = Vec::new();
     for rule in roles
         .iter()
-        .filter(|other| is_taken_in(other))
+        .filter(|other| is_aggregated(other))
         .flat_map(|other| other.rules.iter().flatten())
     {
         if !rules.contains(rule) {
             rules.push(rule.clone());
         }
     }
-    // In whatever order: two roles that take each other in would else never come to an end.
+    // Order is ignored, or two roles that aggregate each other would never converge.
     let shown = role.rules.as_deref().unwrap_or_default();
     let is_same = shown.len() == rules.len() && shown.iter().all(|rule| rules.contains(rule));
     (!is_same).then_some(rules)

@@ -15,7 +15,7 @@ pub(super) enum Signer {
 }
 
 impl Signer {
-    /// `None` for a signer that is somebody else's.
+    /// `None` for a third-party signer.
     pub(super) fn named(name: &str) -> Option<Self> {
         match name {
             CLIENT_SIGNER => Some(Self::Client),

@@ -16,9 +16,9 @@ aGFabGE1YjR5ZkhRMUttc3d4a1B4akM4TWhaR0JmeUEKLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVT
 
 /// Issues a description of its arguments.
 #[derive(Debug)]
-struct Describing;
+struct DescribingAuthority;
 
-impl CertificateAuthority for Describing {
+impl CertificateAuthority for DescribingAuthority {
     fn issue(&self, request: &Request, usages: &[Usage], lifetime: Duration) -> Result<String, String> {
         Ok(format!("{:?} {usages:?} {lifetime:?}", request.common_names[0]))
     }
@@ -27,7 +27,7 @@ impl CertificateAuthority for Describing {
 #[tokio::test(start_paused = true)]
 async fn approved_requests_are_issued_or_failed_and_all_are_deleted_in_time() {
     let mut cluster = Cluster::new();
-    cluster.certificate_authority = Some(Arc::new(Describing));
+    cluster.certificate_authority = Some(Arc::new(DescribingAuthority));
     for (name, signer, usage, seconds, decision) in [
         ("short", CLIENT_SIGNER, "client auth", Some(600), "Approved"),
         ("long", CLIENT_SIGNER, "client auth", Some(i32::MAX), "Approved"),

@@ -21,7 +21,9 @@ use tokio::time::Instant;
 
 use crate::{
     lifecycle::garbage::Graph,
-    machinery::{self, Cached, Client, Error, Outcome, Queue, ROUND, Worker, client::api_error, pods},
+    machinery::{
+        self, COALESCE_DELAY, Cached, Client, Error, Outcome, Queue, Worker, client::api_error, pods,
+    },
 };
 
 /// After a recount its namespace pauses for this many times as long as the recount took, to bound the CPU that churn costs.
@@ -105,13 +107,13 @@ impl Controller {
         let started = Instant::now();
         let quotas = self.client.caches.resource_quotas.in_namespace(&namespace);
         let count = self.count(&namespace, &quotas).await?;
-        let pause = (started.elapsed() * PAUSE_FACTOR).clamp(ROUND, MAX_PAUSE);
+        let pause = (started.elapsed() * PAUSE_FACTOR).clamp(COALESCE_DELAY, MAX_PAUSE);
         let mut outcome = Ok(count.again);
         for (quota, used) in quotas.iter().zip(count.used) {
             let mut new = (**quota).clone();
             new.status = Some(status(quota, used));
             match self.client.patch(&**quota, &new, "status").await {
-                // A quota that changed meanwhile comes again through its listener.
+                // The listener requeues a quota that changed meanwhile.
                 Err(error) if !error.is_conflict() && !error.is_not_found() => outcome = Err(error),
                 _ => {}
             }

@@ -1,4 +1,4 @@
-//! The ConfigMap `kube-root-ca.crt` of every namespace: what pods trust the API server by.
+//! Publishes the ConfigMap `kube-root-ca.crt` in every namespace. Pods verify the API server with it.
 
 use std::{collections::BTreeMap, sync::Arc};
 

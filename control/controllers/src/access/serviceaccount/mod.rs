@@ -1,4 +1,4 @@
-//! The service account `default` of every namespace.
+//! Creates the ServiceAccount `default` in every namespace.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Deletes the objects of a CustomResourceDefinition that is being deleted, waits for their finalizers, and then lets it go.
+//! Deletes the objects of a terminating CustomResourceDefinition, waits for their finalizers, and then removes its own.
 //!
 //! The API creates no object once the deletion has begun, so an empty list is final.
 

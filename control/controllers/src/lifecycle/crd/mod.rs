@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions: `naming` accepts their names and establishes them, and `cleanup` deletes their objects before they go.
+//! CustomResourceDefinitions: `naming` accepts their names and establishes them, and `cleanup` deletes the objects of terminating ones.
 
 pub mod cleanup;
 mod definition;

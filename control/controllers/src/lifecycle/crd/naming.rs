@@ -156,7 +156,7 @@ fn plan<'a>(crd: &Definition, others: impl Iterator<Item = &'a Names>, now: &Tim
     status
 }
 
-/// Says of a definition in a group of Kubernetes whether it has passed the project's API review.
+/// Sets the condition that says whether a definition in a Kubernetes group has passed the project's API review.
 fn set_approval(crd: &Definition, status: &mut Status, now: &Time) {
     const CONDITION: &str = "KubernetesAPIApprovalPolicyConformant";
     let group = format!(".{}", crd.spec.group);

@@ -1,6 +1,6 @@
-//! Taint eviction: pods leave nodes whose taints they don't tolerate, or no longer.
+//! Taint eviction: deletes pods that do not tolerate their node's NoExecute taints, or whose toleration has expired.
 //!
-//! Each pod is looked at by itself, when it, its node or the time changes: a silent node may have many.
+//! Each pod is its own key, because an unreachable node may have many. A change of the pod or its node, or a timer, queues it.
 
 mod taints;
 
@@ -80,7 +80,7 @@ impl Controller {
         let Some(node) = caches.nodes.get("", pods::node_name(&pod)) else {
             return Ok(None);
         };
-        let left = taints::stay(&node, &pod, self.client.now());
+        let left = taints::time_until_eviction(&node, &pod, self.client.now());
         if left.is_some_and(|left| left.is_zero()) {
             self.evict(&pod).await?;
             return Ok(None);
@@ -106,7 +106,7 @@ impl Controller {
     }
 }
 
-/// The pods that the taints of a node may drive away.
+/// Returns the pods that a node's taints may evict.
 fn of_node(caches: &Caches, node: &Node) -> Vec<Arc<Key>> {
     match taints::taints(node).next() {
         Some(_) => caches.pods.on_node(node.name()),

@@ -1,11 +1,11 @@
-//! Which taints of a node drive a pod away, and when (Kubernetes, "Taint based evictions").
+//! Decides which taints evict a pod, and when (Kubernetes, "Taint based evictions").
 
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
-/// The taints that drive pods away.
+/// Returns a node's NoExecute taints.
 pub fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
     node.spec
         .iter()
@@ -28,28 +28,28 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     })
 }
 
-/// For how long a pod may stay on its node: zero when it has to go; none when nothing drives it away. Each taint is tolerated for a time
-/// of its own, from when it was added; a pod that is younger, from when that was made.
-pub fn stay(node: &Node, pod: &Pod, now: Timestamp) -> Option<Duration> {
+/// Returns the time until a pod is evicted: zero if it is due, `None` if no taint evicts it. Each toleration period starts when its taint was
+/// added, or when the pod was created if that is later.
+pub fn time_until_eviction(node: &Node, pod: &Pod, now: Timestamp) -> Option<Duration> {
     let made = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
     let left = taints(node).filter_map(|taint| {
         let added = taint.time_added.as_ref().map(|t| t.0);
         let since = added.max(made).unwrap_or(now);
         Some((since + tolerated(pod, taint)?).duration_since(now))
     });
-    // Over long ago is negative, which is no duration.
+    // An overdue eviction is negative, which a `Duration` cannot hold.
     left.min()
         .map(|left| Duration::try_from(left).unwrap_or_default())
 }
 
-/// How long a pod tolerates a taint: none for ever.
+/// Returns how long a pod tolerates a taint; `None` means forever.
 fn tolerated(pod: &Pod, taint: &Taint) -> Option<SignedDuration> {
     let tolerations = pod.spec.iter().flat_map(|s| s.tolerations.iter().flatten());
     let mut covering = tolerations.filter(|t| tolerates(t, taint)).peekable();
     if covering.peek().is_none() {
         return Some(SignedDuration::ZERO);
     }
-    // Of all that cover it the shortest counts.
+    // The shortest matching toleration applies.
     let seconds = covering.filter_map(|t| t.toleration_seconds).min()?;
     Some(SignedDuration::from_secs(seconds.clamp(0, 10 * 365 * 86_400)))
 }
@@ -95,7 +95,7 @@ mod tests {
         let tolerated =
             |seconds: Value| json!({"key": "k", "operator": "Exists", "tolerationSeconds": seconds});
         let stay = |taints: &Value, tolerations: Value, now| {
-            stay(&node(taints.clone()), &pod(tolerations), at(now)).map(|left| left.as_secs())
+            time_until_eviction(&node(taints.clone()), &pod(tolerations), at(now)).map(|left| left.as_secs())
         };
         assert_eq!(stay(&json!([]), json!([]), 10), None);
         assert_eq!(stay(&taint, json!([]), 10), Some(0));
@@ -103,7 +103,7 @@ mod tests {
         let both = json!([tolerated(json!(30)), tolerated(json!(20))]);
         assert_eq!(stay(&taint, both.clone(), 15), Some(15));
         assert_eq!(stay(&taint, both.clone(), 99), Some(0));
-        // An old taint that is tolerated for ever takes nothing from the time for a new one.
+        // An old taint that is tolerated forever does not shorten the period of a new one.
         let old = json!({"key": "old", "effect": "NoExecute", "timeAdded": at(5).to_string()});
         let with_old = json!([old, taint[0]]);
         let mut tolerations = both;

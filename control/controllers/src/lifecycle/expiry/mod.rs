@@ -1,7 +1,6 @@
-//! Events that nobody has written for an hour go, as in Kubernetes (`--event-ttl`).
+//! Deletes Events an hour after their last write, as Kubernetes does (`--event-ttl`).
 //!
-//! There may be more of them than of all else. So they have no cache: now and then all are looked through, some at a time, in the bytes
-//! that the store has.
+//! Events may outnumber all other objects, so they have no cache: a periodic sweep reads the store's bytes in batches.
 
 use std::time::Duration;
 
@@ -12,12 +11,12 @@ use serde::Deserialize;
 
 use crate::{
     DeleteOptions, WatchEvent,
-    machinery::{self, Client, ROUND, Worker, resource_of},
+    machinery::{self, COALESCE_DELAY, Client, Worker, resource_of},
 };
 
 /// How long an event is kept after it was last written.
-const KEPT: SignedDuration = SignedDuration::from_hours(1);
-/// A full look this often.
+const EVENT_TTL: SignedDuration = SignedDuration::from_hours(1);
+/// The interval between sweeps.
 const PERIOD: Duration = Duration::from_secs(5 * 60);
 /// Events deleted at the same time: they share log writes.
 const PARALLEL: usize = 32;
@@ -30,7 +29,7 @@ pub struct Controller {
 impl machinery::Controller for Controller {
     async fn run(&self, _worker: &Worker) {
         loop {
-            self.look().await;
+            self.sweep().await;
             tokio::time::sleep(PERIOD).await;
         }
     }
@@ -42,10 +41,10 @@ impl Controller {
         Self { client }
     }
 
-    async fn look(&self) {
+    async fn sweep(&self) {
         let mut events = self.client.api.watch(resource_of::<Event>(), |_| true);
         while let Some(batch) = events.next().await {
-            let before = self.client.now() - KEPT;
+            let before = self.client.now() - EVENT_TTL;
             let listed = batch.iter().filter_map(|event| match event {
                 WatchEvent::Applied(json) => metadata(json),
                 _ => None,
@@ -58,8 +57,8 @@ impl Controller {
             if batch.iter().any(|event| matches!(event, WatchEvent::Synced)) {
                 return;
             }
-            // Nobody waits for this.
-            tokio::time::sleep(ROUND).await;
+            // The sweep is not urgent.
+            tokio::time::sleep(COALESCE_DELAY).await;
         }
     }
 
@@ -68,7 +67,7 @@ impl Controller {
             event.namespace.unwrap_or_default(),
             event.name.unwrap_or_default(),
         );
-        // Whoever has written it meanwhile has changed its revision.
+        // The precondition protects an Event that was written meanwhile.
         let options = DeleteOptions {
             uid: event.uid,
             resource_version: event.resource_version,
@@ -96,7 +95,7 @@ fn metadata(json: &[u8]) -> Option<ObjectMeta> {
     object.ok().map(|object| object.metadata)
 }
 
-/// By the clock of the API server: what an event itself says of its times, in one form or the other, is by that of a node.
+/// Returns the time of the last write by the API server's clock. The timestamps in either form of Event come from a node's clock.
 fn last_write(metadata: &ObjectMeta) -> Option<Timestamp> {
     let managed = metadata.managed_fields.iter().flatten();
     let writes = managed.filter_map(|fields| fields.time.as_ref());

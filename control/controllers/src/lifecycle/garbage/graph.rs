@@ -1,5 +1,5 @@
-//! Who owns whom, over all kinds: metadata only, and only of objects that have owners or are being deleted. Of the others nothing has
-//! to be decided; whether one is there, as an owner, the API knows.
+//! The ownership graph over all kinds. It holds only the metadata of objects that have owners or are being deleted. Other objects need no
+//! decision, and a live read tells whether such an owner exists.
 
 use std::{
     borrow::Borrow,
@@ -16,23 +16,23 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     Api, ResourceKind, WatchEvent,
-    machinery::{Meta, Queue, ROUND},
+    machinery::{COALESCE_DELAY, Meta, Queue},
 };
 
-/// How long a kind is followed after its definition has gone, for the deletions that preceded that.
+/// How long a kind is still watched after its definition is deleted, to receive the deletions that preceded that.
 const RETIRED_GRACE: Duration = Duration::from_secs(2);
 
-/// uid of an object.
+/// The UID of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Uid(Arc<str>);
 
 impl Uid {
-    /// From the text.
+    /// Wraps a UID.
     pub fn new(text: &str) -> Self {
         Self(text.into())
     }
 
-    /// The text.
+    /// Returns the UID as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -61,7 +61,7 @@ pub struct Owner {
     pub blocks: bool,
 }
 
-/// An object.
+/// The metadata of one object.
 #[derive(Debug)]
 pub struct Entry {
     pub kind: Arc<ResourceKind>,
@@ -69,14 +69,14 @@ pub struct Entry {
     pub name: String,
     pub uid: Uid,
     pub revision: u64,
-    /// Shared by those of the same owner.
+    /// Shared among objects with the same owners.
     pub owners: Arc<[Owner]>,
     pub deleting: bool,
     /// Has the finalizer `foregroundDeletion`.
     pub foreground: bool,
     /// Has the finalizer `orphan`.
     pub orphan: bool,
-    /// The last listing of its kind that it was in.
+    /// The number of the last list of its kind that included it.
     listing: u32,
 }
 
@@ -90,7 +90,7 @@ pub struct Dependent {
 
 /// An object with its dependents.
 #[derive(Debug)]
-pub struct Seen {
+pub struct Subgraph {
     pub entry: Arc<Entry>,
     pub dependents: Vec<Dependent>,
 }
@@ -104,7 +104,7 @@ pub struct Graph {
     kinds: RwLock<Vec<Arc<ResourceKind>>>,
     state: Mutex<State>,
     queue: Arc<Queue<Uid>>,
-    /// The kinds of the start that are not listed yet; `None` before the start.
+    /// The initial kinds that are not listed yet; `None` before the start.
     missing: watch::Sender<Option<HashSet<Arc<ResourceKind>>>>,
     on_removed: RwLock<Vec<OnRemoved>>,
 }
@@ -118,12 +118,12 @@ struct State {
 }
 
 impl Graph {
-    /// The queue of objects to decide about.
+    /// Returns the queue of objects that need a decision.
     pub fn queue(&self) -> Arc<Queue<Uid>> {
         self.queue.clone()
     }
 
-    /// Calls `listener` with the namespace of each object that goes.
+    /// Calls `listener` with the namespace of each deleted object.
     pub fn on_removed(&self, listener: impl Fn(&str) + Send + Sync + 'static) {
         self.on_removed.write().push(Box::new(listener));
     }
@@ -151,13 +151,13 @@ impl Graph {
         self.state.lock().deleted.contains(owner)
     }
 
-    /// An object alone.
+    /// Returns an object without its dependents.
     pub fn entry(&self, uid: &Uid) -> Option<Arc<Entry>> {
         self.state.lock().entries.get(uid).cloned()
     }
 
-    /// An object and its dependents.
-    pub fn look(&self, uid: &Uid) -> Option<Seen> {
+    /// Returns an object with its dependents.
+    pub fn subgraph_of(&self, uid: &Uid) -> Option<Subgraph> {
         let state = self.state.lock();
         let entry = state.entries.get(uid)?.clone();
         let waiting = state.waiting_for(&entry);
@@ -168,25 +168,25 @@ impl Graph {
                 uid: d.uid.clone(),
                 blocks: d.owners.iter().any(|o| o.uid == *uid && o.blocks) && !waiting.contains(&d.uid),
             });
-        Some(Seen {
+        Some(Subgraph {
             dependents: dependents.collect(),
             entry,
         })
     }
 
-    /// All objects that there may be something to decide about.
+    /// Returns all objects that may need a decision.
     pub fn all(&self) -> Vec<Uid> {
         self.state.lock().entries.keys().cloned().collect()
     }
 
-    /// Follows every kind, as kinds come and go, until the future is dropped.
+    /// Watches every kind, including those added later, until the future is dropped.
     pub async fn feed(self: Arc<Self>, api: Arc<dyn Api>) {
         let mut changes = api.kind_changes();
         let mut followed: HashMap<Arc<ResourceKind>, DropGuard> = HashMap::new();
         let mut followers = FuturesUnordered::new();
         loop {
             let mut kinds = api.kinds();
-            // Events own nothing and nobody owns them.
+            // Events neither own nor are owned.
             kinds.retain(|kind| kind.is_custom || kind.is_aggregated || kind.kind != "Event");
             followed.retain(|kind, _| kinds.contains(kind));
             self.missing.send_modify(|missing| {
@@ -212,7 +212,7 @@ impl Graph {
         }
     }
 
-    /// Follows a kind until shortly after it is retired, and then forgets its objects.
+    /// Watches a kind until shortly after it is retired, and then forgets its objects.
     async fn follow_until(&self, api: &dyn Api, kind: Arc<ResourceKind>, retired: CancellationToken) {
         let drained = async {
             retired.cancelled().await;
@@ -279,7 +279,7 @@ impl Graph {
                         }
                     }
                 }
-                tokio::time::sleep(ROUND).await;
+                tokio::time::sleep(COALESCE_DELAY).await;
             }
             tracing::warn!(kind = kind.kind, "watch ended");
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -315,7 +315,7 @@ impl Graph {
         let blocked: HashSet<&Uid> = entry.owners.iter().filter(|o| o.blocks).map(|o| &o.uid).collect();
         for owner in old.iter().flat_map(|old| &*old.owners) {
             state.unlink(&owner.uid, &entry.uid);
-            // One that has waited for this object, and need not any more, may go now.
+            // An owner that this object no longer blocks may finish its deletion.
             let still_blocks = blocked.contains(&owner.uid);
             if owner.blocks && !still_blocks && state.entries.get(&owner.uid).is_some_and(|o| o.deleting) {
                 concerned.push(owner.uid.clone());
@@ -325,14 +325,14 @@ impl Graph {
             let dependents = state.dependents.entry(owner.uid.clone()).or_default();
             dependents.insert(entry.uid.clone());
         }
-        let look = changed && (!entry.owners.is_empty() || entry.deleting);
-        // Dependents of an owner that starts to wait for them are to go now.
+        let needs_decision = changed && (!entry.owners.is_empty() || entry.deleting);
+        // An owner has entered foreground deletion, so its dependents are due.
         if changed && entry.deleting && entry.foreground {
             concerned.extend(state.dependents.get(&entry.uid).into_iter().flatten().cloned());
         }
         state.entries.insert(entry.uid.clone(), entry.clone());
         drop(state);
-        if look {
+        if needs_decision {
             self.queue.add(entry.uid.clone());
         }
         concerned.into_iter().for_each(|uid| self.queue.add(uid));
@@ -363,8 +363,8 @@ impl Graph {
             .for_each(|listener| listener(namespace));
     }
 
-    /// After being left behind: what was not listed is gone, or has no owners any more. Owners that nothing is kept of may
-    /// be too, so everything is looked at.
+    /// Drops the objects that a relist did not include: they are deleted, or have lost their owners. Owners outside the graph may be deleted
+    /// too, so everything is queued.
     fn drop_absent(&self, kind: &Arc<ResourceKind>, listing: u32) {
         let absent: Vec<Arc<Entry>> = {
             let state = self.state.lock();
@@ -379,7 +379,7 @@ impl Graph {
     }
 }
 
-/// Whether an object has owners or is being deleted, or has the same words elsewhere in its JSON.
+/// Whether an object has owners or is being deleted. The same field names elsewhere in its JSON give a false positive.
 fn may_matter(json: &str) -> bool {
     json.contains(r#""ownerReferences":"#) || json.contains(r#""deletionTimestamp":"#)
 }
@@ -409,7 +409,7 @@ impl State {
         }
     }
 
-    /// The owners of an object; those of a sibling if they are the same, as they mostly are.
+    /// Returns the owners of an object. Shares a sibling's list if it is equal, as it mostly is.
     fn owners(&self, meta: &Meta<'_>) -> Arc<[Owner]> {
         let owners = meta.owner_references.iter().map(|owner| Owner {
             uid: Uid::new(&owner.uid),

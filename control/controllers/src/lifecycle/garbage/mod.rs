@@ -1,7 +1,7 @@
-//! Owner garbage collection: what belongs to an owner goes when its last owner has gone.
+//! The garbage collector: deletes an object when its last owner is gone.
 //!
-//! [`graph`] follows the metadata of every kind; [`plan`] decides about one object from it; this module carries the
-//! decision out, after asking the API itself whether an owner that the graph lacks is really gone.
+//! [`graph`] tracks the metadata of every kind, and [`plan`] decides about one object. This module applies the decision, after a live read
+//! confirms that an owner which the graph lacks is gone.
 
 mod graph;
 mod plan;
@@ -40,40 +40,40 @@ impl machinery::Controller for Controller {
 }
 
 impl Controller {
-    /// Works on what `graph` queues.
+    /// Creates a collector for the objects that `graph` queues.
     pub fn new(client: Client, graph: Arc<Graph>) -> Self {
         let queue = graph.queue();
         Self { client, graph, queue }
     }
 
     async fn reconcile(&self, uid: Uid) -> Outcome {
-        let Some(seen) = self.graph.look(&uid) else {
+        let Some(subgraph) = self.graph.subgraph_of(&uid) else {
             return Ok(None);
         };
-        self.queue.pace(&uid, seen.dependents.len());
+        self.queue.pace(&uid, subgraph.dependents.len());
         let mut owners = Vec::new();
-        if !seen.entry.deleting {
-            for owner in &*seen.entry.owners {
-                owners.push(self.owner_state(&seen.entry, owner).await?);
+        if !subgraph.entry.deleting {
+            for owner in &*subgraph.entry.owners {
+                owners.push(self.owner_state(&subgraph.entry, owner).await?);
             }
         }
-        match decide(&seen, &owners) {
+        match decide(&subgraph, &owners) {
             Decision::Nothing => Ok(None),
-            Decision::Look(others) => {
+            Decision::Enqueue(others) => {
                 others.into_iter().for_each(|other| self.queue.add(other));
                 Ok(None)
             }
-            Decision::Delete(propagation) => self.delete(&seen.entry, propagation).await,
-            Decision::DropOwners(gone) => self.drop_owners(&seen.entry, &gone).await,
+            Decision::Delete(propagation) => self.delete(&subgraph.entry, propagation).await,
+            Decision::DropOwners(gone) => self.drop_owners(&subgraph.entry, &gone).await,
             Decision::Orphan(dependents) => {
                 for dependent in dependents {
                     if let Some(dependent) = self.graph.entry(&dependent) {
                         self.drop_owners(&dependent, std::slice::from_ref(&uid)).await?;
                     }
                 }
-                self.drop_finalizer(&seen.entry, "orphan").await
+                self.drop_finalizer(&subgraph.entry, "orphan").await
             }
-            Decision::Finish => self.drop_finalizer(&seen.entry, "foregroundDeletion").await,
+            Decision::Finish => self.drop_finalizer(&subgraph.entry, "foregroundDeletion").await,
         }
     }
 
@@ -87,7 +87,7 @@ impl Controller {
             return Ok(if waiting {
                 OwnerState::WaitsForDependents
             } else {
-                OwnerState::There
+                OwnerState::Exists
             });
         }
         if self.graph.was_deleted(&owner.uid) {
@@ -105,16 +105,16 @@ impl Controller {
             ""
         };
         match self.client.api.get(kind.name(), namespace, &owner.name).await {
-            Ok(found) if found["metadata"]["uid"] == owner.uid.as_str() => Ok(OwnerState::There),
+            Ok(found) if found["metadata"]["uid"] == owner.uid.as_str() => Ok(OwnerState::Exists),
             Ok(_) => Ok(OwnerState::Gone),
             Err(error) if error.code == 404 => Ok(OwnerState::Gone),
-            // An unreadable owner too: the dependent stays, and is looked at again with backoff.
+            // This includes an unreadable owner: the dependent stays, and is retried with backoff.
             Err(error) => Err(api_error("get", kind.name(), namespace, &owner.name)(error)),
         }
     }
 
     async fn delete(&self, entry: &Entry, propagation: &'static str) -> Outcome {
-        // Whoever gave it another owner meanwhile has changed its revision.
+        // The precondition protects an object that got another owner meanwhile.
         let options = DeleteOptions {
             uid: Some(entry.uid.to_string()),
             // Zero if an extension API server has resourceVersions that are not numbers.
@@ -154,7 +154,7 @@ impl Controller {
         .await
     }
 
-    /// Changes metadata, on the live object.
+    /// Patches the metadata of the live object.
     async fn edit(&self, entry: &Entry, change: impl FnOnce(&Value) -> Value) -> Outcome {
         let r = entry.kind.name();
         let (namespace, name) = (entry.namespace.as_str(), entry.name.as_str());

@@ -1,26 +1,26 @@
-//! What to do about one object.
+//! The garbage collector's decision about one object.
 
-use super::graph::{Seen, Uid};
+use super::graph::{Subgraph, Uid};
 
-/// What is known about one owner.
+/// The state of one owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnerState {
     /// It exists.
-    There,
-    /// It is being deleted and waits for its dependents to go first.
+    Exists,
+    /// It is in foreground deletion.
     WaitsForDependents,
     /// The API says that it does not exist.
     Gone,
-    /// Its kind is not known, or it can't be where it should be: leave the object alone.
+    /// Its kind is unknown, or its scope does not fit the reference. The dependent is left alone.
     Unknown,
 }
 
-/// What to do.
+/// The next step for one object.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decision {
     Nothing,
-    /// Decide about these.
-    Look(Vec<Uid>),
+    /// Queue these objects.
+    Enqueue(Vec<Uid>),
     /// Delete it, with this propagation.
     Delete(&'static str),
     /// Remove the references to these owners.
@@ -31,20 +31,20 @@ pub enum Decision {
     Finish,
 }
 
-/// Decides. `owners`: one per owner reference, none needed for an object that is being deleted.
-pub fn decide(seen: &Seen, owners: &[OwnerState]) -> Decision {
-    let entry = &seen.entry;
+/// Decides the next step. `owners` has one state per owner reference, and is not needed for an object that is being deleted.
+pub fn decide(subgraph: &Subgraph, owners: &[OwnerState]) -> Decision {
+    let entry = &subgraph.entry;
     if entry.deleting {
         if entry.orphan {
-            return Decision::Orphan(seen.dependents.iter().map(|d| d.uid.clone()).collect());
+            return Decision::Orphan(subgraph.dependents.iter().map(|d| d.uid.clone()).collect());
         }
         if entry.foreground {
-            let blocking = seen.dependents.iter().filter(|d| d.blocks);
+            let blocking = subgraph.dependents.iter().filter(|d| d.blocks);
             let blocking: Vec<Uid> = blocking.map(|d| d.uid.clone()).collect();
             return if blocking.is_empty() {
                 Decision::Finish
             } else {
-                Decision::Look(blocking)
+                Decision::Enqueue(blocking)
             };
         }
         return Decision::Nothing;
@@ -52,10 +52,10 @@ pub fn decide(seen: &Seen, owners: &[OwnerState]) -> Decision {
     if owners.is_empty() {
         return Decision::Nothing;
     }
-    let keeps = |s: &OwnerState| matches!(s, OwnerState::There | OwnerState::Unknown);
+    let keeps = |s: &OwnerState| matches!(s, OwnerState::Exists | OwnerState::Unknown);
     let waits = owners.contains(&OwnerState::WaitsForDependents);
     if owners.iter().any(keeps) {
-        // One owner is enough to live; what is left of the others is cleared away.
+        // One live owner keeps the object; the references to the others are removed.
         let gone = entry.owners.iter().zip(owners).filter(|(_, s)| !keeps(s));
         let gone: Vec<Uid> = gone.map(|(o, _)| o.uid.clone()).collect();
         return if gone.is_empty() {
@@ -64,10 +64,10 @@ pub fn decide(seen: &Seen, owners: &[OwnerState]) -> Decision {
             Decision::DropOwners(gone)
         };
     }
-    if waits && !seen.dependents.is_empty() {
+    if waits && !subgraph.dependents.is_empty() {
         return Decision::Delete("Foreground");
     }
-    // Its own finalizers say how it wanted to go.
+    // Its own finalizers choose the propagation policy.
     Decision::Delete(if entry.orphan {
         "Orphan"
     } else if entry.foreground {

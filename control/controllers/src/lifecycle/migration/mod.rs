@@ -22,7 +22,7 @@ const SUCCEEDED: &str = "Succeeded";
 const FAILED: &str = "Failed";
 /// Objects that are rewritten at once.
 const PARALLEL: usize = 16;
-/// Until the catalog has a new storage version.
+/// The retry interval until the catalog has the new storage version.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The controller.

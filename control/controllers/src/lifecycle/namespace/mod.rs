@@ -1,4 +1,4 @@
-//! Namespace: empties a namespace that is being deleted, pods first, then lets it go.
+//! Namespace: empties a terminating namespace, pods first, and then removes its finalizer.
 
 mod plan;
 
@@ -15,8 +15,8 @@ use plan::{Content, Plan, plan};
 
 /// The finalizer in `spec.finalizers` that is ours.
 const FINALIZER: &str = "kubernetes";
-/// While content is left, and nothing says that it has gone.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+/// The polling interval while objects remain and no deletion is reported.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The controller.
 pub struct Controller {
@@ -76,7 +76,7 @@ impl Controller {
             self.finalize(&key.name, namespace.uid()).await?;
             return Ok(None);
         }
-        Ok(Some(LOOK_AGAIN))
+        Ok(Some(POLL_INTERVAL))
     }
 
     async fn content(&self, namespace: &str) -> Result<Vec<Content>, Error> {

@@ -1,4 +1,4 @@
-//! What is to go from a namespace, and what its conditions say.
+//! Decides which objects of a terminating namespace to delete, and computes its conditions.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ pub struct Content {
     pub failure: Option<String>,
 }
 
-/// What to do.
+/// The next step.
 pub struct Plan {
     pub delete: Vec<(Arc<ResourceKind>, Arc<Value>)>,
     pub status: NamespaceStatus,
@@ -24,8 +24,8 @@ pub struct Plan {
     pub done: bool,
 }
 
-/// Plans: while there are pods, only pods are deleted, so that they can end in order with what they need around
-/// them. What is being deleted already is waited for.
+/// Plans the next step. While there are pods, only pods are deleted, so that they keep their dependencies during a graceful shutdown. Objects
+/// that are already terminating are waited for.
 pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan {
     let is_pods = |c: &&Content| c.kind.plural == "pods" && c.kind.group.is_empty();
     let pods_left = content.iter().any(|c| is_pods(&c) && !c.objects.is_empty());

@@ -27,7 +27,7 @@ impl Allocator {
             .iter()
             .filter(|(name, _)| *name != node)
             .flat_map(|(_, cidrs)| cidrs);
-        let taken = Taken::new(stored.filter_map(|text| text.parse().ok()).chain(given.copied()));
+        let taken = UsedNetworks::new(stored.filter_map(|text| text.parse().ok()).chain(given.copied()));
         let is_usable = |cidrs: &Vec<IpNet>| {
             let is_listed = |cidr| {
                 ranges
@@ -44,16 +44,16 @@ impl Allocator {
         Some(texts)
     }
 
-    /// The node is gone.
+    /// Frees the podCIDRs of a deleted node.
     pub fn release(&mut self, node: &str) {
         self.given.remove(node);
     }
 }
 
 /// Networks in use, sorted and disjoint. They may have any size, because the mask can change and users can set podCIDRs.
-struct Taken(Vec<IpNet>);
+struct UsedNetworks(Vec<IpNet>);
 
-impl Taken {
+impl UsedNetworks {
     fn new(networks: impl Iterator<Item = IpNet>) -> Self {
         let mut networks: Vec<IpNet> = networks.map(|network| network.trunc()).collect();
         // Wider ones come first, and two networks are either nested or disjoint.

@@ -1,4 +1,4 @@
-//! Node: its pod range, whether it is alive, taints, and the marks on the pods of one that is not.
+//! Node lifecycle: allocates podCIDRs, monitors heartbeats, sets taints, and marks the pods of an unready node as not ready.
 
 mod cidr;
 mod disruption;
@@ -23,19 +23,19 @@ use disruption::{Limiter, Verdict};
 use plan::{Observed, Plan, is_evicting, plan, ready};
 use ranges::PodRange;
 
-/// How often a tainted node is checked, whose taint goes if all nodes become unhealthy.
+/// How often a tainted node is checked, because its taint is removed if all nodes become unhealthy.
 const RECHECK: Duration = Duration::from_secs(10);
 /// How often a node without a podCIDR gets an event.
 const WARN_EVERY: Duration = Duration::from_secs(300);
 
-/// Settings.
+/// The settings of the node controller.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Ranges of nodes are taken from here.
+    /// The cluster's first pod range.
     pub pod_cidr: String,
-    /// The prefix length of those.
+    /// The prefix length of a node's IPv4 podCIDR.
     pub node_cidr_mask_size: u8,
-    /// Silent for longer than this: not ready.
+    /// A node without a heartbeat for longer than this is not ready.
     pub grace: Duration,
 }
 
@@ -48,11 +48,11 @@ pub struct Controller {
     first_range: Option<PodRange>,
     allocator: Mutex<Allocator>,
     limiter: Mutex<Limiter>,
-    pulse: Mutex<HashMap<String, Pulse>>,
+    liveness: Mutex<HashMap<String, Liveness>>,
 }
 
-/// The last sign of life, by our own clock: the node's may be wrong.
-struct Pulse {
+/// The last heartbeat, timed by our own clock because the node's may be wrong.
+struct Liveness {
     uid: String,
     lease: Option<MicroTime>,
     heartbeat: Option<Time>,
@@ -61,7 +61,7 @@ struct Pulse {
     marked: bool,
     /// The rate limit has let it be tainted since it was last ready; the write may have failed.
     had_turn: bool,
-    /// When it was told that no podCIDR is free.
+    /// The time of the last event saying that no podCIDR is free.
     warned_at: Option<Instant>,
 }
 
@@ -105,33 +105,33 @@ impl Controller {
             first_range: first_range.ok(),
             allocator: Mutex::default(),
             limiter: Mutex::new(Limiter::new(settings.grace)),
-            pulse: Mutex::default(),
+            liveness: Mutex::default(),
         }
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {
         let caches = &self.client.caches;
         let Some(node) = caches.nodes.get_key(&key) else {
-            let gone = self.pulse.lock().remove(&key.name);
+            let gone = self.liveness.lock().remove(&key.name);
             self.allocator.lock().release(&key.name);
-            if let Some(pulse) = gone {
-                self.tell_removed(&key.name, pulse.uid);
+            if let Some(liveness) = gone {
+                self.record_removal(&key.name, liveness.uid);
             }
             return Ok(None);
         };
         let is_known = self
-            .pulse
+            .liveness
             .lock()
             .get(&key.name)
-            .is_some_and(|pulse| pulse.uid == node.uid());
-        let (silent_for, marked) = self.feel(&node);
+            .is_some_and(|liveness| liveness.uid == node.uid());
+        let (silent_for, marked) = self.observe_heartbeat(&node);
         if !is_known {
             let text = format!("Node {0} event: Registered Node {0} in Controller", key.name);
             self.client
                 .event(&*node, EventType::Normal, "RegisteredNode", text);
         }
         let is_silent = silent_for >= self.grace;
-        // A node that has said nothing yet is new: it has no pods to lose.
+        // A node without a Ready condition is new, and has no pods to evict.
         let is_unhealthy = is_silent || ready(&node).is_some_and(|status| status != "True");
         let verdict = is_unhealthy.then(|| self.limit_eviction(&node));
         let ranges = lacks_cidr(&node).then(|| self.allocate(&node)).flatten();
@@ -174,9 +174,9 @@ impl Controller {
         if !is_ready && (is_silent || !marked) {
             self.mark_pods(&key.name).await?;
         }
-        if let Some(pulse) = self.pulse.lock().get_mut(&key.name) {
-            pulse.marked = !is_ready;
-            pulse.had_turn = verdict == Some(Verdict::Taint);
+        if let Some(liveness) = self.liveness.lock().get_mut(&key.name) {
+            liveness.marked = !is_ready;
+            liveness.had_turn = verdict == Some(Verdict::Taint);
         }
         let silent_in = (!is_silent).then(|| self.grace.saturating_sub(silent_for));
         let recheck_in = verdict.map(|verdict| match verdict {
@@ -186,8 +186,8 @@ impl Controller {
         Ok(silent_in.into_iter().chain(recheck_in).min())
     }
 
-    /// The last event of a node, of which only the name and the uid are left.
-    fn tell_removed(&self, name: &str, uid: String) {
+    /// Records the event for a deleted node, of which only the name and the UID are left.
+    fn record_removal(&self, name: &str, uid: String) {
         let node = Node {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
@@ -200,8 +200,8 @@ impl Controller {
         self.client.event(&node, EventType::Normal, "RemovingNode", text);
     }
 
-    /// How long a node has been silent, and whether its pods have been marked.
-    fn feel(&self, node: &Node) -> (Duration, bool) {
+    /// Returns the time since a node's last heartbeat, and whether its pods have been marked.
+    fn observe_heartbeat(&self, node: &Node) -> (Duration, bool) {
         let lease = self
             .client
             .caches
@@ -212,9 +212,9 @@ impl Controller {
         let heartbeat = conditions
             .filter(|c| c.type_ == "Ready")
             .find_map(|c| c.last_heartbeat_time.clone());
-        let mut pulses = self.pulse.lock();
+        let mut by_node = self.liveness.lock();
         let now = Instant::now();
-        let pulse = pulses.entry(node.name().to_owned()).or_insert_with(|| Pulse {
+        let liveness = by_node.entry(node.name().to_owned()).or_insert_with(|| Liveness {
             uid: String::new(),
             lease: None,
             heartbeat: None,
@@ -223,31 +223,31 @@ impl Controller {
             had_turn: false,
             warned_at: None,
         });
-        if pulse.uid != node.uid() || pulse.lease < lease || pulse.heartbeat < heartbeat {
-            pulse.uid = node.uid().to_owned();
-            pulse.at = now;
+        if liveness.uid != node.uid() || liveness.lease < lease || liveness.heartbeat < heartbeat {
+            liveness.uid = node.uid().to_owned();
+            liveness.at = now;
         }
-        (pulse.lease, pulse.heartbeat) = (lease, heartbeat);
-        (now.duration_since(pulse.at), pulse.marked)
+        (liveness.lease, liveness.heartbeat) = (lease, heartbeat);
+        (now.duration_since(liveness.at), liveness.marked)
     }
 
     /// Decides whether an unhealthy node may have its NoExecute taint.
     fn limit_eviction(&self, node: &Node) -> Verdict {
-        let (mut limiter, mut pulses, now) = (self.limiter.lock(), self.pulse.lock(), Instant::now());
+        let (mut limiter, mut by_node, now) = (self.limiter.lock(), self.liveness.lock(), Instant::now());
         if limiter.needs_count(now) {
-            // Nodes that are about to be found silent count as unhealthy: when all fall silent for one reason, the first to be
-            // found must not count on the others.
+            // Nodes that are about to time out count as unhealthy: when all fail for one reason, the first to time out must not count the
+            // others as healthy.
             let is_healthy = |n: &Node| {
-                ready(n) == Some("True") && pulses.get(n.name()).is_none_or(|p| now - p.at < self.grace / 2)
+                ready(n) == Some("True") && by_node.get(n.name()).is_none_or(|p| now - p.at < self.grace / 2)
             };
             let nodes = self.client.caches.nodes.all();
             limiter.count(nodes.iter().map(|n| (&**n, is_healthy(n))), now);
         }
-        let pulse = pulses.get_mut(node.name());
-        let had_turn = pulse.as_ref().is_some_and(|pulse| pulse.had_turn);
+        let liveness = by_node.get_mut(node.name());
+        let had_turn = liveness.as_ref().is_some_and(|liveness| liveness.had_turn);
         let verdict = limiter.admit(node, had_turn || is_evicting(node), now);
-        if let Some(pulse) = pulse {
-            pulse.had_turn = verdict == Verdict::Taint;
+        if let Some(liveness) = liveness {
+            liveness.had_turn = verdict == Verdict::Taint;
         }
         verdict
     }
@@ -268,8 +268,8 @@ impl Controller {
         if let Some(cidrs) = self.allocator.lock().take(node.name(), &all, &caches.nodes.all()) {
             return Some(cidrs);
         }
-        let mut pulses = self.pulse.lock();
-        let warned_at = &mut pulses.get_mut(node.name())?.warned_at;
+        let mut by_node = self.liveness.lock();
+        let warned_at = &mut by_node.get_mut(node.name())?.warned_at;
         if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             *warned_at = Some(Instant::now());
             let all: Vec<String> = all.iter().map(|range| range.v4.to_string()).collect();
@@ -288,11 +288,11 @@ impl Controller {
         None
     }
 
-    /// The pods of a node that is not ready are not ready.
+    /// Marks the pods of an unready node as not ready.
     async fn mark_pods(&self, node: &str) -> Result<(), Error> {
         let pods = self.client.caches.pods.on_node(node);
         let marks = stream::iter(pods).map(|key| self.mark_pod(key));
-        // All are tried; the first that fails makes the node come again.
+        // All pods are tried; any failure requeues the node.
         let results = marks.buffer_unordered(16);
         results.fold(Ok(()), async |all, one| all.and(one)).await
     }

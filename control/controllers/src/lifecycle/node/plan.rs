@@ -1,4 +1,4 @@
-//! What a node's spec and status are to say.
+//! Computes a node's taints, podCIDRs and conditions.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSpec, NodeStatus, Taint};
@@ -17,10 +17,10 @@ const PRESSURES: [(&str, &str); 4] = [
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
 
-/// What there is.
+/// The state that a plan is computed from.
 pub struct Observed<'a> {
     pub node: &'a Node,
-    /// No sign of life for longer than the grace period.
+    /// No heartbeat for longer than the grace period.
     pub is_silent: bool,
     /// The eviction rate limit allows a NoExecute taint.
     pub may_evict: bool,
@@ -28,13 +28,13 @@ pub struct Observed<'a> {
     pub ranges: Option<Vec<String>>,
 }
 
-/// What to write.
+/// The changes to write.
 #[derive(Debug)]
 pub struct Plan {
     pub spec: NodeSpec,
     pub status: NodeStatus,
     pub is_ready: bool,
-    /// It was ready, or never heard of, and is silent now.
+    /// It was ready or had never reported, and has timed out.
     pub went_silent: bool,
 }
 
@@ -58,7 +58,7 @@ fn condition<'a>(status: &'a NodeStatus, type_: &str) -> Option<&'a str> {
         .map(|c| c.status.as_str())
 }
 
-/// Plans.
+/// Plans the changes to one node.
 pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
     let node = observed.node;
     let mut status = node.status.clone().unwrap_or_default();
@@ -131,7 +131,7 @@ fn taints_of(current: Vec<Taint>, wanted: &[(&str, &str)], now: Timestamp) -> Ve
     taints
 }
 
-/// Says that a condition is not known any more. Returns whether that is news.
+/// Sets a condition to `Unknown`. Returns whether that changed it.
 fn unknown(status: &mut NodeStatus, type_: &str, now: Timestamp) -> bool {
     let conditions = status.conditions.get_or_insert_default();
     let Some(condition) = conditions.iter_mut().find(|c| c.type_ == type_) else {

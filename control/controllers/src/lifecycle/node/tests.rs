@@ -198,7 +198,7 @@ async fn a_silent_node_is_tainted_its_pods_not_ready_and_evicted_when_their_time
         .collect();
     assert_eq!(names, ["never", "other"]);
 
-    // Back: the agent says so, the taints go.
+    // The agent reports Ready again, and the taints are removed.
     cluster.beat("n1");
     cluster.api.change::<Node>("", "n1", |n| {
         n["status"]["conditions"] = json!([{"type": "Ready", "status": "True", "reason": "KubeletReady"}]);
@@ -215,7 +215,7 @@ async fn when_no_node_is_ready_nobody_is_evicted() {
     cluster.node("n2", "8");
     cluster.start();
     cluster.api.put::<Pod>(pod("a", "n1", json!([])));
-    // The second falls silent somewhat later.
+    // The second node stops its heartbeats somewhat later.
     pass(&cluster, 10, &["n2"]).await;
     pass(&cluster, 120, &[]).await;
     assert_eq!(ready(&cluster, "n1").0, "Unknown");

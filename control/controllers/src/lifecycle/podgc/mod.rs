@@ -1,4 +1,4 @@
-//! Pods that nobody looks after: on nodes that are gone, ended long ago, or never bound and to be deleted.
+//! The pod garbage collector: deletes the pods of deleted nodes, the oldest terminal pods, and terminating pods that were never bound.
 
 mod plan;
 
@@ -12,14 +12,14 @@ use crate::{
     DeleteOptions,
     machinery::{self, Client, Error, Outcome, Queue, Worker, pods},
 };
-use plan::{Reason, Watched, is_never_bound};
+use plan::{Candidates, Reason, is_never_bound};
 
-/// A full look this often.
+/// The interval between sweeps.
 const PERIOD: Duration = Duration::from_secs(20);
-/// How long a node must be missing before its pods go: it may be about to register again.
+/// How long a node must be missing before its pods are deleted, since it may be about to register again.
 const QUARANTINE: Duration = Duration::from_secs(40);
 
-/// The only key: a look covers everything.
+/// The only key: one sweep covers all pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct All;
 
@@ -33,15 +33,15 @@ impl fmt::Display for All {
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<All>>,
-    watched: Arc<Mutex<Watched>>,
-    /// Nodes that pods name and that don't exist, since when.
+    candidates: Arc<Mutex<Candidates>>,
+    /// Nodes that have pods and do not exist, with the time since when.
     missing: Mutex<HashMap<String, Instant>>,
 }
 
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         worker
-            .process(&self.queue, 1, || vec![All], |_| self.look())
+            .process(&self.queue, 1, || vec![All], |_| self.sweep())
             .await;
     }
 }
@@ -56,8 +56,8 @@ impl Controller {
                 q.add(All);
             }
         });
-        let watched: Arc<Mutex<Watched>> = Arc::default();
-        let (q, w) = (queue.clone(), watched.clone());
+        let candidates: Arc<Mutex<Candidates>> = Arc::default();
+        let (q, w) = (queue.clone(), candidates.clone());
         client.caches.pods.listen(move |old, new| {
             w.lock().note(old.map(|old| &**old), new.map(|new| &**new));
             if new.is_some_and(|pod| is_never_bound(pod)) {
@@ -67,12 +67,12 @@ impl Controller {
         Self {
             client,
             queue,
-            watched,
+            candidates,
             missing: Mutex::default(),
         }
     }
 
-    async fn look(&self) -> Outcome {
+    async fn sweep(&self) -> Outcome {
         let caches = &self.client.caches;
         let now = Instant::now();
         let missing: Vec<String> = {
@@ -105,7 +105,7 @@ impl Controller {
                 }
             }
         }
-        let due = self.watched.lock().due();
+        let due = self.candidates.lock().due();
         for (key, reason) in due {
             if let Some(pod) = caches.pods.get_key(&key) {
                 self.delete(&pod, reason).await?;

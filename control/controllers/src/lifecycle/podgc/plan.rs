@@ -1,4 +1,4 @@
-//! Which pods go.
+//! Decides which pods to delete.
 
 use std::collections::BTreeSet;
 
@@ -6,30 +6,30 @@ use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
 
 use crate::machinery::{Key, Object, pods};
 
-/// Ended pods are kept up to this many (Kubernetes, `--terminated-pod-gc-threshold`).
-const ENDED_MAX: usize = 12_500;
+/// The most terminal pods to keep (Kubernetes, `--terminated-pod-gc-threshold`).
+const MAX_TERMINAL_PODS: usize = 12_500;
 
-/// Why a pod goes.
+/// The reason to delete a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// Its node does not exist.
     NodeGone,
-    /// It ended, and there are too many of those.
+    /// It is terminal, and there are too many terminal pods.
     Ended,
-    /// It is to be deleted, and no node will ever do so.
+    /// It is terminating, and has no node to finish the deletion.
     NeverBound,
 }
 
-/// Pods that go without regard to their node, noted as they change.
+/// An index of the pods that may be deleted whatever the state of their node.
 #[derive(Default)]
-pub struct Watched {
+pub struct Candidates {
     /// Oldest first.
     ended: BTreeSet<(Option<Time>, Key)>,
     never_bound: BTreeSet<Key>,
 }
 
-impl Watched {
-    /// Takes note of a change.
+impl Candidates {
+    /// Updates the index for a change of one pod.
     pub fn note(&mut self, old: Option<&Pod>, new: Option<&Pod>) {
         let ended = |pod: &Pod| (pod.metadata.creation_timestamp.clone(), pod.key());
         if let Some(old) = old {
@@ -45,9 +45,9 @@ impl Watched {
         }
     }
 
-    /// Those that are to go.
+    /// Returns the pods to delete.
     pub fn due(&self) -> Vec<(Key, Reason)> {
-        let excess = self.ended.len().saturating_sub(ENDED_MAX);
+        let excess = self.ended.len().saturating_sub(MAX_TERMINAL_PODS);
         let ended = self
             .ended
             .iter()
@@ -61,7 +61,7 @@ impl Watched {
     }
 }
 
-/// Whether it is to be deleted, and has no node that would do so.
+/// Whether the pod is terminating, and has no node to finish the deletion.
 pub fn is_never_bound(pod: &Pod) -> bool {
     pods::node_name(pod).is_empty() && pod.is_terminating()
 }
@@ -89,34 +89,34 @@ mod tests {
 
     #[test]
     fn unbound_pods_that_are_to_be_deleted_go() {
-        let mut watched = Watched::default();
+        let mut candidates = Candidates::default();
         for pod in [
             pod(1, "n", "Running", true),
             pod(2, "", "Pending", true),
             pod(3, "", "Pending", false),
         ] {
-            watched.note(None, Some(&pod));
+            candidates.note(None, Some(&pod));
         }
-        assert_eq!(watched.due(), [(Key::new("", "p2"), Reason::NeverBound)]);
-        watched.note(Some(&pod(2, "", "Pending", true)), None);
-        assert_eq!(watched.due(), []);
+        assert_eq!(candidates.due(), [(Key::new("", "p2"), Reason::NeverBound)]);
+        candidates.note(Some(&pod(2, "", "Pending", true)), None);
+        assert_eq!(candidates.due(), []);
     }
 
     #[test]
     fn of_ended_pods_the_oldest_go_when_there_are_too_many() {
-        let mut watched = Watched::default();
-        for number in (0..ENDED_MAX + 2).rev() {
-            watched.note(None, Some(&pod(number, "n", "Succeeded", false)));
+        let mut candidates = Candidates::default();
+        for number in (0..MAX_TERMINAL_PODS + 2).rev() {
+            candidates.note(None, Some(&pod(number, "n", "Succeeded", false)));
         }
         assert_eq!(
-            watched.due(),
+            candidates.due(),
             [
                 (Key::new("", "p0"), Reason::Ended),
                 (Key::new("", "p1"), Reason::Ended)
             ]
         );
         let running = pod(0, "n", "Running", false);
-        watched.note(Some(&pod(0, "n", "Succeeded", false)), Some(&running));
-        assert_eq!(watched.due(), [(Key::new("", "p1"), Reason::Ended)]);
+        candidates.note(Some(&pod(0, "n", "Succeeded", false)), Some(&running));
+        assert_eq!(candidates.due(), [(Key::new("", "p1"), Reason::Ended)]);
     }
 }

@@ -69,7 +69,7 @@ impl<T> Default for Indexes<T> {
 }
 
 impl<T: Object> Indexes<T> {
-    /// Follows a change of one object. Most changes touch no index.
+    /// Updates the indexes for a change of one object. Most changes touch no index.
     pub fn update(&mut self, key: &Arc<Key>, old: Option<&T>, new: Option<&T>) {
         let (before, after) = (old.map(owner_term), new.map(owner_term));
         if before != after {

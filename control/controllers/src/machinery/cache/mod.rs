@@ -10,10 +10,10 @@
 //!
 //! A delete returns no object, so it is remembered by uid ([`Cache::mark_deleting`]) until the watch shows it.
 //!
-//! An object is kept as the JSON that the store has anyway, and decoded when somebody asks for it; those of late stay decoded
-//! ([`held`]). So a cluster of 1 000 pods has them all at hand, and one of 100 000 is not held three times in memory.
+//! An object is kept as the store's own JSON bytes and decoded on demand; recently decoded ones stay so ([`entry`]). A cluster of 1 000 pods
+//! thus has them all decoded, and one of 100 000 is not held three times in memory.
 
-mod held;
+mod entry;
 mod index;
 #[cfg(test)]
 mod tests;
@@ -31,29 +31,29 @@ use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::{sync::watch, time::Instant};
 
-use super::{Key, Meta, Object, ROUND, pods::Summary, resource_of, selector::Labels};
+use super::{COALESCE_DELAY, Key, Meta, Object, pods::Summary, resource_of, selector::Labels};
 use crate::{Api, WatchEvent};
-use held::{Held, Recent, decode};
+use entry::{DecodedObjects, Entry, decode};
 use index::{Indexes, Keys, label_terms, owner_term};
 
 /// Called after each change with the object before and after.
 type Listener<T> = Box<dyn Fn(Option<&Arc<T>>, Option<&Arc<T>>) + Send + Sync>;
 
 /// An own write or delete that the watch has not shown for this long is checked with a live read.
-const UNCONFIRMED: Duration = Duration::from_secs(10);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All objects of one resource.
 pub struct Cache<T> {
     state: RwLock<State<T>>,
     listeners: RwLock<Vec<Listener<T>>>,
     synced: watch::Sender<bool>,
-    /// Which objects to hold, by their JSON; the others are never decoded.
+    /// Filters objects by their JSON; the others are never decoded.
     wanted: fn(&str) -> bool,
-    /// How long changes gather after those before.
-    rest: Duration,
+    /// The pause after each batch of watch events, in which changes coalesce.
+    coalesce_delay: Duration,
 }
 
-/// An object as it is known without decoding it.
+/// The facts about an object that need no decoding.
 pub struct Member {
     pub key: Arc<Key>,
     pub labels: Arc<Labels>,
@@ -64,8 +64,8 @@ pub struct Member {
 }
 
 struct State<T> {
-    objects: BTreeMap<Arc<Key>, Held<T>>,
-    recent: Recent<T>,
+    objects: BTreeMap<Arc<Key>, Entry<T>>,
+    recent: DecodedObjects<T>,
     indexes: Indexes<T>,
     summarize: fn(&T) -> Summary,
     /// The highest revision the watch has delivered.
@@ -83,12 +83,12 @@ impl<T: Object> Default for Cache<T> {
 }
 
 impl<T: Object> Cache<T> {
-    /// An empty cache that holds the objects whose JSON is `wanted` (see [`Api::watch`]), by what never changes in them.
+    /// Creates an empty cache of the objects whose JSON passes `wanted` (see [`Api::watch`]). The filter must test only immutable fields.
     pub fn new(wanted: fn(&str) -> bool) -> Self {
         Self {
             state: RwLock::new(State {
                 objects: BTreeMap::new(),
-                recent: Recent::default(),
+                recent: DecodedObjects::default(),
                 indexes: Indexes::default(),
                 summarize: |_| Summary::default(),
                 seen: 0,
@@ -99,13 +99,16 @@ impl<T: Object> Cache<T> {
             listeners: RwLock::new(Vec::new()),
             synced: watch::Sender::new(false),
             wanted,
-            rest: Duration::ZERO,
+            coalesce_delay: Duration::ZERO,
         }
     }
 
-    /// The same for what nobody waits for: changes that follow each other quickly are looked at together.
-    pub fn in_rounds(self) -> Self {
-        Self { rest: ROUND, ..self }
+    /// Coalesces changes in quick succession, for a kind whose latency does not matter.
+    pub fn coalescing(self) -> Self {
+        Self {
+            coalesce_delay: COALESCE_DELAY,
+            ..self
+        }
     }
 
     /// Keeps all objects decoded, for a kind that is often read whole.
@@ -137,29 +140,29 @@ impl<T: Object> Cache<T> {
         self.listeners.write().push(Box::new(listener));
     }
 
-    /// Waits until everything that existed at the start is here.
+    /// Waits until the initial list is complete.
     pub async fn synced(&self) {
         let mut synced = self.synced.subscribe();
         // An error means that the sender is gone, which `self` holds.
         let _ = synced.wait_for(|s| *s).await;
     }
 
-    /// One object.
+    /// Returns an object by namespace and name.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<T>> {
         self.get_key(&Key::new(namespace, name))
     }
 
-    /// One object.
+    /// Returns an object by key.
     pub fn get_key(&self, key: &Key) -> Option<Arc<T>> {
         let state = self.state.read();
-        state.objects.get(key).and_then(|held| state.decoded(held))
+        state.objects.get(key).and_then(|entry| state.decoded(entry))
     }
 
     /// All objects, ordered by key. For resources of which there are few.
     pub fn all(&self) -> Vec<Arc<T>> {
         let state = self.state.read();
         let all = state.objects.values();
-        all.filter_map(|held| state.decoded(held)).collect()
+        all.filter_map(|entry| state.decoded(entry)).collect()
     }
 
     /// All keys, in order.
@@ -173,11 +176,11 @@ impl<T: Object> Cache<T> {
         let state = self.state.read();
         let objects = state.objects.iter();
         objects
-            .map(|(key, held)| (held.uid.to_string(), (**key).clone()))
+            .map(|(key, entry)| (entry.uid.to_string(), (**key).clone()))
             .collect()
     }
 
-    /// How many objects.
+    /// Returns the number of objects.
     #[cfg(test)]
     pub fn len(&self) -> usize {
         self.state.read().objects.len()
@@ -196,8 +199,8 @@ impl<T: Object> Cache<T> {
         let objects = state.objects.range::<Key, _>(range);
         objects
             .take_while(|(key, _)| key.namespace == namespace)
-            .filter(|(_, held)| wanted(&held.labels))
-            .filter_map(|(_, held)| state.decoded(held))
+            .filter(|(_, entry)| wanted(&entry.labels))
+            .filter_map(|(_, entry)| state.decoded(entry))
             .collect()
     }
 
@@ -221,12 +224,12 @@ impl<T: Object> Cache<T> {
         let state = self.state.read();
         let keys = state.indexes.by_owner.get(uid).into_iter().flatten();
         let member = |key: &Arc<Key>| {
-            let held = state.objects.get(key)?;
+            let entry = state.objects.get(key)?;
             Some(Member {
                 key: key.clone(),
-                labels: held.labels.clone(),
-                summary: held.summary,
-                is_deleting: held.is_terminating || state.deleting.contains_key(&*held.uid),
+                labels: entry.labels.clone(),
+                summary: entry.summary,
+                is_deleting: entry.is_terminating || state.deleting.contains_key(&*entry.uid),
             })
         };
         keys.filter_map(member).collect()
@@ -244,7 +247,7 @@ impl<T: Object> Cache<T> {
         state.resolve(state.indexes.by_owner.get(&format!("/{namespace}")), wanted)
     }
 
-    /// The objects of a node. To be looked at one by one: there may be many.
+    /// Returns the keys of a node's objects, which may be too many to decode at once.
     pub fn on_node(&self, node: &str) -> Vec<Arc<Key>> {
         let state = self.state.read();
         state
@@ -262,17 +265,17 @@ impl<T: Object> Cache<T> {
         self.state.read().indexes.by_node.terms().cloned().collect()
     }
 
-    /// Whether its deletion has begun, as far as the API has shown or was asked for by us.
+    /// Whether the object is terminating, or a controller has requested its deletion.
     pub fn is_deleting(&self, object: &T) -> bool {
         object.is_terminating() || self.state.read().deleting.contains_key(object.uid())
     }
 
-    /// Remembers that this object was deleted by us, until the watch shows it.
+    /// Remembers that a controller has deleted this object, until the watch shows it.
     pub fn mark_deleting(&self, uid: &str) {
         self.state.write().deleting.insert(uid.to_owned(), Instant::now());
     }
 
-    /// Takes in the result of an own write. Returns it decoded.
+    /// Stores the result of a controller's write, and returns it decoded.
     pub fn written(&self, value: &Value) -> Result<Arc<T>, serde_json::Error> {
         let json = value.to_string();
         let is_wanted = (self.wanted)(&json);
@@ -284,7 +287,7 @@ impl<T: Object> Cache<T> {
             let old = {
                 let mut state = self.state.write();
                 let current = state.objects.get(&key);
-                if revision <= state.seen || current.is_some_and(|held| held.revision >= revision) {
+                if revision <= state.seen || current.is_some_and(|entry| entry.revision >= revision) {
                     return Ok(object);
                 }
                 state.unconfirmed.insert(key, (revision, Instant::now()));
@@ -312,13 +315,13 @@ impl<T: Object> Cache<T> {
                 state.deleting.remove(&*meta.uid);
             }
             let listing = state.listing;
-            if let Some(held) = state.objects.get_mut(&key)
-                && held.revision >= revision
+            if let Some(entry) = state.objects.get_mut(&key)
+                && entry.revision >= revision
             {
-                held.listing = listing;
-                if held.revision == revision {
-                    // An own write: these are the bytes that the store has.
-                    held.json = json;
+                entry.listing = listing;
+                if entry.revision == revision {
+                    // The event of our own write: share the store's bytes.
+                    entry.json = json;
                 }
                 return;
             }
@@ -348,7 +351,7 @@ impl<T: Object> Cache<T> {
         let old = {
             let mut state = self.state.write();
             state.deleting.remove(uid);
-            if state.objects.get(key).is_none_or(|held| *held.uid != *uid) {
+            if state.objects.get(key).is_none_or(|entry| *entry.uid != *uid) {
                 return;
             }
             state.remove(key)
@@ -365,12 +368,12 @@ impl<T: Object> Cache<T> {
         }
     }
 
-    /// Follows the resource until cancelled by being dropped.
+    /// Watches the resource until the future is dropped.
     pub async fn feed(&self, api: &dyn Api) {
         let resource = resource_of::<T>();
         loop {
             let mut events = api.watch(resource, self.wanted);
-            let mut check = tokio::time::interval(UNCONFIRMED);
+            let mut check = tokio::time::interval(CONFIRM_TIMEOUT);
             loop {
                 let batch = tokio::select! {
                     batch = events.next() => batch,
@@ -381,8 +384,8 @@ impl<T: Object> Cache<T> {
                 };
                 let Some(batch) = batch else { break };
                 batch.into_iter().for_each(|event| self.take(event));
-                if !self.rest.is_zero() {
-                    tokio::time::sleep(self.rest).await;
+                if !self.coalesce_delay.is_zero() {
+                    tokio::time::sleep(self.coalesce_delay).await;
                 }
             }
             // The watch ends by itself only when the server stops; until we are stopped too, try again.
@@ -403,11 +406,11 @@ impl<T: Object> Cache<T> {
         }
     }
 
-    /// What was not listed is gone, unless it was written since.
+    /// Drops the objects that the last list did not include, unless they were written since.
     fn drop_absent(&self) {
         let is_absent = |state: &State<T>, key: &Key| {
-            let held = state.objects.get(key);
-            held.is_some_and(|held| held.listing != state.listing) && !state.unconfirmed.contains_key(key)
+            let entry = state.objects.get(key);
+            entry.is_some_and(|entry| entry.listing != state.listing) && !state.unconfirmed.contains_key(key)
         };
         let absent: Vec<_> = {
             let state = self.state.read();
@@ -417,7 +420,7 @@ impl<T: Object> Cache<T> {
         for key in absent {
             let old = {
                 let mut state = self.state.write();
-                // It may have been made anew meanwhile.
+                // It may have been recreated meanwhile.
                 if !is_absent(&state, &key) {
                     continue;
                 }
@@ -429,7 +432,7 @@ impl<T: Object> Cache<T> {
 
     async fn check_unconfirmed(&self, api: &dyn Api) {
         let now = Instant::now();
-        let old = |since: &Instant| now.duration_since(*since) > UNCONFIRMED;
+        let old = |since: &Instant| now.duration_since(*since) > CONFIRM_TIMEOUT;
         let suspects: Vec<(Key, String)> = {
             let mut state = self.state.write();
             state.deleting.retain(|_, since| !old(since));
@@ -452,39 +455,40 @@ impl<T: Object> Cache<T> {
 }
 
 impl<T: Object> State<T> {
-    fn decoded(&self, held: &Held<T>) -> Option<Arc<T>> {
-        held.decoded(&self.recent)
+    fn decoded(&self, entry: &Entry<T>) -> Option<Arc<T>> {
+        entry.decoded(&self.recent)
     }
 
     fn insert(&mut self, json: Bytes, object: &Arc<T>) -> Option<Arc<T>> {
         let key = object.key();
         let (key, old) = match self.objects.get_key_value(&key) {
-            Some((key, held)) => (key.clone(), self.decoded(held)),
+            Some((key, entry)) => (key.clone(), self.decoded(entry)),
             None => (Arc::new(key), None),
         };
         // The objects of one controller mostly have the same labels.
         let siblings = self.indexes.by_owner.get(&owner_term(&**object));
         let sibling = siblings.and_then(|keys| self.objects.get(keys.first()?));
-        let labels = sibling.filter(|held| *held.labels == *object.labels());
-        let labels = labels.map_or_else(|| Arc::new(object.labels().clone()), |held| held.labels.clone());
+        let labels = sibling.filter(|entry| *entry.labels == *object.labels());
+        let labels = labels.map_or_else(|| Arc::new(object.labels().clone()), |entry| entry.labels.clone());
         self.indexes.update(&key, old.as_deref(), Some(object));
         let summary = (self.summarize)(object);
-        let held = Held::new(json, object, labels, summary, self.listing, &self.recent);
-        self.objects.insert(key, held);
+        let entry = Entry::new(json, object, labels, summary, self.listing, &self.recent);
+        self.objects.insert(key, entry);
         old
     }
 
     fn remove(&mut self, key: &Key) -> Option<Arc<T>> {
-        let (key, held) = self.objects.remove_entry(key)?;
-        let old = self.decoded(&held)?;
+        let (key, entry) = self.objects.remove_entry(key)?;
+        let old = self.decoded(&entry)?;
         self.indexes.update(&key, Some(&old), None);
         Some(old)
     }
 
     fn resolve(&self, keys: Option<&Keys>, wanted: impl Fn(&Labels) -> bool) -> Vec<Arc<T>> {
-        let held = keys.into_iter().flatten().filter_map(|key| self.objects.get(key));
-        held.filter(|held| wanted(&held.labels))
-            .filter_map(|held| self.decoded(held))
+        let entries = keys.into_iter().flatten().filter_map(|key| self.objects.get(key));
+        entries
+            .filter(|entry| wanted(&entry.labels))
+            .filter_map(|entry| self.decoded(entry))
             .collect()
     }
 }

@@ -24,7 +24,7 @@ pub struct Backend {
     pub serving: bool,
     /// The pod is being deleted.
     pub terminating: bool,
-    /// New connections may go there.
+    /// It may receive new connections.
     pub ready: bool,
     /// Node.
     pub node: Option<String>,
@@ -43,11 +43,11 @@ pub struct Port {
     pub protocol: String,
     /// Number.
     pub port: i32,
-    /// Hint about the protocol above.
+    /// The port's `appProtocol`.
     pub app_protocol: Option<String>,
 }
 
-/// The backends of `service` in an order that does not change by itself. `zone`: of a node.
+/// Returns the backends of `service` in a stable order. `zone` returns the zone of a node.
 pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<String>) -> Vec<Backend> {
     let spec = service.spec.clone().unwrap_or_default();
     let publish_all = spec.publish_not_ready_addresses == Some(true);
@@ -90,7 +90,7 @@ pub fn families(service: &Service) -> Vec<&'static str> {
     if known.is_empty() { vec!["IPv4"] } else { known }
 }
 
-/// Whether its addresses go straight to clients.
+/// Whether the Service is headless, so that clients get the addresses of its pods.
 pub fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref()) == Some("None")
 }

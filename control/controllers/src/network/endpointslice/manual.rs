@@ -1,5 +1,5 @@
-//! EndpointSlices for Endpoints that somebody wrote for a service without a selector, such as one for a database outside
-//! of the cluster: proxies read nothing but slices.
+//! Mirrors into EndpointSlices the Endpoints that a user wrote for a Service without a selector, such as one for a database outside the
+//! cluster. Proxies read only slices.
 //!
 //! Source: Kubernetes, "Service", EndpointSlice mirroring; its `endpointslicemirroring` controller.
 
@@ -20,7 +20,7 @@ use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// Label: `true` on Endpoints whose author writes slices too.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Annotation of Endpoints that are only a lock for the election of a leader.
+/// Annotation of Endpoints that are only a leader election lock.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Most addresses of a subset that get into slices.
 const MAX_ADDRESSES: usize = 1000;
@@ -52,7 +52,7 @@ impl Controller {
 
     async fn reconcile(&self, key: Key) -> Outcome {
         let caches = &self.client.caches;
-        // The slices of deleted Endpoints go with them, by their owner reference.
+        // The garbage collector deletes the slices of deleted Endpoints.
         let Some(endpoints) = caches.endpoints.get_key(&key).filter(|e| !e.is_terminating()) else {
             return Ok(None);
         };
@@ -70,7 +70,7 @@ impl Controller {
     }
 }
 
-/// Whether the endpoints of the service are what somebody wrote into this object.
+/// Whether this user-written object defines the Service's endpoints.
 fn is_manual(service: &Service, endpoints: &Endpoints) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     selector.is_none_or(BTreeMap::is_empty)

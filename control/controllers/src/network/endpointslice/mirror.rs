@@ -1,4 +1,4 @@
-//! Endpoints: the older form of the same, one object per service.
+//! Endpoints: the predecessor of EndpointSlices, one object per Service.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -59,7 +59,7 @@ impl Controller {
         let existing = caches.endpoints.get_key(&key);
         let Some(service) = caches.services.get_key(&key) else {
             self.triggers.forget(&key);
-            // Endpoints have no owner reference; those made by others may live without a service.
+            // Endpoints have no owner reference; those that others created may exist without a Service.
             if let Some(ours) = existing.filter(|e| e.labels().get(MANAGED_BY).is_some_and(|m| m == MANAGER))
             {
                 self.client.delete(&*ours, DeleteOptions::default()).await?;
@@ -85,14 +85,14 @@ impl Controller {
     }
 }
 
-/// The object to write; `None`: it is as it should be.
+/// Returns the object to write, or `None` if it is up to date.
 fn plan(service: &Service, backends: &[Backend], existing: Option<&Endpoints>) -> Option<Endpoints> {
     let family = backends::families(service)[0];
     let publish_all = service
         .spec
         .as_ref()
         .is_some_and(|s| s.publish_not_ready_addresses == Some(true));
-    // Terminating pods have no place here, unless everything is published.
+    // Terminating pods are left out, unless the Service publishes unready addresses.
     let shown = backends
         .iter()
         .filter(|b| b.family == family && (publish_all || !b.terminating));

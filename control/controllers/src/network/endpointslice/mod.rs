@@ -1,8 +1,8 @@
 //! EndpointSlice and Endpoints: the addresses behind a service.
 //!
-//! [`backends`] turns a service and its pods into endpoints; [`slices`] fits those into EndpointSlices with as few
-//! changes as possible, and [`mirror`] writes the same as one Endpoints object for older clients. Of a service without a
-//! selector others write the endpoints: as slices, or as an Endpoints object, which [`manual`] makes slices of.
+//! [`backends`] turns a Service and its pods into endpoints; [`slices`] fits those into EndpointSlices with as few changes as possible, and
+//! [`mirror`] writes them as one Endpoints object for older clients. For a Service without a selector, users write either slices or an
+//! Endpoints object, which [`manual`] mirrors into slices.
 
 pub mod backends;
 pub mod manual;
@@ -56,7 +56,7 @@ impl Controller {
 
     async fn reconcile(&self, key: Key) -> Outcome {
         let caches = &self.client.caches;
-        // The slices of a deleted service go with it, by their owner reference.
+        // The garbage collector deletes the slices of a deleted Service.
         let Some(service) = caches.services.get_key(&key) else {
             self.triggers.forget(&key);
             return Ok(None);
@@ -86,7 +86,7 @@ impl Controller {
     }
 }
 
-/// Queues the services of slices that `manager` keeps and somebody else changes or removes.
+/// Queues the Service of a slice that `manager` manages when another client changes or deletes the slice.
 fn queue_slices_of(manager: &'static str, caches: &Caches, queue: &Arc<Queue<Key>>) {
     let queue = queue.clone();
     caches.endpoint_slices.listen(move |old, new| {
@@ -138,7 +138,7 @@ fn listen(caches: &Arc<Caches>, queue: &Arc<Queue<Key>>) {
     });
 }
 
-/// The selector of a service whose endpoints are ours to keep.
+/// Returns the selector of a Service whose endpoints this controller manages.
 fn selector_of(service: &Service) -> Option<&std::collections::BTreeMap<String, String>> {
     let spec = service.spec.as_ref()?;
     let external = spec.type_.as_deref() == Some("ExternalName");

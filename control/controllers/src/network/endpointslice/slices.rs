@@ -19,16 +19,16 @@ use skiff_names::endpoint_slice::SERVICE_NAME;
 use super::backends::{self, Backend, Port};
 use crate::machinery::{Object, selector::Labels};
 
-/// Label: who keeps a slice.
+/// Label: the controller that manages a slice.
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// That is us.
+/// This controller's value of [`MANAGED_BY`].
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 /// Label on the endpoints of headless services.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Most endpoints in one slice.
 pub const MAX_ENDPOINTS: usize = 100;
 
-/// What to write.
+/// The slices to write and delete.
 #[derive(Debug, Default)]
 pub struct Plan {
     pub create: Vec<EndpointSlice>,
@@ -36,7 +36,7 @@ pub struct Plan {
     pub delete: Vec<Arc<EndpointSlice>>,
 }
 
-/// What the endpoints of a slice have in common: family and ports.
+/// The address family and ports that all endpoints of a slice share.
 pub type Group = (&'static str, Vec<Port>);
 
 /// Plans the slices of a service with a selector. One without endpoints keeps one empty slice per family, so that
@@ -62,7 +62,7 @@ pub fn plan(service: &Service, backends: &[Backend], existing: Vec<Arc<EndpointS
     arrange(&common(service, MANAGER, labels), groups, existing)
 }
 
-/// What the slices of a service have in their metadata; `owner`, of the service's name, takes them with it.
+/// Builds the metadata of a Service's slices. `owner` has the Service's name, and its deletion deletes them.
 pub fn common(owner: &impl Object, manager: &str, mut labels: Labels) -> ObjectMeta {
     labels.insert(SERVICE_NAME.into(), owner.name().into());
     labels.insert(MANAGED_BY.into(), manager.into());
@@ -75,8 +75,8 @@ pub fn common(owner: &impl Object, manager: &str, mut labels: Labels) -> ObjectM
     }
 }
 
-/// Plans. Endpoints stay in the slice they are in, new ones fill up slices that change anyway, then slices with room,
-/// then new slices. A group without endpoints has one empty slice.
+/// Distributes endpoints over slices. Endpoints stay in their slice; new ones fill slices that change anyway, then slices with room, then new
+/// slices. A group without endpoints has one empty slice.
 pub fn arrange(
     common: &ObjectMeta,
     groups: BTreeMap<Group, Vec<Endpoint>>,
@@ -133,7 +133,7 @@ fn fit(
             present.push(endpoint);
         }
     }
-    // One empty slice may stay, when it is all there is.
+    // An empty slice stays if it is the only one.
     let mut used = kept.iter().filter(|(_, present)| !present.is_empty()).count();
     for (slice, present) in kept {
         if present.is_empty() && (used > 0 || !fresh.is_empty()) {
@@ -148,7 +148,7 @@ fn fit(
         new.metadata = slice.metadata.clone();
         new.metadata.labels = metadata.labels;
         new.metadata.owner_references = metadata.owner_references;
-        if normal(&new) != normal(&slice) {
+        if normalized(&new) != normalized(&slice) {
             plan.update.push((slice, new));
         }
     }
@@ -161,8 +161,8 @@ fn fit(
     }
 }
 
-/// Absent and empty lists are the same.
-fn normal(slice: &EndpointSlice) -> EndpointSlice {
+/// Normalizes a slice for comparison: absent and empty lists are equal.
+fn normalized(slice: &EndpointSlice) -> EndpointSlice {
     let mut slice = slice.clone();
     slice.endpoints = slice.endpoints.filter(|e| !e.is_empty());
     slice.ports = slice.ports.filter(|p| !p.is_empty());
@@ -204,7 +204,7 @@ fn slice_of(common: &ObjectMeta, (family, ports): &Group, endpoints: Vec<Endpoin
     }
 }
 
-/// Who is to use an endpoint, by the service's `trafficDistribution`; nobody in particular unless it is ready.
+/// Returns an endpoint's topology hints, by the Service's `trafficDistribution`. An endpoint that is not ready has none.
 ///
 /// Source: Kubernetes, "Service", traffic distribution; KEP-3015 (`PreferSameNode` falls back to the zone).
 fn hints(service: &Service, backend: &Backend) -> Option<EndpointHints> {

@@ -130,7 +130,7 @@ fn slices_hold_a_hundred_group_by_port_and_change_as_little_as_possible() {
     let mixed = planned(service(|_| {}), mixed, existing.clone());
     assert_eq!((mixed.create.len(), mixed.update.len()), (1, 1));
 
-    // Nobody left: one empty slice says so.
+    // Without endpoints, one empty slice remains.
     let none = planned(service(|_| {}), Vec::new(), existing);
     assert_eq!((none.create.len(), none.delete.len()), (1, 3));
     assert_eq!(none.create[0].endpoints, Some(Vec::new()));

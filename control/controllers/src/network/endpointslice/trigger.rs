@@ -1,4 +1,4 @@
-//! When that happened which led to a write of endpoints: clients measure by it how long a change takes to reach them.
+//! Tracks the time of the change that triggered a write of endpoints. Clients measure propagation latency by it.
 //!
 //! Source: Kubernetes, `TriggerTimeTracker`.
 
@@ -13,19 +13,19 @@ use parking_lot::Mutex;
 
 use crate::machinery::{Key, Object, pods};
 
-/// Annotation: when the change was made that led to this write; none for one that nobody's readiness led to.
+/// Annotation: the time of the change that triggered this write. Absent if no change of readiness did.
 pub const LAST_CHANGE: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// What every service was like when it was looked at last.
+/// The state of each Service at its last reconcile.
 #[derive(Default)]
 pub struct Triggers {
-    services: Mutex<HashMap<Key, Seen>>,
+    services: Mutex<HashMap<Key, ServiceState>>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct ServiceState {
     created: Option<Timestamp>,
-    /// Since when pods are ready, or are not.
+    /// The time at which each pod's readiness last changed.
     pods: HashMap<String, Timestamp>,
 }
 
@@ -34,7 +34,7 @@ impl Triggers {
     pub fn next(&self, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
         let created = service.metadata.creation_timestamp.as_ref().map(|time| time.0);
         let since = |pod: &Arc<Pod>| Some((pod.name().to_owned(), pods::ready_since(pod)?));
-        let now = Seen {
+        let now = ServiceState {
             created,
             pods: pods.iter().filter_map(since).collect(),
         };
@@ -54,13 +54,13 @@ impl Triggers {
         earliest
     }
 
-    /// A service that is gone.
+    /// Forgets a deleted Service.
     pub fn forget(&self, service: &Key) {
         self.services.lock().remove(service);
     }
 }
 
-/// Writes into an object's metadata what led to this write.
+/// Sets or removes the trigger time annotation.
 pub fn annotate(metadata: &mut ObjectMeta, trigger: Option<Timestamp>) {
     match trigger {
         Some(time) => {

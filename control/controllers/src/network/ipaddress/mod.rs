@@ -18,7 +18,7 @@ use crate::{
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const ALLOCATOR: &str = "ipallocator.k8s.io";
 const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
-/// While the IPAddress of the previous Service with that address is being deleted.
+/// The retry interval while the IPAddress of the previous Service with that address is being deleted.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// An address, and the Service that has or had it.

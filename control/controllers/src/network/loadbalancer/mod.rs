@@ -1,10 +1,9 @@
-//! Load balancers without a provider: a service of type LoadBalancer is reached at an address of its own from the
-//! [`Pool`], which the agents see to, or, without a pool, at the addresses of the nodes. The nodes' proxies listen there on
-//! the service's own ports.
+//! Load balancers without a cloud provider. A Service of type LoadBalancer gets its own address from the [`Pool`], which the agents announce,
+//! or without a pool the addresses of the nodes. The nodes' proxies listen there on the Service's own ports.
 //!
-//! A service with a `loadBalancerClass` belongs to somebody else. Without a pool, only nodes that have an endpoint are named where others
-//! do not lead to one: with `externalTrafficPolicy: Local`, and for pods that have the service's port on the hosts' network.
-//! Agents say in annotations of their Nodes what they can listen on; a node without them (0.1.0) is taken to serve everything.
+//! A Service with a `loadBalancerClass` belongs to another controller. Without a pool, only nodes with an endpoint are listed when other
+//! nodes would not forward to one: with `externalTrafficPolicy: Local`, and for host-network pods that use the Service's port. Agents
+//! annotate their Nodes with what they can listen on; a Node without the annotations (release 0.1.0) is assumed to serve everything.
 
 mod pool;
 #[cfg(test)]
@@ -37,7 +36,7 @@ pub struct Controller {
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         let all = || self.client.caches.services.keys();
-        // One at a time: the next choice of an address sees the last one.
+        // One key at a time, so that each allocation sees the previous one.
         worker
             .process(&self.queue, 1, all, |key| self.reconcile(key))
             .await;
@@ -67,7 +66,7 @@ impl Controller {
         });
         let (q, weak) = (queue.clone(), Arc::downgrade(caches));
         caches.nodes.listen(move |old, new| {
-            let changed = old.map(|n| offer(n)) != new.map(|n| offer(n));
+            let changed = old.map(|n| node_inputs(n)) != new.map(|n| node_inputs(n));
             if let (true, Some(caches)) = (changed, weak.upgrade()) {
                 let ours = caches.services.all().into_iter().filter(|s| is_ours(s));
                 ours.for_each(|s| q.add(s.key()));
@@ -99,7 +98,7 @@ impl Controller {
         }
         let mut status = service.status.clone().unwrap_or_default();
         match &self.pool {
-            // It was one. The API has taken its address away with the type.
+            // It is no longer a LoadBalancer. The API server cleared its address when the type changed.
             _ if !is_ours(&service) => set_condition(&mut status, None),
             Some(pool) => {
                 let choice = match privileged_port(&service, &caches.nodes.all()) {
@@ -107,7 +106,7 @@ impl Controller {
                     _ => pool.choose(&service, &caches.services.all()),
                 };
                 let condition = from_pool(&service, &choice, self.client.time());
-                self.tell(&service, &status, &condition);
+                self.record_event(&service, &status, &condition);
                 set_ingress(&mut status, choice.ok().map(|ip| ip.to_string()).iter());
                 set_condition(&mut status, Some(condition));
             }
@@ -134,8 +133,8 @@ impl Controller {
         Ok(None)
     }
 
-    /// An event when a service gets its address, and when there is another reason than before that it can't have one.
-    fn tell(&self, service: &Service, before: &ServiceStatus, now: &Condition) {
+    /// Records an event when a Service gets its address, or when the reason why it has none changes.
+    fn record_event(&self, service: &Service, before: &ServiceStatus, now: &Condition) {
         let mut known = before.conditions.iter().flatten();
         if known.any(|known| {
             (&known.type_, &known.status, &known.message) == (&now.type_, &now.status, &now.message)
@@ -150,7 +149,7 @@ impl Controller {
     }
 }
 
-/// What is said of the choice of an address, since `now` if that is another one than before.
+/// Builds the condition for an allocation result. Its transition time is `now` if the status changes.
 fn from_pool(service: &Service, choice: &Result<std::net::Ipv4Addr, Refusal>, now: Time) -> Condition {
     let (status, reason, message) = match choice {
         Ok(address) => ("True", "Allocated", format!("Assigned address {address}")),
@@ -176,7 +175,7 @@ fn has_condition(service: &Service) -> bool {
     conditions.any(|known| known.type_ == FROM_POOL)
 }
 
-/// Puts the condition in its place, or takes it away.
+/// Sets or removes the condition.
 fn set_condition(status: &mut ServiceStatus, condition: Option<Condition>) {
     let mut conditions = status.conditions.take().unwrap_or_default();
     conditions.retain(|known| known.type_ != FROM_POOL);
@@ -184,7 +183,7 @@ fn set_condition(status: &mut ServiceStatus, condition: Option<Condition>) {
     status.conditions = (!conditions.is_empty()).then_some(conditions);
 }
 
-/// Writes the addresses down, unless they are there already.
+/// Sets the addresses in the status, unless they are unchanged.
 fn set_ingress<T: ToString>(status: &mut ServiceStatus, addresses: impl Iterator<Item = T>) {
     let wanted: Vec<LoadBalancerIngress> = addresses
         .map(|ip| LoadBalancerIngress {
@@ -204,7 +203,7 @@ fn is_ours(service: &Service) -> bool {
     spec.is_some_and(|s| s.type_.as_deref() == Some("LoadBalancer") && s.load_balancer_class.is_none())
 }
 
-/// Whether clients from outside only reach endpoints of the node they ask.
+/// Whether external clients reach only the endpoints on the node that they connect to.
 fn is_local(service: &Service) -> bool {
     service
         .spec
@@ -213,7 +212,7 @@ fn is_local(service: &Service) -> bool {
         == Some("Local")
 }
 
-/// Whether endpoints have a port of the service at addresses of the nodes themselves: the proxies leave it to them, on all nodes.
+/// Whether host-network endpoints listen on a port of the Service. The proxies of all nodes then leave that port to them.
 fn is_on_hosts(service: &Service, nodes: &[Arc<Node>], slices: &[Arc<EndpointSlice>]) -> bool {
     let ports = || service.spec.iter().flat_map(|s| s.ports.iter().flatten());
     let hosts: BTreeSet<&str> = nodes
@@ -237,7 +236,7 @@ fn listed(node: &Node) -> &[NodeAddress] {
     status.and_then(|s| s.addresses.as_deref()).unwrap_or_default()
 }
 
-/// Where a node is reached from outside; empty for one that is left out. External addresses go before internal ones.
+/// Returns a node's addresses for external clients; empty for an excluded node. External addresses take precedence over internal ones.
 pub(crate) fn addresses(node: &Node) -> Vec<&str> {
     let status = node.status.as_ref();
     let conditions = status.and_then(|s| s.conditions.as_deref()).unwrap_or_default();
@@ -260,7 +259,7 @@ pub(crate) fn addresses(node: &Node) -> Vec<&str> {
 }
 
 /// Everything about a node that decides which services get its addresses.
-fn offer(node: &Node) -> (Vec<&str>, [Option<&String>; 2]) {
+fn node_inputs(node: &Node) -> (Vec<&str>, [Option<&String>; 2]) {
     (
         addresses(node),
         [SERVED, LOWEST_PORT].map(|key| node.annotations().get(key)),
@@ -286,7 +285,7 @@ fn privileged_port(service: &Service, nodes: &[Arc<Node>]) -> Option<i32> {
     ports.map(|p| p.port).find(|port| *port < lowest)
 }
 
-/// The addresses of nodes that a service is reached at, in an order that does not change by itself.
+/// Returns the node addresses at which a Service is reached, in a stable order.
 fn addresses_of_nodes(
     service: &Service,
     nodes: &[Arc<Node>],

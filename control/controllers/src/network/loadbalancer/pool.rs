@@ -1,4 +1,4 @@
-//! The addresses that load balancers are given from, and which of them a service gets. Pure.
+//! The pool of load balancer addresses, and their allocation to Services. No I/O.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, ops::RangeInclusive, str::FromStr, sync::Arc};
 
@@ -109,7 +109,7 @@ impl Pool {
             .flat_map(|(first, last)| (u32::from(first)..=u32::from(last)).map(Ipv4Addr::from))
     }
 
-    /// The address of a service: the one it asks for, else the one it has, else the lowest free one. `services`: all there are.
+    /// Chooses the address of a Service: the one it requests, else the one it has, else the lowest free one. `services` lists all Services.
     pub fn choose(&self, service: &Service, services: &[Arc<Service>]) -> Result<Ipv4Addr, Refusal> {
         let own = service.key();
         let mut taken: BTreeMap<Ipv4Addr, Key> = BTreeMap::new();
@@ -153,16 +153,16 @@ pub(super) fn asked_for(service: &Service) -> Option<&str> {
 /// Why a service has no address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// All are given out.
+    /// All addresses are allocated.
     #[error("no address of the pool {0} is free")]
     Exhausted(Pool),
-    /// The one asked for is another service's.
+    /// The requested address belongs to another Service.
     #[error("address {0}, which spec.loadBalancerIP asks for, is already assigned to service {1}")]
     Taken(Ipv4Addr, Key),
-    /// The one asked for can't be given.
+    /// The requested address is not in the pool.
     #[error("address {0}, which spec.loadBalancerIP asks for, is not in the pool {1}")]
     NotInPool(Ipv4Addr, Pool),
-    /// What is asked for is no IPv4 address.
+    /// The requested address is not an IPv4 address.
     #[error("spec.loadBalancerIP {0:?} is not an IPv4 address")]
     NoAddress(String),
     /// All nodes are rootless, and the port needs privilege.
@@ -173,7 +173,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// In one word, as conditions want it.
+    /// Returns the `reason` of the condition.
     pub(super) fn reason(&self) -> &'static str {
         match self {
             Self::Exhausted(_) => "PoolExhausted",
@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(pool.choose(&b, &all), Ok(ip("192.0.2.1")));
         let all = [a.clone(), service("b", "", "192.0.2.1"), c.clone()];
         assert_eq!(pool.choose(&c, &all), Err(Refusal::Exhausted(pool.clone())));
-        // Another pool since, or what were the addresses of nodes.
+        // An address from an earlier pool, or that of a node.
         let old = service("old", "", "203.0.113.1");
         assert_eq!(pool.choose(&old, &[a, old.clone()]), Ok(ip("192.0.2.1")));
     }

@@ -139,7 +139,7 @@ async fn an_address_that_is_given_back_goes_to_the_service_that_waits() {
         (given.clone(), waits.clone())
     );
 
-    // A new leader finds it so and changes nothing.
+    // A new leader changes nothing.
     cluster.stop().await;
     let writes = cluster.api.writes();
     cluster.start();

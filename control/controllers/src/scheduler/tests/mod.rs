@@ -132,7 +132,7 @@ async fn each_rule_gives_its_reason() {
          taint {gpu: yes}, 1 node(s) were unschedulable. preemption: 0/3 nodes are available: 3 Preemption is not \
          helpful for scheduling."
     );
-    // A label on a node lets it in, once its back-off is over.
+    // A new label on a node makes the pod fit, once its backoff is over.
     cluster
         .api
         .change::<Node>("", "n3", |n| n["metadata"]["labels"]["disk"] = json!("ssd"));
@@ -204,7 +204,7 @@ async fn host_ports_affinity_and_spread_are_kept() {
         p["metadata"]["labels"] = json!({"app": app});
         p
     };
-    // The first of a group that wants to be together may go anywhere.
+    // The first pod of a group with affinity to itself may go anywhere.
     let together = |name: &str| {
         labelled(
             pod(name, "1", json!({"affinity": {"podAffinity": term("db")}})),
@@ -274,7 +274,7 @@ async fn a_pod_that_needs_another_is_placed_soon_after_it_and_not_tried_for_any_
     blink().await;
     assert_eq!(node_of(&cluster, "follower"), "n1");
 
-    // A label that comes later does as well; the back-off of a second holds.
+    // A label that is added later works too, after the backoff of one second.
     cluster.api.put::<Pod>(pod("late", "1", beside("db")));
     blink().await;
     cluster
@@ -302,7 +302,7 @@ async fn many_pods_are_spread_evenly_and_bound_in_few_calls() {
     }
     let started = std::time::Instant::now();
     cluster.start();
-    // Their owner does not exist in any kind that is known, so the collector leaves them alone.
+    // Their owner's kind is unknown, so the garbage collector leaves them alone.
     cluster
         .until("all bound", Duration::from_secs(30), |api| {
             api.all::<Pod>().iter().all(|p| !pods::node_name(p).is_empty())

@@ -181,7 +181,7 @@ pub fn restore_warning(volume: &PersistentVolume) -> Option<String> {
     })
 }
 
-/// Decides on a provisioned volume. Without its Node nobody can delete the data, so the object does not wait for that.
+/// Decides on a provisioned volume. Without its Node the data cannot be deleted, so the object does not wait for that.
 pub fn reclaim(volume: &PersistentVolume, has_node: bool) -> Reclaim {
     let spec = volume.spec.as_ref();
     let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());

@@ -51,7 +51,7 @@ pub struct Controller {
     states: Mutex<HashMap<String, HashMap<String, State>>>,
 }
 
-/// What is remembered of an autoscaler between periods.
+/// The state that an autoscaler keeps between periods.
 #[derive(Default)]
 struct State {
     uid: String,
@@ -135,7 +135,7 @@ impl Controller {
                 .autoscalers
                 .written(&written)
                 .map(drop)
-                .map_err(|source| Error::Form {
+                .map_err(|source| Error::Conversion {
                     resource: resource.plural,
                     source,
                 }),

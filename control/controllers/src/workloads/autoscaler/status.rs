@@ -31,7 +31,7 @@ impl Failure {
     }
 }
 
-/// What to write at the end of a period.
+/// The status and events to write at the end of a period.
 pub struct Report {
     pub status: HorizontalPodAutoscalerStatus,
     pub events: Vec<(EventType, &'static str, String)>,

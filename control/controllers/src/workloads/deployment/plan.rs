@@ -1,7 +1,7 @@
-//! What to do about a Deployment, from what is there.
+//! Computes the plan for one Deployment.
 //!
-//! The sets are worked on as copies ([`Work`]); what differs at the end becomes the actions, in the order in which
-//! the sets were first changed, so that a scale-up comes before or after a scale-down as the strategy demands.
+//! The planner modifies copies of the sets ([`Work`]). Their differences become the actions, in the order in which the sets were first
+//! changed, so that a scale-up comes before or after a scale-down as the strategy demands.
 
 use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 use super::{revision, rollout, status};
 use crate::machinery::Object;
 
-/// What there is.
+/// The state that a plan is computed from.
 pub struct Observed {
     pub deployment: Arc<Deployment>,
     /// Its ReplicaSets.
@@ -27,7 +27,7 @@ pub enum Action {
     Annotate(Box<Deployment>),
     /// Create a set.
     Create(Box<ReplicaSet>),
-    /// Change a set; the text of the event.
+    /// Change a set, with the message of the event.
     Update {
         old: Arc<ReplicaSet>,
         new: Box<ReplicaSet>,
@@ -37,12 +37,12 @@ pub enum Action {
     Delete(Arc<ReplicaSet>),
 }
 
-/// What to do, in order, then the status to write.
+/// The actions in order, and the status to write afterwards.
 #[derive(Debug)]
 pub struct Plan {
     pub actions: Vec<Action>,
     pub status: DeploymentStatus,
-    /// When to look again without a change.
+    /// The delay after which to reconcile again without a change.
     pub again: Option<Duration>,
 }
 
@@ -63,11 +63,11 @@ struct Planner<'a> {
     /// Changed sets, in order.
     changed: Vec<usize>,
     delete: Vec<Arc<ReplicaSet>>,
-    /// Conditions said on the way.
+    /// Holds the conditions that were set while planning.
     status: DeploymentStatus,
 }
 
-/// Plans.
+/// Plans the next step.
 pub fn plan(observed: &Observed, now: Timestamp) -> Plan {
     let deployment = (*observed.deployment).clone();
     let work = observed.sets.iter().map(|s| Work {
@@ -157,7 +157,7 @@ impl Planner<'_> {
         self.touch(index);
     }
 
-    /// Finds the set of the current template, or makes it, and carries its revision over to the Deployment.
+    /// Finds or creates the set of the current template, and copies its revision to the Deployment.
     fn sync_revision(&mut self, create: bool) {
         let newest = self.newest;
         let others = self.work.iter().enumerate().filter(|(i, _)| Some(*i) != newest);
@@ -207,7 +207,7 @@ impl Planner<'_> {
             .insert(revision::REVISION.into(), revision);
     }
 
-    /// Scales without rolling: paused, or the size has changed.
+    /// Scales without a rollout, when the Deployment is paused or its size has changed.
     fn scale_all(&mut self) {
         let active: Vec<usize> = self.active().collect();
         let only = match active[..] {

@@ -22,10 +22,10 @@ pub const REVISION: &str = "deployment.kubernetes.io/revision";
 pub const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 /// Annotation: replicas of the Deployment when the ReplicaSet was last scaled.
 pub const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-/// Annotation: the same with the surge.
+/// Annotation: [`DESIRED`] plus the surge.
 pub const MAX: &str = "deployment.kubernetes.io/max-replicas";
 
-/// Annotations that a ReplicaSet does not take over from its Deployment.
+/// Annotations that are not copied from a Deployment to its ReplicaSets.
 const OWN: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
@@ -126,7 +126,7 @@ pub fn annotate_newest(deployment: &Deployment, set: &mut ReplicaSet, revision: 
     }
 }
 
-/// Notes the Deployment's size on a ReplicaSet, the base of proportional scaling.
+/// Records the Deployment's size on a ReplicaSet, as the base of proportional scaling.
 pub fn annotate_size(deployment: &Deployment, set: &mut ReplicaSet) {
     let desired = rollout::replicas(deployment);
     let max = desired + rollout::max_surge(deployment);

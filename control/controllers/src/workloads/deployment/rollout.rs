@@ -1,4 +1,4 @@
-//! The arithmetic of a rollout: bounds, and who gets how many replicas.
+//! The arithmetic of a rollout: its bounds, and the replicas of each set.
 
 use std::cmp::Reverse;
 
@@ -10,17 +10,17 @@ use k8s_openapi::{
 use super::revision;
 use crate::machinery::{Object, amounts::scaled};
 
-/// Wanted replicas.
+/// Returns the desired replicas.
 pub fn replicas(deployment: &Deployment) -> i32 {
     deployment.spec.replicas.unwrap_or(1)
 }
 
-/// Whether all old pods go before the first new one comes.
+/// Whether the strategy is `Recreate`: all old pods are deleted before the first new one is created.
 pub fn is_recreate(deployment: &Deployment) -> bool {
     deployment.spec.strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("Recreate")
 }
 
-/// Surge (percent rounded up) and unavailable (rounded down). Not both zero: then one may be unavailable.
+/// Returns `maxSurge` (a percentage rounded up) and `maxUnavailable` (rounded down). If both are zero, one pod may be unavailable.
 fn bounds(deployment: &Deployment) -> (i32, i32) {
     let rolling = deployment
         .spec
@@ -57,12 +57,12 @@ pub fn max_unavailable(deployment: &Deployment) -> i32 {
     }
 }
 
-/// Replicas a set is to have.
+/// Returns the desired replicas of a set.
 pub fn size(set: &ReplicaSet) -> i32 {
     set.spec.replicas.unwrap_or(1)
 }
 
-/// Its available pods.
+/// Returns the available replicas of a set.
 pub fn available(set: &ReplicaSet) -> i32 {
     set.status
         .as_ref()
@@ -84,8 +84,8 @@ pub fn new_size(deployment: &Deployment, total: i32, current: i32) -> i32 {
     }
 }
 
-/// Spreads the Deployment's new size over its sets (of `sets`: index, set) in proportion to their sizes, what is left over to the
-/// largest. `before`: replicas in the Deployment's status. Returns index and new size.
+/// Spreads the Deployment's new size over `sets` (index, set) in proportion to their sizes; the largest gets the remainder. `before` is the
+/// replicas in the Deployment's status. Returns the index and new size of each.
 pub fn proportional(
     deployment: &Deployment,
     sets: &[(usize, &ReplicaSet)],

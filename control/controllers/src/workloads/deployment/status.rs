@@ -13,7 +13,7 @@ pub const DONE: &str = "NewReplicaSetAvailable";
 /// The progress deadline has passed.
 pub const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
-/// A condition.
+/// Returns the condition of this type.
 pub fn get<'a>(status: &'a DeploymentStatus, type_: &str) -> Option<&'a DeploymentCondition> {
     status
         .conditions
@@ -60,7 +60,7 @@ pub fn set(
         });
 }
 
-/// Progress deadline in seconds; `None`: none.
+/// Returns the progress deadline in seconds, if there is one.
 fn deadline(deployment: &Deployment) -> Option<i32> {
     deployment
         .spec
@@ -68,12 +68,12 @@ fn deadline(deployment: &Deployment) -> Option<i32> {
         .filter(|d| *d != i32::MAX)
 }
 
-/// Whether progress is to be told of.
+/// Whether progress is reported.
 pub fn has_deadline(deployment: &Deployment) -> bool {
     deadline(deployment).is_some()
 }
 
-/// Numbers and Available.
+/// Computes the replica counts and the `Available` condition.
 pub fn calculate(
     deployment: &Deployment,
     sets: &[&ReplicaSet],
@@ -143,7 +143,7 @@ fn is_progressing(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
         || n(new.available_replicas) > n(old.available_replicas)
 }
 
-/// Progressing and ReplicaFailure. Returns when the deadline passes, if it can.
+/// Sets the conditions `Progressing` and `ReplicaFailure`. Returns the time until the deadline, if one is running.
 pub fn progress(
     deployment: &Deployment,
     sets: &[&ReplicaSet],
@@ -152,7 +152,7 @@ pub fn progress(
     now: Timestamp,
 ) -> Option<Duration> {
     let old = deployment.status.clone().unwrap_or_default();
-    // What this pass has already said (a new set was made or found) counts as current.
+    // A condition from this reconcile (a new set was created or found) counts as current.
     let current = get(status, "Progressing").cloned();
     let settled = status.replicas == status.updated_replicas
         && current
@@ -170,7 +170,7 @@ pub fn progress(
             set(status, "Progressing", "True", DONE, text, now);
         } else if is_progressing(&old, status) {
             let text = format!("{kind} {name:?} is progressing.");
-            // Even with the same reason its time moves on: the deadline counts from the last progress.
+            // The update time advances even with the same reason, because the deadline counts from the last progress.
             let since = current
                 .filter(|c| c.status.as_deref() == Some("True"))
                 .and_then(|c| c.last_transition_time);
@@ -200,7 +200,7 @@ fn left(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> O
     }
     let from = condition.last_update_time.as_ref()?.0;
     let end = from + SignedDuration::from_secs(deadline(deployment)?.into());
-    // Conditions carry whole seconds: a deadline is over when its second is.
+    // Conditions have whole seconds, so a deadline passes at the end of its second.
     Some(Duration::try_from((end + SignedDuration::from_secs(1)).duration_since(now)).unwrap_or_default())
 }
 
@@ -234,7 +234,7 @@ fn failures(sets: &[&ReplicaSet], newest: Option<&ReplicaSet>, status: &mut Depl
     }
 }
 
-/// Paused and resumed, as conditions.
+/// Records in the conditions that the Deployment was paused or resumed.
 pub fn pause(deployment: &Deployment, status: &mut DeploymentStatus, now: Timestamp) {
     let reason = get(status, "Progressing").and_then(|c| c.reason.clone());
     if !has_deadline(deployment) || reason.as_deref() == Some(TIMED_OUT) {

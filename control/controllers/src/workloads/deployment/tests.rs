@@ -305,7 +305,7 @@ async fn a_rollout_that_can_not_progress_says_so_and_recovers() {
             format!("ReplicaSet \"{}\" has timed out progressing.", set.name())
         )
     );
-    // One old pod was given up, two new ones tried: 3 available, 5 in all.
+    // One old pod was deleted and two new ones were created: 3 available, 5 in all.
     assert_eq!(sizes(&cluster), [("1".into(), 3), ("2".into(), 2)]);
     image(&cluster, "web", "v1");
     cluster.settle(MINUTE).await;
@@ -372,7 +372,7 @@ async fn a_set_without_owner_is_adopted_and_one_that_no_longer_matches_released(
     cluster.stop().await;
 }
 
-/// The state that matters, without names that chance or history gives.
+/// Returns the state to compare, without the names that depend on chance or history.
 fn outcome(cluster: &Cluster) -> (Vec<(String, i32)>, usize, String, Option<i32>) {
     let d: Deployment = cluster.api.one("default", "web").unwrap();
     let pods = cluster.api.all::<Pod>();

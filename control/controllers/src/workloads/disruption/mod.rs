@@ -1,5 +1,5 @@
-//! PodDisruptionBudgets: how many pods may be evicted now. The eviction itself is the API server's, which takes one
-//! from `status.disruptionsAllowed` and notes the pod in `status.disruptedPods`.
+//! PodDisruptionBudgets: computes how many pods may be evicted. The API server performs an eviction: it decrements
+//! `status.disruptionsAllowed` and records the pod in `status.disruptedPods`.
 
 mod owners;
 mod plan;
@@ -53,7 +53,7 @@ impl Controller {
                     .for_each(|b| q.add(b.key()));
             }
         });
-        // A share is one of what the owners of the pods want.
+        // A percentage refers to the desired replicas of the pods' owners.
         queue_all_when::<ReplicaSet>(&client, &queue);
         queue_all_when::<Deployment>(&client, &queue);
         queue_all_when::<StatefulSet>(&client, &queue);
@@ -94,13 +94,13 @@ impl Controller {
     }
 }
 
-/// Whether a budget is for pods with these labels: without a selector it is for none, with an empty one for all.
+/// Whether a budget selects pods with these labels. No selector matches none, and an empty one all.
 fn selects(budget: &PodDisruptionBudget, labels: &Labels) -> bool {
     let selector = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
     selector.is_some_and(|s| selector::matches(s, labels))
 }
 
-/// Adds all budgets of a namespace when the wanted replicas of an object in it change.
+/// Queues all budgets of a namespace when the desired replicas of an object in it change.
 fn queue_all_when<T: Scalable>(client: &Client, queue: &Arc<Queue<Key>>) {
     let (queue, weak) = (queue.clone(), Arc::downgrade(&client.caches));
     T::cache(&client.caches).listen(move |old, new| {

@@ -1,4 +1,4 @@
-//! The replicas that the controllers of a budget's pods want.
+//! The desired replicas of the controllers of a budget's pods.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! How many pods of a budget may go.
+//! Computes how many pods of a budget may be evicted.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,34 +16,34 @@ use k8s_openapi::{
 
 use crate::machinery::{EventType, Object, amounts::scaled, pods};
 
-/// An evicted pod that has not begun to go after this time is taken to stay. Kubernetes: `DeletionTimeout`.
-const DELETION: Duration = Duration::from_secs(120);
+/// An evicted pod that is not terminating after this time is assumed to stay. Kubernetes: `DeletionTimeout`.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 const CONDITION: &str = "DisruptionAllowed";
 
-/// What there is.
+/// The state that a plan is computed from.
 pub struct Observed<'a> {
     pub budget: &'a PodDisruptionBudget,
     /// Pods its selector selects.
     pub pods: Vec<Arc<Pod>>,
-    /// Replicas that the controllers of those pods want, all together; an error when a controller is unknown.
+    /// The sum of the desired replicas of those pods' controllers; an error if a controller is unknown.
     pub wanted: Result<i32, String>,
 }
 
-/// What to do.
+/// The status and events to write.
 pub struct Plan {
     pub status: PodDisruptionBudgetStatus,
-    /// When the next evicted pod is taken to stay.
+    /// The time until the next evicted pod times out.
     pub again: Option<Duration>,
     /// Type, reason and message of the events to record if the status changes.
     pub events: Vec<(EventType, &'static str, String)>,
 }
 
-/// Plans. Source: `pkg/controller/disruption/disruption.go`.
+/// Plans the status of a budget. Source: `pkg/controller/disruption/disruption.go`.
 pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
     let budget = observed.budget;
     let spec = budget.spec.clone().unwrap_or_default();
     let before = budget.status.clone().unwrap_or_default();
-    let (evicted, again) = going(&before, &observed.pods, now);
+    let (evicted, again) = pending_evictions(&before, &observed.pods, now);
     let mut events = selection_events(&spec, &observed.pods);
     let (expected, desired) = match expectations(&spec, &observed.pods, &observed.wanted) {
         Ok(both) => both,
@@ -110,8 +110,8 @@ fn selection_events(
     }
 }
 
-/// Evicted pods whose deletion has not been seen yet, and when the first of them is taken to stay.
-fn going(
+/// Returns the evicted pods whose deletion has not been seen yet, and when the first of them times out.
+fn pending_evictions(
     status: &PodDisruptionBudgetStatus,
     pods: &[Arc<Pod>],
     now: Timestamp,
@@ -121,7 +121,7 @@ fn going(
         let Some(pod) = pods.iter().find(|p| p.name() == name) else {
             continue;
         };
-        let Ok(left) = Duration::try_from((time.0 + DELETION).duration_since(now)) else {
+        let Ok(left) = Duration::try_from((time.0 + DELETION_TIMEOUT).duration_since(now)) else {
             continue;
         };
         if !pod.is_terminating() && !left.is_zero() {

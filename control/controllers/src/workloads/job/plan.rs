@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     machinery::{Object, pods, seconds},
-    workloads::replicaset::rank::first_to_go,
+    workloads::replicaset::rank::deletion_victims,
 };
 
 /// The most pods that one reconcile creates, deletes or counts. It also bounds the size of `uncountedTerminatedPods`.
@@ -234,7 +234,7 @@ fn surplus(observed: &Observed<'_>, wanted: usize, now: Timestamp) -> Vec<Arc<Po
     let from_tracked = excess.saturating_sub(untracked.len());
     surplus.extend(untracked.into_iter().take(excess));
     if from_tracked > 0 {
-        surplus.extend(first_to_go(tracked, &[], from_tracked, now));
+        surplus.extend(deletion_victims(tracked, &[], from_tracked, now));
     }
     surplus.truncate(MAX_WRITES);
     surplus

@@ -1,4 +1,4 @@
-//! ReplicaSet: as many pods as it wants, made from its template. ReplicationControllers use the same code through [`Replicated`].
+//! ReplicaSet: keeps the desired number of pods of its template. ReplicationControllers use the same code through [`Replicated`].
 
 mod plan;
 pub mod rank;
@@ -130,7 +130,7 @@ impl<T: Replicated> Replicator<T> {
         candidates.retain(|pod| pod.controller().is_some_and(|owner| owner.uid == set.uid()));
         // Pods that have gone since the plan count as deleted.
         let count = count.saturating_sub(active.len() - candidates.len());
-        rank::first_to_go(candidates, &self.related(set), count, self.client.now())
+        rank::deletion_victims(candidates, &self.related(set), count, self.client.now())
     }
 
     /// Active pods of all ReplicaSets of the same owner: a scale-down prefers nodes where several of them are.
@@ -174,7 +174,7 @@ impl<T: Replicated> Replicator<T> {
         );
         let mut new = owner.clone();
         new.set_status(status);
-        // A set that was changed meanwhile comes again through its listener: whatever the result of this write.
+        // The listener requeues a set that changed meanwhile, whatever the result of this write.
         match self.client.patch(owner, &new, "status").await {
             Err(error) if !error.is_not_found() && failed.is_none() => return Err(error),
             _ => {}

@@ -1,4 +1,4 @@
-//! How many pods to make, which to delete, what the status says.
+//! Decides how many pods a ReplicaSet creates or deletes, and computes its status.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use crate::machinery::{Object, cache::Member, selector};
 /// grow in proportion to the set.
 const BURST: usize = 500;
 
-/// Nodes refuse a pod at once, and its successor too: replaced without a pause they would fill the store.
-const PAUSE: SignedDuration = SignedDuration::from_secs(10);
+/// The delay before a rejected pod is replaced. Nodes reject a pod at once, and its successor too, so without it they would fill the store.
+const REJECTED_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
-/// What there is.
+/// The state that a plan is computed from.
 pub struct Observed<'a> {
     pub set: &'a ReplicaSet,
-    /// Its namespace takes new objects.
+    /// False in a terminating namespace.
     pub may_create: bool,
-    /// Its pods that have neither ended nor begun to be deleted.
+    /// Its pods that are neither terminal nor terminating.
     pub active: &'a [Member],
-    /// How many are being deleted.
+    /// The number of terminating pods.
     pub terminating: usize,
-    /// When the newest pod was made that its node refused.
+    /// The creation time of the newest pod that its node rejected.
     pub refused: Option<Timestamp>,
 }
 
-/// What to do.
+/// The next step.
 #[derive(Debug)]
 pub struct Plan {
     pub create: usize,
@@ -37,14 +37,16 @@ pub struct Plan {
     pub again: Option<Duration>,
 }
 
-/// Plans.
+/// Plans the next step.
 pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
     let set = observed.set;
     let spec = set.spec.clone();
     let wanted = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or_default();
     let have = observed.active.len();
     let (mut create, mut delete, burst) = (0, 0, BURST.max(have / 4));
-    let pause = observed.refused.map(|made| PAUSE - now.duration_since(made));
+    let pause = observed
+        .refused
+        .map(|made| REJECTED_DELAY - now.duration_since(made));
     let pause = pause
         .filter(SignedDuration::is_positive)
         .map(SignedDuration::unsigned_abs);

@@ -1,4 +1,4 @@
-//! Which pods go first in a scale-down: those that do least.
+//! Ranks pods for a scale-down, the least useful first.
 
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
@@ -13,7 +13,7 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// The `count` pods to delete. Order (Kubernetes, "ReplicaSet", scaling): not bound; Pending before Unknown before
 /// Running; not ready; lower deletion cost; more related pods on the same node; ready for less time; more restarts;
 /// younger. Ages are compared by their order of magnitude, so that the victims of equal age are spread.
-pub fn first_to_go(
+pub fn deletion_victims(
     mut from: Vec<Arc<Pod>>,
     related: &[Arc<Pod>],
     count: usize,
@@ -73,7 +73,7 @@ fn restarts(pod: &Pod) -> i32 {
     statuses.map(|c| c.restart_count).max().unwrap_or(0)
 }
 
-/// log2 of an age in seconds; no time at all sorts first, as the youngest.
+/// Returns log2 of an age in seconds. A missing time sorts first, as the youngest.
 fn magnitude(since: Option<Timestamp>, now: Timestamp) -> Option<u32> {
     since.map(|t| {
         now.duration_since(t)

@@ -7,7 +7,7 @@ use k8s_openapi::api::{
 };
 use serde_json::{Value, json};
 
-use super::rank::first_to_go;
+use super::rank::deletion_victims;
 use crate::{DeleteOptions, machinery::Object, testing::Cluster};
 
 fn pod(name: &str, change: impl FnOnce(&mut Value)) -> Arc<Pod> {
@@ -49,7 +49,7 @@ fn the_pods_that_do_least_go_first() {
     let mut related = pods.clone();
     related.extend((0..6).map(|i| pod(&format!("other{i}"), |p| p["spec"]["nodeName"] = json!("n2"))));
     let now: Timestamp = "2026-01-01T10:00:00Z".parse().unwrap();
-    let order = first_to_go(pods, &related, 9, now);
+    let order = deletion_victims(pods, &related, 9, now);
     let names: Vec<&str> = order.iter().map(|p| p.name()).collect();
     assert_eq!(
         names,
@@ -115,7 +115,7 @@ async fn pods_that_end_or_are_deleted_are_replaced_and_matching_orphans_adopted(
         p["status"] = json!({"phase": "Failed", "containerStatuses": [container]})
     });
     cluster.settle(Duration::from_secs(30)).await;
-    // The failed one stays to be looked at; three others are alive.
+    // The failed pod stays for inspection; three others are active.
     assert_eq!(names(&cluster).len(), 4);
     let status = cluster
         .api

@@ -95,7 +95,7 @@ fn find_volume(observed: &Observed<'_>) -> Plan {
     if let Some(volume) = matching::reserved_match(claim, observed.volumes) {
         return bind(claim, volume);
     }
-    // Binding would use up a volume that nobody can mount.
+    // Binding would use up a volume that no pod can mount.
     if claim.is_terminating() {
         return Plan::default();
     }

@@ -1,12 +1,12 @@
-//! Which other pods can let one fit by being there: those that its required affinity asks for, and those that it is spread with, for a
-//! fuller domain lets the next one take more.
+//! Finds the pods whose placement can make a pending pod fit: those that its required affinity selects, and those that its spread constraints
+//! count, because filling one domain lets the next take more.
 
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::LabelSelector};
 
 use crate::machinery::{Object, selector};
 
-/// Their selectors, and whether they may be in other namespaces.
-fn wanted(pod: &Pod) -> impl Iterator<Item = (&LabelSelector, bool)> {
+/// Returns the selectors of a pod's prerequisites, each with whether it may match in other namespaces.
+fn selectors(pod: &Pod) -> impl Iterator<Item = (&LabelSelector, bool)> {
     let spec = pod.spec.as_ref();
     let affinity = spec.and_then(|s| s.affinity.as_ref()?.pod_affinity.as_ref());
     let terms = affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
@@ -20,16 +20,16 @@ fn wanted(pod: &Pod) -> impl Iterator<Item = (&LabelSelector, bool)> {
     terms.chain(strict.filter_map(|c| Some((c.label_selector.as_ref()?, false))))
 }
 
-/// The same text for all pods that the same others can help; `None`: none can.
-pub fn name(pod: &Pod) -> Option<String> {
-    let wanted: Vec<_> = wanted(pod).collect();
-    let name = || serde_json::to_string(&(pod.namespace(), &wanted)).ok();
-    (!wanted.is_empty()).then(name).flatten()
+/// Returns a key that is equal for all pods with the same prerequisites, or `None` if the pod has none.
+pub fn key(pod: &Pod) -> Option<String> {
+    let selectors: Vec<_> = selectors(pod).collect();
+    let key = || serde_json::to_string(&(pod.namespace(), &selectors)).ok();
+    (!selectors.is_empty()).then(key).flatten()
 }
 
-/// Whether `other` may be one of them. The rest of the rules are for the next attempt.
+/// Whether `other` may be a prerequisite of `pod`. The next scheduling attempt checks the remaining rules.
 pub fn includes(pod: &Pod, other: &Pod) -> bool {
-    wanted(pod).any(|(selector, elsewhere)| {
+    selectors(pod).any(|(selector, elsewhere)| {
         (elsewhere || pod.namespace() == other.namespace()) && selector::matches(selector, other.labels())
     })
 }

@@ -1,4 +1,4 @@
-//! One object in a cache, and those that are decoded.
+//! A cache entry, and the set of recently decoded objects.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -7,19 +7,19 @@ use parking_lot::Mutex;
 
 use crate::machinery::{Object, pods::Summary, selector::Labels};
 
-/// Bytes of JSON whose objects stay decoded, in which they take five times as much: some 1 500 pods.
+/// The bytes of JSON whose objects stay decoded: about 1 500 pods. Decoded, they take five times as much.
 const RECENT_BYTES: usize = 4 << 20;
 
-/// Where an object is while it is decoded. (A weak reference would keep the room of the object, of which a pod takes 1.4 KB.)
+/// Holds an object while it is decoded. A weak reference would keep its allocation, which is 1.4 KB for a pod.
 type Slot<T> = Arc<Mutex<Option<Arc<T>>>>;
 
-/// An object.
-pub struct Held<T> {
+/// One cached object.
+pub struct Entry<T> {
     pub json: Bytes,
     pub revision: u64,
-    /// The last listing that it was in.
+    /// The number of the last list that included it.
     pub listing: u32,
-    /// At hand, so that those with other labels need not be decoded.
+    /// Kept decoded, so that a label query need not decode the objects that it rejects.
     pub labels: Arc<Labels>,
     pub uid: Box<str>,
     pub is_terminating: bool,
@@ -27,17 +27,17 @@ pub struct Held<T> {
     decoded: Slot<T>,
 }
 
-impl<T: Object> Held<T> {
-    /// `object` is what `json` says.
+impl<T: Object> Entry<T> {
+    /// Creates an entry. `object` is the decoded form of `json`.
     pub fn new(
         json: Bytes,
         object: &Arc<T>,
         labels: Arc<Labels>,
         summary: Summary,
         listing: u32,
-        recent: &Recent<T>,
+        recent: &DecodedObjects<T>,
     ) -> Self {
-        let held = Self {
+        let entry = Self {
             json,
             revision: object.revision(),
             listing,
@@ -47,12 +47,12 @@ impl<T: Object> Held<T> {
             summary,
             decoded: Arc::new(Mutex::new(Some(object.clone()))),
         };
-        recent.push(held.json.len(), held.decoded.clone());
-        held
+        recent.push(entry.json.len(), entry.decoded.clone());
+        entry
     }
 
-    /// The object; none if it can't be decoded, which it could be when it came.
-    pub fn decoded(&self, recent: &Recent<T>) -> Option<Arc<T>> {
+    /// Returns the decoded object, or `None` if decoding fails, although it succeeded on insertion.
+    pub fn decoded(&self, recent: &DecodedObjects<T>) -> Option<Arc<T>> {
         let object = {
             let mut decoded = self.decoded.lock();
             if let Some(object) = &*decoded {
@@ -65,15 +65,15 @@ impl<T: Object> Held<T> {
     }
 }
 
-/// Nobody can ask for it any more, and now it is still in the processor's caches.
-impl<T> Drop for Held<T> {
+/// Frees the decoded object at once: it is unreachable, and still in the CPU's caches.
+impl<T> Drop for Entry<T> {
     fn drop(&mut self) {
         *self.decoded.lock() = None;
     }
 }
 
-/// The objects decoded last.
-pub struct Recent<T>(Mutex<Inner<T>>);
+/// The most recently decoded objects.
+pub struct DecodedObjects<T>(Mutex<Inner<T>>);
 
 struct Inner<T> {
     /// With their length as JSON, oldest first.
@@ -82,7 +82,7 @@ struct Inner<T> {
     keeps_all: bool,
 }
 
-impl<T> Default for Recent<T> {
+impl<T> Default for DecodedObjects<T> {
     fn default() -> Self {
         Self(Mutex::new(Inner {
             objects: VecDeque::new(),
@@ -92,7 +92,7 @@ impl<T> Default for Recent<T> {
     }
 }
 
-impl<T> Recent<T> {
+impl<T> DecodedObjects<T> {
     /// Lets every object stay decoded from now on.
     pub fn keep_all(&mut self) {
         self.0.get_mut().keeps_all = true;
