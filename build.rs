@@ -1,9 +1,9 @@
-//! How the program is linked. `./build` makes it static; `cargo build` with the machine's C library, and then this links the other C
-//! libraries we use into it, so that the one file runs wherever there is a libc.
+//! Links the C libraries other than libc statically, so that the binary runs wherever there is a libc. `./build` makes it fully static;
+//! `cargo build` uses the machine's C library.
 //!
-//! Both would be found at run time otherwise: libseccomp by its crate's choice, libgcc (which unwinds the stack) by the standard
-//! library's. An archive that comes first on the linker's command line makes the shared library superfluous, and rustc tells the
-//! linker to leave out what is not needed. libseccomp and the C library are under the LGPL 2.1: with our sources anybody can link others.
+//! Otherwise two libraries would be loaded at run time: libseccomp by its crate's choice, and libgcc (which unwinds the stack) by the
+//! standard library's. An archive that comes first on the linker's command line makes the shared library superfluous, and rustc tells the
+//! linker to drop unneeded ones. libseccomp and the C library are under the LGPL 2.1: our sources let users relink with other versions.
 
 use std::{path::Path, process::Command};
 
@@ -11,7 +11,7 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rustc-env=SKIFF_COMMIT={}", commit().unwrap_or_default());
     let is = |name: &str, what: &str| std::env::var(name).is_ok_and(|value| value.contains(what));
-    // Folding identical functions saves a fortieth of the binary. Only lld and its like can do it.
+    // Folding identical functions saves 2.5% of the binary. Only lld and similar linkers support it.
     if is("PROFILE", "release") && linker_accepts("-Wl,--icf=all") {
         println!("cargo:rustc-link-arg-bins=-Wl,--icf=all");
     }
@@ -22,7 +22,7 @@ fn main() {
         ("libseccomp.a", "static:+whole-archive=seccomp"),
         ("libgcc_eh.a", "static:+whole-archive=gcc_eh"),
     ] {
-        // Where the archive is not installed the program needs the shared library.
+        // Without the archive, the binary needs the shared library.
         let Some(folder) = folder_of(archive) else {
             continue;
         };
@@ -43,14 +43,14 @@ fn commit() -> Option<String> {
         output.status.success().then(|| text.trim().to_owned())
     };
     let reflog = rev_parse(&["--git-path", "logs/HEAD"])?;
-    // Cargo takes a missing file for a changed one.
+    // Cargo treats a missing file as changed.
     if std::env::var("PROFILE").is_ok_and(|profile| profile == "release") && Path::new(&reflog).exists() {
         println!("cargo:rerun-if-changed={reflog}");
     }
     rev_parse(&["HEAD"])
 }
 
-/// Links an empty program as cargo will link ours, with one more argument.
+/// Returns whether an empty program links the way cargo will link ours, with one more argument.
 fn linker_accepts(argument: &str) -> bool {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let source = Path::new(&variable("OUT_DIR")).join("probe.rs");
@@ -66,7 +66,7 @@ fn linker_accepts(argument: &str) -> bool {
             .is_ok_and(|linked| linked.status.success())
 }
 
-/// Where the C compiler finds an archive.
+/// Returns the directory in which the C compiler finds an archive.
 fn folder_of(archive: &str) -> Option<String> {
     let asked = Command::new("cc")
         .arg(format!("-print-file-name={archive}"))
@@ -74,7 +74,7 @@ fn folder_of(archive: &str) -> Option<String> {
         .ok()?;
     let path = String::from_utf8(asked.stdout).ok()?;
     let path = std::fs::canonicalize(Path::new(path.trim())).ok()?;
-    // An unknown name comes back as it is.
+    // The compiler prints an unknown name unchanged.
     path.is_absolute()
         .then(|| path.parent().map(|folder| folder.display().to_string()))?
 }

@@ -1,4 +1,4 @@
-//! What is fixed at the first start of a cluster, and what follows from it.
+//! Settings that are fixed at a cluster's first start, and the values derived from them.
 
 use std::{
     net::{IpAddr, Ipv4Addr, UdpSocket},
@@ -17,23 +17,23 @@ use skiff_node_agent::HostRoutes;
 
 use crate::{
     cli::{AgentArgs, NodeArgs, ServerArgs},
-    join::Joined,
+    join::NodeCredentials,
     paths::Paths,
     ranges::{PODS, SERVICES, choose},
 };
 
-/// Settings that objects in the store depend on: a later start with others would strand them.
+/// Settings that stored objects depend on: a later start with different ones would invalidate those objects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fixed {
-    /// Addresses of pods.
+pub struct FixedSettings {
+    /// Pod CIDR.
     pub cluster_cidr: DualRange,
-    /// Addresses of services.
+    /// Service CIDR.
     pub service_cidr: DualRange,
     /// DNS domain.
     pub cluster_domain: String,
 }
 
-/// Where they are kept, in the data directory.
+/// The settings' file in the data directory.
 const FILE: &str = "cluster.json";
 const FORMAT: Format = Format {
     version: 1,
@@ -41,8 +41,8 @@ const FORMAT: Format = Format {
              original --cluster-cidr, --service-cidr and --cluster-domain, or an agent with --join",
 };
 
-impl Fixed {
-    /// Compares the settings with those of the first start, or records them at the first.
+impl FixedSettings {
+    /// Compares the settings with the recorded ones, or records them at the first start.
     pub fn check(args: &ServerArgs, data: &Path) -> Result<Self> {
         let first = Self::read(data)?;
         let known = first.clone().unwrap_or_else(|| Self::proposed(args, data));
@@ -51,14 +51,14 @@ impl Fixed {
             service_cidr: args.service_cidr.map_or(known.service_cidr, |cidr| cidr.trunc()),
             cluster_domain: args.cluster_domain.clone().unwrap_or(known.cluster_domain),
         };
-        now.are_sound()?;
+        now.validate()?;
         if let Some(mask) = args.node_cidr_mask_size {
             PodRange::new(&now.cluster_cidr.to_string(), mask)
                 .with_context(|| format!("--node-cidr-mask-size {mask}"))?;
         }
         for range in args.load_balancer_pool.iter().flat_map(Pool::ranges) {
             ensure!(
-                !meets(range, now.cluster_cidr.v4) && !meets(range, now.service_cidr.v4),
+                !overlaps(range, now.cluster_cidr.v4) && !overlaps(range, now.service_cidr.v4),
                 "--load-balancer-pool has {}-{}, which is inside the cluster (--cluster-cidr {}, --service-cidr {})",
                 range.0,
                 range.1,
@@ -111,7 +111,7 @@ impl Fixed {
         host.describe_overlap(ranges(self.cluster_cidr), ranges(self.service_cidr))
     }
 
-    fn are_sound(&self) -> Result<()> {
+    fn validate(&self) -> Result<()> {
         let Self {
             cluster_cidr,
             service_cidr,
@@ -141,7 +141,7 @@ impl Fixed {
                  range (a /24 per node); make it a /{}",
                 64 - nodes
             );
-            // As Kubernetes: up to 2^20 addresses.
+            // As in Kubernetes: up to 2^20 addresses.
             ensure!(
                 (108..=124).contains(&services.prefix_len()),
                 "--service-cidr {service_cidr}: the IPv6 range must be between a /108 and a /124"
@@ -150,20 +150,20 @@ impl Fixed {
         Ok(())
     }
 
-    /// Writes the settings down, for later starts to be compared with.
+    /// Saves the settings, for later starts to compare with.
     pub fn record(&self, data: &Path) -> Result<()> {
         let path = data.join(FILE);
         skiff_control::pki::write_private(&path, &FORMAT.encode(self))?;
         Ok(())
     }
 
-    /// The settings of the first start, or those that the server sent when this node joined. `None` before either.
+    /// Reads the settings of the first start, or those that the server sent when this node joined. `None` before either.
     pub fn read(data: &Path) -> Result<Option<Self>, FormatError> {
         FORMAT.read(&data.join(FILE))
     }
 
-    /// Compares with what an agent was started with: it can't have other settings than its server.
-    pub fn agree(&self, args: &AgentArgs) -> Result<()> {
+    /// Fails if an agent's flags differ from its server's settings.
+    pub fn check_agent_args(&self, args: &AgentArgs) -> Result<()> {
         let agrees = args
             .cluster_cidr
             .is_none_or(|cidr| cidr.trunc() == self.cluster_cidr)
@@ -185,20 +185,20 @@ impl Fixed {
         Ok(())
     }
 
-    /// Spells the settings out in the arguments of a server.
-    pub fn spell_out(&self, args: &mut ServerArgs) {
+    /// Copies the settings into a server's arguments.
+    pub fn apply_to(&self, args: &mut ServerArgs) {
         args.cluster_cidr = Some(self.cluster_cidr);
         args.service_cidr = Some(self.service_cidr);
         args.cluster_domain = Some(self.cluster_domain.clone());
     }
 }
 
-/// Whether a range, given by its first and last address, has addresses of a network.
-fn meets((first, last): (Ipv4Addr, Ipv4Addr), network: Ipv4Net) -> bool {
+/// Whether a range, given by its first and last address, overlaps a network.
+fn overlaps((first, last): (Ipv4Addr, Ipv4Addr), network: Ipv4Net) -> bool {
     first <= network.broadcast() && network.network() <= last
 }
 
-impl Default for Fixed {
+impl Default for FixedSettings {
     fn default() -> Self {
         Self {
             cluster_cidr: PODS[0].into(),
@@ -208,12 +208,12 @@ impl Default for Fixed {
     }
 }
 
-/// The address of the cluster's DNS: the tenth of the service addresses, as usual.
+/// Returns the cluster DNS address: by convention the tenth of the Service CIDR.
 pub fn dns_address(service_cidr: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from_bits(service_cidr.network().to_bits() + 10)
 }
 
-/// The address this machine uses towards `to` (nothing is sent): what others reach it at.
+/// Returns the source address of the route to `to`, at which peers reach this machine. Sends nothing.
 pub fn address_towards(to: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
@@ -225,21 +225,26 @@ pub fn address_towards(to: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip()).filter(|a| !a.is_unspecified())
 }
 
-/// The address of the default route, or loopback on a machine without any network.
+/// Returns the source address of the default route, or loopback on a machine without a network.
 pub fn default_address() -> IpAddr {
-    // 192.0.2.1 is set aside for documentation (RFC 5737): only the route to it is asked for.
+    // 192.0.2.1 is reserved for documentation (RFC 5737); only its route is looked up.
     address_towards(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1))).unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
-/// The name of this host.
+/// Returns the host name.
 pub fn host_name() -> Result<String> {
     let name = nix::unistd::gethostname().context("read the host name")?;
     Ok(name.to_string_lossy().into_owned())
 }
 
-/// The node's name: as given, or the one it has had since it joined, or the host's, as a DNS name.
+/// Returns the node name: the given one, else the one it joined with, else the host name as a DNS name.
 pub fn node_name(given: Option<&str>, paths: &Paths) -> Result<String> {
-    let known = || Joined::load(paths).ok().flatten().map(|joined| joined.node);
+    let known = || {
+        NodeCredentials::load(paths)
+            .ok()
+            .flatten()
+            .map(|joined| joined.node)
+    };
     let name = match given.map(str::to_owned).or_else(known) {
         Some(name) => name,
         None => host_name()?.to_lowercase().replace('_', "-"),
@@ -258,8 +263,8 @@ pub fn node_name(given: Option<&str>, paths: &Paths) -> Result<String> {
     Ok(name)
 }
 
-/// The agent's settings, but for who it is: only one that runs needs a name and a key.
-pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &Fixed) -> skiff_node_agent::Config {
+/// Returns the agent's settings without its identity: only a running agent needs a name and a key.
+pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> skiff_node_agent::Config {
     skiff_node_agent::Config {
         data_dir: paths.data.join("agent"),
         run_dir: paths.run.join("agent"),
@@ -278,7 +283,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &Fixed) -> skiff_node
         max_pods: node.max_pods,
         forwarder_port: node.forwarder_port,
         server_ports: Vec::new(),
-        egress: node.egress.way(),
+        egress: node.egress.mode(),
         userspace_proxy: node.proxy_mode == crate::cli::ProxyMode::Userspace,
         ingress: node.ingress.config(),
         kubelet: node.kubelet.config(),
@@ -294,7 +299,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &Fixed) -> skiff_node
     }
 }
 
-/// The same range for the agent, which shares no code with the control plane.
+/// Converts a range to the agent's type; the agent shares no code with the control plane.
 fn ranges(range: DualRange) -> skiff_node_agent::DualRange {
     skiff_node_agent::DualRange {
         v4: range.v4,
@@ -331,12 +336,12 @@ mod tests {
     #[test]
     fn the_second_family_has_room_for_every_node_and_comes_with_both_ranges() {
         let check = |pods: &str, services: &str| {
-            let fixed = Fixed {
+            let fixed = FixedSettings {
                 cluster_cidr: pods.parse().unwrap(),
                 service_cidr: services.parse().unwrap(),
-                ..Fixed::default()
+                ..FixedSettings::default()
             };
-            fixed.are_sound().map_err(|error| error.to_string())
+            fixed.validate().map_err(|error| error.to_string())
         };
         let (pods, services) = ("10.42.0.0/16,fd00:42::/56", "10.43.0.0/16,fd00:43::/112");
         assert_eq!(check(pods, services), Ok(()));

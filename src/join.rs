@@ -1,4 +1,4 @@
-//! Joining a cluster: the token pins its CA, the CA signs our key.
+//! Joins a cluster: the token pins the cluster's CA, and the CA signs our key.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -27,23 +27,23 @@ use skiff_node_agent::{
     tls::{ServersBy, Shown},
 };
 
-use crate::{cli::API_PORT, cluster::Fixed, commands::server, paths::Paths};
+use crate::{cli::API_PORT, cluster::FixedSettings, commands::server, paths::Paths};
 
-/// How long a server may take to answer: one that hangs is as good as none.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for a server's response; a hung server counts as unreachable.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Length of a SHA-256 hash in hexadecimal.
 const PIN_DIGITS: usize = 64;
 
-/// The users that are nodes begin so.
-const NODE: &str = "system:node:";
+/// Prefix of the user names of nodes.
+const NODE_USER_PREFIX: &str = "system:node:";
 
-/// What the agent has from joining.
-pub struct Joined {
+/// The credentials that a node gets by joining.
+pub struct NodeCredentials {
     key_pem: String,
-    /// What names our key for the server.
+    /// The name by which the server identifies our key.
     pub key: String,
-    /// Our name.
+    /// The node name.
     pub node: String,
     certificate_pem: String,
     /// The CAs that the node trusts.
@@ -52,8 +52,8 @@ pub struct Joined {
     server: String,
 }
 
-impl Joined {
-    /// Of the kubeconfig that joining, or `skiff up`, has written; `None` before that.
+impl NodeCredentials {
+    /// Loads the kubeconfig that joining or `skiff up` wrote; `None` if there is none yet.
     pub fn load(paths: &Paths) -> Result<Option<Self>> {
         let path = paths.node_kubeconfig();
         if !path.exists() {
@@ -67,7 +67,7 @@ impl Joined {
             .context("the node's kubeconfig has no valid user")?;
         let node = user
             .name
-            .strip_prefix(NODE)
+            .strip_prefix(NODE_USER_PREFIX)
             .context("the node's kubeconfig has no valid user")?
             .to_owned();
         let keys = user
@@ -114,8 +114,8 @@ impl Joined {
     }
 }
 
-/// Asks the server behind `url` for a certificate for `node` and writes the agent's kubeconfig and what the agent must know
-/// of the cluster. A node that joins again keeps its key: another one would not get the name.
+/// Requests a certificate for `node` from the server at `url`, and writes the agent's kubeconfig and the cluster's settings. A node that joins
+/// again keeps its key: a different key would be refused the name.
 pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<IpAddr>) -> Result<()> {
     let pin = pin(token, 'K').context("a node token is required (run `skiff token` on a server)")?;
     let authority = authority(url)?;
@@ -128,17 +128,17 @@ pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<I
     let (ca_pem, answer) = server::runtime()?
         .block_on(post(&authority, pin, "/skiff/v1/join", body))
         .with_context(|| format!("join {url}"))?;
-    // Of a server that knows nothing of the next CA: the one that the token pins.
+    // A server that knows nothing of a next CA sends no list; the pinned CA is used then.
     let ca_pem = answer["authorities"].as_str().map_or(ca_pem, str::to_owned);
     let certificate_pem = answer["certificate"]
         .as_str()
         .context("the server's response has no certificate")?
         .to_owned();
-    let fixed: Fixed = serde_json::from_value(answer["cluster"].clone())
+    let fixed: FixedSettings = serde_json::from_value(answer["cluster"].clone())
         .context("the server's response does not describe the cluster")?;
     // The objects of a server in this data directory depend on the recorded settings.
     ensure!(
-        !paths.ca_key().exists() || Fixed::read(&paths.data)?.is_none_or(|own| own == fixed),
+        !paths.ca_key().exists() || FixedSettings::read(&paths.data)?.is_none_or(|own| own == fixed),
         "{:?} holds a server of a cluster with other address ranges or another domain: give the agent another --data-dir",
         paths.data
     );
@@ -170,7 +170,7 @@ pub fn join_local(paths: &Paths, url: &str, node: &str) -> Result<()> {
 
 /// Returns the record that this machine's key has lost its node name, if it has.
 pub fn displacement(paths: &Paths) -> Result<Option<Displaced>> {
-    match Joined::load(paths).ok().flatten() {
+    match NodeCredentials::load(paths).ok().flatten() {
         Some(joined) => Ok(Displaced::read(&paths.data.join("agent"), &joined.key)?),
         None => Ok(None),
     }
@@ -178,7 +178,7 @@ pub fn displacement(paths: &Paths) -> Result<Option<Displaced>> {
 
 /// Handles `skiff agent --join URL` without a token. A node that has joined needs none; for others it is a usage error.
 pub fn without_token(paths: &Paths, url: &str) -> Result<()> {
-    let Some(joined) = Joined::load(paths)? else {
+    let Some(joined) = NodeCredentials::load(paths)? else {
         let message = "--join needs --token-file or --token, because this node has not joined yet\n";
         clap::Error::raw(clap::error::ErrorKind::MissingRequiredArgument, message).exit()
     };
@@ -194,7 +194,11 @@ pub fn without_token(paths: &Paths, url: &str) -> Result<()> {
 /// Returns the key to join as `node` with, and a certificate signing request for it. The key stays, unless it was displaced and the name is new.
 fn request(paths: &Paths, node: &str) -> Result<(rcgen::KeyPair, String)> {
     let starts_over = displacement(paths)?.is_some_and(|displaced| displaced.node != node);
-    let key = match Joined::load(paths).ok().flatten().filter(|_| !starts_over) {
+    let key = match NodeCredentials::load(paths)
+        .ok()
+        .flatten()
+        .filter(|_| !starts_over)
+    {
         Some(known) => rcgen::KeyPair::from_pem(&known.key_pem)?,
         None => rcgen::KeyPair::generate()?,
     };
@@ -220,14 +224,14 @@ fn save(
         ca_pem,
         &[Place::only(url)],
         pki::CLUSTER,
-        &format!("{NODE}{node}"),
+        &format!("{NODE_USER_PREFIX}{node}"),
         &identity,
     );
     pki::write_private(&paths.node_kubeconfig(), &kubeconfig)?;
     Ok(())
 }
 
-/// The hash of the CA's certificate in a token that begins with this letter.
+/// Returns the hash of the CA certificate from a token that starts with `letter`.
 pub fn pin(token: &str, letter: char) -> Result<&str> {
     let (head, secret) = token.split_once("::").unwrap_or((token, ""));
     let Some(pin) = head.strip_prefix(letter) else {
@@ -244,7 +248,7 @@ pub fn pin(token: &str, letter: char) -> Result<&str> {
     Ok(pin)
 }
 
-/// Host and port of a server's URL; the port is the usual one if it names none.
+/// Returns the host and port of a server's URL, with the default port if it has none.
 pub fn authority(url: &str) -> Result<String> {
     let parse = |rest: &str| {
         let authority: Authority = rest.trim_end_matches('/').parse().ok()?;
@@ -260,17 +264,17 @@ pub fn authority(url: &str) -> Result<String> {
         .ok_or_else(|| anyhow!("{url:?} is not the URL of a server: https://host:port"))
 }
 
-/// Posts JSON to a server whose CA is the pinned one; returns that CA's certificate and the answer. `body` is told the
-/// address of this machine on the way to that server.
+/// Posts JSON to a server whose CA is the pinned one, and returns that CA's certificate and the response. `body` receives this machine's source
+/// address towards that server.
 pub async fn post(
     authority: &str,
     pin: &str,
     path: &str,
     body: impl FnOnce(IpAddr) -> Value,
 ) -> Result<(String, Value)> {
-    tokio::time::timeout(PATIENCE, ask(authority, pin, path, body))
+    tokio::time::timeout(RESPONSE_TIMEOUT, ask(authority, pin, path, body))
         .await
-        .with_context(|| format!("{authority} did not respond within {PATIENCE:?}"))?
+        .with_context(|| format!("{authority} did not respond within {RESPONSE_TIMEOUT:?}"))?
 }
 
 async fn ask(
@@ -334,7 +338,7 @@ async fn ask(
     Ok((pem::encode(&pem::Pem::new("CERTIFICATE", ca.clone())), answer))
 }
 
-/// The CA that the pin is of, among the certificates that a server shows, if it has signed that of the server.
+/// Returns the pinned CA from a server's certificate chain, if it signed the server's certificate.
 fn pinned(pin: &str, shown: Shown<'_>) -> Result<Vec<u8>, Error> {
     let ca = shown
         .intermediates
@@ -400,7 +404,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_server_that_hangs_is_given_up() {
-        // It takes connections, and nobody answers them.
+        // The listener accepts connections and never responds.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = silent.local_addr().unwrap().to_string();
         let error = post(&address, "", "/", |_| Value::Null).await.unwrap_err();

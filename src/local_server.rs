@@ -16,9 +16,9 @@ const FORMAT: Format = Format {
 
 #[derive(Serialize, Deserialize)]
 pub struct LocalServer {
-    /// Where clients on this machine reach it.
+    /// The URL for clients on this machine.
     pub url: String,
-    /// Where other machines reach it.
+    /// The address for other machines.
     pub advertise: SocketAddr,
     /// The address of a node beside it; `None` if that is the default route's, which the agent follows by itself.
     pub node_ip: Option<IpAddr>,

@@ -27,7 +27,7 @@ use commands::{
 use monitor::process;
 
 fn main() -> ExitCode {
-    // The monitor blocks the signals it reads, and a blocked signal stays blocked in who it starts.
+    // The monitor blocks the signals that it reads, and its children inherit the signal mask.
     let _ = nix::sys::signal::SigSet::empty().thread_set_mask();
     skiff_runtime::spawner::serve_if_launched();
     // The OCI runtime has a command line of its own and starts containers: nothing may come before it.
@@ -117,7 +117,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The arguments after `oci`, or all of them when the program is called by the name of a runtime.
+/// Returns the arguments after `oci`, or all of them if the program is invoked under a runtime's name.
 fn oci_arguments() -> Option<Vec<std::ffi::OsString>> {
     let mut args = std::env::args_os();
     let program = args.next()?;

@@ -1,4 +1,4 @@
-//! Printing: a reader that has gone away (`skiff status | head`) is no reason to fail, a full disk is.
+//! Standard output and output files. A closed pipe (`skiff status | head`) is not an error; a full disk is.
 
 use std::{
     fmt::Arguments,
@@ -10,10 +10,10 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use tempfile::NamedTempFile;
 
-/// What went wrong first. Whoever prints goes on: half of a change is worse than a line that is missing.
+/// The first write error. The caller continues: a half-done change is worse than a missing line.
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
 
-/// `println!` that does not panic; [`finish`] says whether all of it was written.
+/// Like `println!`, but does not panic; [`finish`] reports write errors.
 macro_rules! say {
     ($($arg:tt)*) => { $crate::output::write(format_args!("{}\n", format_args!($($arg)*))) };
 }
@@ -33,7 +33,7 @@ fn note(written: io::Result<()>) {
     }
 }
 
-/// Fails when something could not be written to standard output.
+/// Fails if a write to standard output failed.
 pub fn finish() -> Result<()> {
     note(io::stdout().flush());
     match FAILURE.get() {
@@ -85,7 +85,7 @@ pub fn shell_word(word: &str) -> String {
     }
 }
 
-/// Lines with their columns below each other.
+/// Formats rows as lines with aligned columns.
 pub fn aligned<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
     let width = |column: usize| {
         rows.iter()
@@ -116,8 +116,7 @@ pub fn confirm(question: &str) -> Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// The file that a path leads to, over links, or the one that is to be made.
-/// `hint` ends the error for anything but a regular file.
+/// Resolves the symlinks in the path of a regular file, which need not exist yet. `hint` ends the error for any other file type.
 pub fn regular_file(file: &Path, hint: &str) -> Result<PathBuf> {
     match file.metadata() {
         Ok(known) if !known.is_file() => {

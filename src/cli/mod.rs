@@ -138,7 +138,7 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
-    /// Those of a `skiff up` with these options.
+    /// Parses options as `skiff up` does.
     pub fn of(options: &[String]) -> Result<Self, clap::Error> {
         let words = std::iter::once("up").chain(options.iter().map(String::as_str));
         let matches = Self::augment_args(clap::Command::new("up")).try_get_matches_from(words)?;
@@ -296,7 +296,7 @@ pub enum Egress {
 }
 
 impl Egress {
-    /// As it is given on the command line.
+    /// Returns the value as spelled on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -306,8 +306,8 @@ impl Egress {
         }
     }
 
-    /// The way, if it is a certain one.
-    pub fn way(self) -> Option<EgressWay> {
+    /// Returns the selected egress mode; `None` for `auto`.
+    pub fn mode(self) -> Option<EgressWay> {
         match self {
             Self::Auto => None,
             Self::Sockets => Some(EgressWay::Sockets),
@@ -328,7 +328,7 @@ pub enum ProxyMode {
 }
 
 impl TlsVersion {
-    /// As it is given on the command line.
+    /// Returns the value as spelled on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::V1_2 => "1.2",
@@ -394,7 +394,7 @@ pub struct ServerArgs {
 }
 
 impl ServerArgs {
-    /// The audit log, if there is to be one.
+    /// Returns the audit log's settings, if it is enabled.
     pub fn audit(&self) -> Option<skiff_control::audit::Config> {
         Some(skiff_control::audit::Config {
             policy: self.audit_policy_file.clone()?,
@@ -616,7 +616,7 @@ fn duration(text: &str) -> Result<std::time::Duration, String> {
         .ok_or_else(|| "expected a duration such as 0s, 30s or 5m".to_owned())
 }
 
-/// Those of the whole machine are nobody's to set.
+/// Accepts only namespaced sysctls: no pod may set those of the whole machine.
 fn sysctls(pattern: &str) -> Result<String, String> {
     if skiff_node_agent::is_namespaced(pattern) {
         Ok(pattern.to_owned())

@@ -42,7 +42,7 @@ const HEADING: &str = "OpenID Connect";
 const ISSUER: &str = "oidc_issuer_url";
 
 impl OidcArgs {
-    /// `None` without an issuer.
+    /// Returns the OIDC settings; `None` without an issuer.
     pub fn config(&self) -> Option<Config> {
         let rules = Rules {
             issuer_url: self.oidc_issuer_url.clone()?,
@@ -60,7 +60,7 @@ impl OidcArgs {
         })
     }
 
-    /// The same options, for the command line of a server.
+    /// Returns the flags again, for a server's command line.
     pub fn arguments(&self) -> Vec<String> {
         let Some(Config { rules, ca_file }) = self.config() else {
             return Vec::new();

@@ -5,14 +5,14 @@ use skiff_node_agent::{Handover, Stage};
 
 use crate::{
     cli::AgentArgs,
-    cluster::{self, Fixed},
+    cluster::{self, FixedSettings},
     join,
     local_server::LocalServer,
     monitor::{notify, process},
     paths::Paths,
 };
 
-/// Joins if it has not yet, then runs the agent; the exit code is the agent's.
+/// Joins if necessary, then runs the agent and returns its exit code.
 pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<i32> {
     if !process::has_monitor(&paths.run) {
         crate::monitor::scope::enter();
@@ -20,7 +20,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
     args.token.mask();
     let handover = Handover {
         found: skiff_sys::process::handed_over(),
-        // Nobody may listen any more: then nothing is kept.
+        // If the notify socket has no listener any more, no file descriptors are stored.
         keeper: notify::socket().ok().flatten(),
     };
     paths.create()?;
@@ -40,12 +40,12 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
         join::without_token(paths, server)?;
     } else if let Some(server) = &args.join {
         // Joining writes the file, so an unreadable one must be refused first.
-        Fixed::read(&paths.data)?;
-        // Joining needs threads, and the agent must start without any: a child does it.
-        let asked = in_child(|| join::join(paths, server, &args.token.read()?, &name, node_ip));
-        // A node that is one goes on without that server, and with a token that is not valid any more.
+        FixedSettings::read(&paths.data)?;
+        // Joining needs threads, and the agent must start single-threaded.
+        let asked = on_scoped_thread(|| join::join(paths, server, &args.token.read()?, &name, node_ip));
+        // A node that has already joined continues if that server is unreachable or the token is no longer valid.
         match asked {
-            Err(error) if join::Joined::load(paths).is_ok_and(|joined| joined.is_some()) => {
+            Err(error) if join::NodeCredentials::load(paths).is_ok_and(|joined| joined.is_some()) => {
                 eprintln!(
                     "skiff agent: failed to rejoin; continuing with the existing credentials: {error:#}"
                 );
@@ -53,12 +53,12 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
             other => other?,
         }
     }
-    let joined = join::Joined::load(paths)?.context(
+    let joined = join::NodeCredentials::load(paths)?.context(
         "this node has not joined a cluster: give --join https://SERVER:6443 --token-file FILE (`skiff token` on the \
          server prints the token)",
     )?;
-    let fixed = Fixed::read(&paths.data)?.unwrap_or_default();
-    fixed.agree(args)?;
+    let fixed = FixedSettings::read(&paths.data)?.unwrap_or_default();
+    fixed.check_agent_args(args)?;
     let mut config = cluster::agent_config(paths, &args.node, &fixed);
     config.key = joined.key;
     config.node_name = name;
@@ -71,7 +71,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
         Stage::Alone => process::register(&paths.run, "agent"),
         Stage::Working => {
             tokio::spawn(super::heap::trim_after_bursts());
-            // The monitor waits for its server, not for us.
+            // The monitor waits for the server's readiness, not the agent's.
             if !process::has_monitor(&paths.run)
                 && let Err(error) = notify::ready()
             {
@@ -82,7 +82,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
     }))
 }
 
-/// Has the agent terminate its pods, and waits until it has. The service manager sets the timeout.
+/// Tells the agent to terminate its pods, and waits until it has. The service manager sets the timeout.
 pub fn stop_pods(paths: &Paths) {
     for agent in process::running(&paths.run, "agent") {
         agent.signal(nix::sys::signal::Signal::SIGPWR);
@@ -91,6 +91,6 @@ pub fn stop_pods(paths: &Paths) {
 }
 
 /// Runs `work` on a thread that has ended when this returns: the process is single-threaded again.
-fn in_child(work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+fn on_scoped_thread(work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     std::thread::scope(|scope| scope.spawn(work).join().ok().context("joining panicked")?)
 }

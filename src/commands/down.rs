@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{
     cli::DownArgs,
-    cluster::{self, Fixed},
+    cluster::{self, FixedSettings},
     commands::{
         install,
         purge::{Consent, Policies},
@@ -19,7 +19,7 @@ use crate::{
     paths::{IN_DATA, IN_RUN, Paths, check_own, remove},
 };
 
-/// Ends the processes, then what they left: pods, mounts, namespaces, cgroups, files.
+/// Stops the processes, then removes their pods, mounts, namespaces, cgroups and files.
 pub fn run(paths: &Paths, args: &DownArgs) -> Result<()> {
     // Services without their data would start a new cluster at the next boot.
     stop(paths, args, args.purge)
@@ -41,13 +41,13 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
         .transpose()?;
     paths.secure_run_dir()?;
     install::stop(paths)?;
-    // The monitor first: it would start the others again. Each in turn is given time to drain.
+    // The monitor first, or it would restart the others. Each in turn gets time to drain.
     for role in ["monitor", "agent", "server"] {
         for process in process::running(&paths.run, role) {
-            process.end(monitor::LONGEST_END);
+            process.end(monitor::STOP_TIMEOUT);
         }
     }
-    let _alone = alone(paths, Duration::from_secs(1))?;
+    let _locks = lock_data_dir(paths, Duration::from_secs(1))?;
     check_no_stray_pod(paths)?;
     // Before `clean`, after which a rootless process is UID 0 and would look for root's units and directories.
     if uninstall {
@@ -55,9 +55,12 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
     }
     let (skiff, start) = (paths.command(), install::start_command(paths));
     // A corrupt `cluster.json` must not prevent stopping pods; nothing here writes it.
-    let fixed = Fixed::read(&paths.data).ok().flatten().unwrap_or_default();
+    let fixed = FixedSettings::read(&paths.data)
+        .ok()
+        .flatten()
+        .unwrap_or_default();
     let config = cluster::agent_config(paths, &Default::default(), &fixed);
-    // Single-threaded still: this enters the agent's namespaces, where files of other ids can be removed.
+    // Still single-threaded: this enters the agent's namespaces, where files of other UIDs can be removed.
     skiff_node_agent::clean(&config).context("clean up after the pods")?;
     remove(&paths.run, IN_RUN)?;
     if let Err(error) = policies.record(&volume::store(paths)) {
@@ -115,12 +118,12 @@ fn check_no_stray_pod(paths: &Paths) -> Result<()> {
     Ok(())
 }
 
-/// Keeps others from the data directory. Fails when a server or an agent works there that is not known in the run directory.
-fn alone(paths: &Paths, patience: Duration) -> Result<Vec<File>> {
+/// Locks the data directory. Fails if it is in use by a server or an agent that the run directory does not record.
+fn lock_data_dir(paths: &Paths, timeout: Duration) -> Result<Vec<File>> {
     let mut held = Vec::new();
     for path in [paths.server_lock(), paths.forwarder()] {
         let Ok(file) = File::open(&path) else { continue };
-        let lock = process::lock(file, patience).with_context(|| format!("lock {path:?}"))?;
+        let lock = process::lock(file, timeout).with_context(|| format!("lock {path:?}"))?;
         ensure!(
             lock.is_some(),
             "{} is in use by a server or agent whose run directory is not {}: pass the --run-dir that it was started with",
@@ -143,13 +146,13 @@ mod tests {
             data: dir.path().into(),
             run: dir.path().join("run"),
         };
-        assert!(alone(&paths, Duration::ZERO).unwrap().is_empty());
+        assert!(lock_data_dir(&paths, Duration::ZERO).unwrap().is_empty());
         for path in [paths.server_lock(), paths.forwarder()] {
             let held = File::create(path).unwrap();
             held.lock().unwrap();
-            let error = alone(&paths, Duration::ZERO).unwrap_err().to_string();
+            let error = lock_data_dir(&paths, Duration::ZERO).unwrap_err().to_string();
             assert!(error.contains("--run-dir"), "{error}");
         }
-        assert_eq!(alone(&paths, Duration::ZERO).unwrap().len(), 2);
+        assert_eq!(lock_data_dir(&paths, Duration::ZERO).unwrap().len(), 2);
     }
 }

@@ -11,7 +11,7 @@ const BURST: Duration = Duration::from_millis(250);
 /// Trims the heap whenever a burst has ended. Trimming locks the allocator, so it is not done under load.
 pub async fn trim_after_bursts() {
     let cpu_time = || clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from);
-    let (mut before, mut bursts) = (cpu_time(), Bursts::default());
+    let (mut before, mut bursts) = (cpu_time(), BurstDetector::default());
     loop {
         tokio::time::sleep(INTERVAL).await;
         if bursts.has_ended(cpu_time().saturating_sub(before)) {
@@ -23,12 +23,12 @@ pub async fn trim_after_bursts() {
 }
 
 #[derive(Default)]
-struct Bursts {
+struct BurstDetector {
     /// The busiest interval since the last trim.
     peak: Duration,
 }
 
-impl Bursts {
+impl BurstDetector {
     /// Takes the CPU time of an interval. A burst has ended when that is under a third of its peak.
     fn has_ended(&mut self, used: Duration) -> bool {
         let has_ended = self.peak >= BURST && used < self.peak / 3;
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn the_heap_is_trimmed_once_after_a_burst_and_neither_idle_nor_under_steady_load() {
-        let mut bursts = Bursts::default();
+        let mut bursts = BurstDetector::default();
         let intervals = [20, 1, 4000, 3000, 4000, 30, 1, 20];
         let trims = intervals.map(|millis| bursts.has_ended(Duration::from_millis(millis)));
         assert_eq!(trims, [false, false, false, false, false, true, false, false]);

@@ -5,14 +5,14 @@ use skiff_image::{Image, Keyring, Progress};
 
 use crate::{
     cli::{ImageArgs, ImageCommand},
-    cluster::{self, Fixed},
+    cluster::{self, FixedSettings},
     commands::server,
     paths::Paths,
     progress,
 };
 
-/// Works on the same store as the agent, running or not. As an ordinary user in the agent's user namespace, where the
-/// owners of files in layers exist.
+/// Runs a subcommand on the agent's image store, whether or not the agent runs. For an ordinary user it enters the agent's user
+/// namespace, where the owners of the layers' files are mapped.
 pub fn run(paths: &Paths, args: &ImageArgs) -> Result<()> {
     paths.create()?;
     let node = crate::cli::NodeArgs {
@@ -21,8 +21,8 @@ pub fn run(paths: &Paths, args: &ImageArgs) -> Result<()> {
         ..Default::default()
     };
     // The image store does not depend on the cluster's address ranges.
-    let config = cluster::agent_config(paths, &node, &Fixed::default());
-    // Relative paths mean what they meant before the namespaces are entered.
+    let config = cluster::agent_config(paths, &node, &FixedSettings::default());
+    // Resolve relative paths before entering the namespaces.
     let command = match &args.command {
         ImageCommand::Import { source, name } => ImageCommand::Import {
             source: std::path::absolute(source)?,

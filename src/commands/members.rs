@@ -1,4 +1,4 @@
-//! The members of the control plane: joining them (`skiff server --join`), `skiff server list`, `skiff server remove`.
+//! Control-plane membership: `skiff server --join`, `skiff server list` and `skiff server remove`.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ use skiff_control::{
 
 use crate::{
     cli::{Format, FormatArgs, ServerArgs},
-    cluster::{self, Fixed},
+    cluster::{self, FixedSettings},
     commands::server,
     join::{authority, pin, post},
     kubeconfig,
@@ -22,8 +22,8 @@ use crate::{
 
 const PATH: &str = "/skiff/v1/members";
 
-/// Asks a member to let this server in, and writes down what it gets. Killed at any point, it can be asked again: the
-/// cluster knows this server by its key. The keys of the cluster appear under their final name last, all at once.
+/// Registers this server through an existing member, and saves the response. Can be retried after a kill at any point, because
+/// the cluster identifies this server by its key. The cluster's keys are renamed into place last, atomically.
 pub fn join(
     paths: &Paths,
     args: &ServerArgs,
@@ -53,7 +53,8 @@ pub fn join(
         .block_on(post(&authority(url)?, pin, &format!("{PATH}/join"), |_| body))
         .with_context(|| format!("join {url}"))?;
     let answer: JoinAnswer = serde_json::from_value(answer).context("parse the server's response")?;
-    let fixed: Fixed = serde_json::from_value(answer.fixed).context("parse the cluster's settings")?;
+    let fixed: FixedSettings =
+        serde_json::from_value(answer.fixed).context("parse the cluster's settings")?;
     fixed.record(&paths.data)?;
     let identity = Identity {
         stored: false,
@@ -65,7 +66,7 @@ pub fn join(
     identity.save(&paths.data)?;
     answer.keys.install(&unfinished)?;
     let keys = paths.pki();
-    // Without the CA's key it is what an earlier attempt left, or nothing.
+    // Without the CA key, the directory is absent or left over from an earlier attempt.
     skiff_sys::tree::remove(&keys)?;
     std::fs::rename(&unfinished, &keys).with_context(|| format!("rename {unfinished:?}"))?;
     tracing::info!(
@@ -75,7 +76,7 @@ pub fn join(
     Ok(identity)
 }
 
-/// What the members say of themselves, in `members`.
+/// Fetches the status of the members, which is in the response's `members` field.
 pub async fn ask(client: &Client) -> Result<Value> {
     let request = Request::get(PATH).body(Vec::new())?;
     client.request(request).await.context("list the members")

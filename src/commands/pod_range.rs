@@ -16,17 +16,17 @@ use skiff_node_agent::HostRoutes;
 use super::server;
 use crate::{
     cli::{FormatArgs, PodRangeAction},
-    cluster::Fixed,
+    cluster::FixedSettings,
     kubeconfig,
     output::{self, say},
     paths::Paths,
 };
 
-/// What the agents of the one release without added ranges report as their container runtime.
+/// The container runtime version reported by agents of the only release without added ranges.
 const OLD_AGENT: &str = "skiff://0.1.0";
 
 pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
-    let fixed = Fixed::read(&paths.data)?.filter(|_| paths.ca_key().exists());
+    let fixed = FixedSettings::read(&paths.data)?.filter(|_| paths.ca_key().exists());
     let fixed = fixed.context("no server has been started here; run this command on a server")?;
     server::runtime()?.block_on(async {
         let client = kubeconfig::client(paths).await?;
@@ -74,7 +74,7 @@ pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
 }
 
 /// Refuses a range that would hide Services, nodes or this host's networks, or that some agent could not route.
-fn check_surroundings(range: &PodRange, fixed: &Fixed, nodes: &[Node]) -> Result<()> {
+fn check_surroundings(range: &PodRange, fixed: &FixedSettings, nodes: &[Node]) -> Result<()> {
     let services = [
         Some(fixed.service_cidr.v4.into()),
         fixed.service_cidr.v6.map(IpNet::V6),
@@ -123,7 +123,7 @@ fn remove(all: &mut Vec<PodRange>, cidr: Ipv4Net, nodes: &[Node]) -> Result<PodR
     }
 }
 
-/// The nodes whose podCIDR is in a range.
+/// Returns the nodes whose podCIDR is in a range.
 fn users(range: Ipv4Net, nodes: &[Node]) -> impl Iterator<Item = (&Node, Ipv4Net)> {
     let cidrs = nodes
         .iter()
@@ -136,7 +136,7 @@ fn list(all: &[PodRange], nodes: &[Node], format: &FormatArgs) {
     let mut rows = vec![["RANGE", "NODE MASK", "NODES", "ALLOCATED"].map(str::to_owned)];
     let mut objects = Vec::new();
     for (index, range) in all.iter().enumerate() {
-        // That of the first range is a flag of the servers.
+        // The first range's mask is a server flag.
         let mask = (index > 0).then_some(range.mask);
         let count = users(range.v4, nodes).count();
         let percent = users(range.v4, nodes).map(|(_, cidr)| size(cidr)).sum::<u64>() * 100 / size(range.v4);

@@ -1,7 +1,7 @@
 //! Chooses the persistent volumes that `skiff down --purge` deletes.
 //!
-//! Only this node's own go. Without `--yes` or a confirmation, only those that would go with their claims, and only if the cluster ends
-//! with this machine.
+//! Only this node's own are deleted. Without `--yes` or a confirmation, only those that would be deleted with their claims, and only if
+//! the cluster ends with this machine.
 
 use std::{
     collections::BTreeMap,
@@ -131,8 +131,8 @@ impl Consent {
         }
     }
 
-    /// Purges the stopped node, and lists the volumes that went and those that stay. Returns whether any stay. `skiff` is the command
-    /// for its directories.
+    /// Purges the stopped node, and lists the deleted and the kept volumes. Returns whether any are kept.
+    /// `skiff` is the command for its directories.
     pub fn purge(&self, store: &Store, skiff: &str) -> Result<bool> {
         let (mut deleted, mut kept) = (Vec::new(), Vec::new());
         let (mut keeps_own, mut keeps_others) = (false, false);

@@ -1,11 +1,11 @@
-//! `skiff server --recover`: going on as the only member when most of the others are lost for good.
+//! `skiff server --recover`: continues as the only member after a permanent loss of quorum.
 
 use anyhow::{Context, Result, bail};
 use skiff_control::snapshot::Offline;
 
 use crate::{commands::snapshot, output::say, paths::Paths};
 
-/// Shows what this member has and what is dropped, asks, and makes it a group of one.
+/// Shows this member's state and what will be dropped, asks for confirmation, and makes it a single-member group.
 pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
     let dir = paths.data.join("store");
     if !dir.exists() {

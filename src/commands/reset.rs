@@ -64,7 +64,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
             "{mounted:?} is a mount point, which cannot be moved: unmount it first, and empty its disk before you mount it again"
         );
     }
-    let _alone = lock(paths)?;
+    let _lock = lock(paths)?;
     if !unfinished.exists() {
         if !yes && !has_other_members(paths) {
             say!("This server knows no other member, so it may have the only copy of its cluster.");
@@ -132,7 +132,7 @@ fn lock(paths: &Paths) -> Result<File> {
         match systemd::installed(paths).contains(&units::SERVER) {
             true => format!(
                 "the server is running: run `{} stop {}` first",
-                systemd::spelled("systemctl"),
+                systemd::command_line("systemctl"),
                 units::SERVER
             ),
             false => "the server is running: stop it first".to_owned(),

@@ -17,9 +17,9 @@ use skiff_control::{
 
 use crate::{
     cli::{ServerArgs, ServerCommand, TlsVersion},
-    cluster::{self, Fixed},
+    cluster::{self, FixedSettings},
     commands::members,
-    join::Joined,
+    join::NodeCredentials,
     kubeconfig,
     local_server::LocalServer,
     monitor::{notify, process},
@@ -27,7 +27,7 @@ use crate::{
     store_origin,
 };
 
-/// Serves until SIGTERM or SIGINT. Joins first, if told to and not done yet.
+/// Serves until SIGTERM or SIGINT. Joins first, if requested and not done yet.
 pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     command.token.mask();
     start_logging();
@@ -37,13 +37,13 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     paths.create()?;
     let args = &command.server;
     let listener = listen(args)?;
-    let _alone = lock(paths)?;
+    let _lock = lock(paths)?;
     super::reset::check_finished(paths)?;
     process::register(&paths.run, "server")?;
     let address = listener.local_addr()?;
     let known = Identity::load(&paths.data)?;
     // Joining and recovery change the data directory, so an unreadable file must be refused first.
-    Fixed::read(&paths.data)?;
+    FixedSettings::read(&paths.data)?;
     let advertise = advertised(args, command.join.as_deref(), known.as_ref())?;
     let advertise = SocketAddr::new(advertise, address.port());
     let has_keys = paths.ca_key().exists();
@@ -60,7 +60,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
                 "this server was reset, or its joining was not finished: give --join and --token-file, or restore a backup"
             )
         }
-        // A restored snapshot knows the members of the cluster it is of; they are not this one's.
+        // A restored snapshot lists the members of its source cluster, not of this one.
         _ if paths.data.join("store").exists() => Identity::first().alone(),
         _ => Identity::first(),
     };
@@ -77,9 +77,9 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         identity = identity.alone();
         identity.save(&paths.data)?;
     }
-    let fixed = Fixed::check(args, &paths.data)?;
+    let fixed = FixedSettings::check(args, &paths.data)?;
     let pki = Arc::new(Pki::open(&paths.pki())?);
-    let kubeconfig = kubeconfig::Keeper::start(paths, pki.clone(), address, &identity)?;
+    let kubeconfig = kubeconfig::Updater::start(paths, pki.clone(), address, &identity)?;
     if let Err(error) = LocalServer::new(args, address, advertise).save(paths) {
         tracing::warn!(
             error = format!("{error:#}"),
@@ -88,7 +88,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     }
     let own = paths.clone();
     let local_node = move || {
-        let Joined { node, key, .. } = Joined::load(&own).ok()??;
+        let NodeCredentials { node, key, .. } = NodeCredentials::load(&own).ok()??;
         Some(skiff_control::LocalNode { name: node, key })
     };
     let config = member::Config {
@@ -119,19 +119,19 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         let id = config.identity.id;
         let member = tokio::select! {
             member = member::start(config) => member?,
-            () = signalled() => return Ok(()),
+            () = shutdown_signal() => return Ok(()),
         };
         if let Err(error) = store_origin::record(paths) {
             tracing::warn!(error = format!("{error:#}"), "cannot record the store's origin");
         }
         tracing::info!(member = id, %address, %advertise, "serving");
-        // Reading the log leaves as much free memory behind as it has bytes, in pieces that are not given back.
+        // Reading the log leaves as much freed memory as the log is long, in fragments that the allocator does not release.
         skiff_sys::process::trim_heap();
         tokio::spawn(super::heap::trim_after_bursts());
         notify::ready().context("send the readiness notification")?;
         tokio::spawn(kubeconfig.run(member.members()));
         let ended = tokio::select! {
-            () = signalled() => Ok(()),
+            () = shutdown_signal() => Ok(()),
             error = member.failed() => Err(error),
         };
         if tokio::time::timeout(Duration::from_secs(10), member.stop())
@@ -144,8 +144,8 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     })
 }
 
-/// One server at a time works on a data directory, from the first file on that it writes there: the store's own lock comes
-/// after the kubeconfig.
+/// Locks the data directory for one server, before its first write there: the store takes its own lock only
+/// after the kubeconfig is written.
 pub fn lock(paths: &Paths) -> Result<File> {
     let path = paths.server_lock();
     let file = File::options()
@@ -164,7 +164,7 @@ pub fn lock(paths: &Paths) -> Result<File> {
     })
 }
 
-/// Where others reach this server: as given, else where it listens, else on the way to the members it knows.
+/// Returns the address to advertise: the given one, else the listen address, else that of the route to the known members.
 pub fn advertised(args: &ServerArgs, join: Option<&str>, known: Option<&Identity>) -> Result<IpAddr> {
     if let Some(address) = args.advertise {
         return Ok(address);
@@ -199,7 +199,7 @@ fn listen(args: &ServerArgs) -> Result<TcpListener> {
     Ok(listener)
 }
 
-/// Logs go to standard error; `SKIFF_LOG` filters them as `RUST_LOG` does elsewhere.
+/// Starts logging to standard error. `SKIFF_LOG` is the filter, in the syntax of `RUST_LOG`.
 pub fn start_logging() {
     start_logging_to(std::io::stderr);
 }
@@ -207,8 +207,8 @@ pub fn start_logging() {
 /// Like [`start_logging`], through another writer.
 pub fn start_logging_to<W: std::io::Write + 'static>(writer: fn() -> W) {
     use tracing_subscriber::EnvFilter;
-    // The engine of the log warns of a damaged file when it cuts off the record that a killed server was writing. What else is wrong
-    // with the log, the store finds out and says.
+    // The log engine warns of a damaged file when it truncates the record that a killed server was writing. The store detects and
+    // reports any other damage.
     let filter =
         EnvFilter::try_from_env("SKIFF_LOG").unwrap_or_else(|_| EnvFilter::new("info,raft_engine=error"));
     let _ = tracing_subscriber::fmt()
@@ -220,7 +220,7 @@ pub fn start_logging_to<W: std::io::Write + 'static>(writer: fn() -> W) {
         .try_init();
 }
 
-/// Two workers are enough for one member, and every thread costs memory.
+/// Builds the async runtime. Two workers are enough for one member, and every thread costs memory.
 pub fn runtime() -> Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -229,7 +229,7 @@ pub fn runtime() -> Result<tokio::runtime::Runtime> {
         .context("start the async runtime")
 }
 
-async fn signalled() {
+async fn shutdown_signal() {
     use tokio::signal::unix::{SignalKind, signal};
     let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {

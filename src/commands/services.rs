@@ -1,6 +1,6 @@
-//! `skiff services`: what the proxies of the nodes do for each service.
+//! `skiff services`: per-Service statistics of the nodes' proxies.
 //!
-//! Every node counts what its own proxy carries. Counts are added up; of the connect times, the slowest node's are shown.
+//! Each node counts its own proxy's traffic. Counts are summed; connect times are those of the slowest node.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     paths::Paths,
 };
 
-/// What a node says of itself.
+/// One node's statistics.
 #[derive(Deserialize)]
 struct Report {
     ports: Vec<Port>,
@@ -77,7 +77,7 @@ pub fn run(paths: &Paths, args: &ServicesArgs) -> Result<()> {
     })
 }
 
-/// The ports of all nodes, added up.
+/// Fetches the ports of all nodes and sums them.
 async fn all(client: &Client) -> Result<BTreeMap<Key, Port>> {
     let nodes = Api::<Node>::all(client.clone())
         .list(&ListParams::default())
@@ -106,7 +106,7 @@ async fn all(client: &Client) -> Result<BTreeMap<Key, Port>> {
 }
 
 impl Port {
-    /// Adds what another node counted.
+    /// Adds another node's counts.
     fn add(&mut self, other: Self) {
         self.connections += other.connections;
         self.in_flight += other.in_flight;
@@ -151,7 +151,7 @@ fn header() -> Row {
     .map(str::to_owned)
 }
 
-/// Whose port it is, and which. That of a pod on the host is called `namespace/pod:hostport:number:…`.
+/// Returns the owner and the port for display. A pod's host port is reported as `namespace/pod:hostport:number:…`.
 fn names(port: &Port) -> (&str, String) {
     let of_host = port.service.split_once(":hostport:");
     match of_host.and_then(|(pod, rest)| Some((pod, rest.split_once(':')?.0))) {

@@ -1,4 +1,4 @@
-//! `skiff snapshot`: everything the cluster knows, in one file.
+//! `skiff snapshot`: all API objects in one file.
 
 use std::{
     fs::File,
@@ -18,7 +18,7 @@ use skiff_control::{
 
 use crate::{
     cli::{SnapshotArgs, SnapshotCommand},
-    cluster::Fixed,
+    cluster::FixedSettings,
     commands::server,
     kubeconfig,
     output::say,
@@ -39,11 +39,11 @@ pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
         SnapshotCommand::Restore { file } => {
             paths.create()?;
             super::reset::check_finished(paths)?;
-            let settings = Fixed::read(&paths.data)?;
+            let settings = FixedSettings::read(&paths.data)?;
             let identity = Identity::load(&paths.data)?.unwrap_or_else(Identity::first);
             print(&snapshot::restore(file, &paths.data.join("store"), identity.id)?);
             say!("{RETAINED}");
-            // It knows the members of its time; they are not this one's.
+            // The snapshot lists the members of the time it was taken, not those of this cluster.
             identity.alone().save(&paths.data)?;
             say!(
                 "restored; decrypting its Secrets needs the cluster's keys, {}",
@@ -86,7 +86,7 @@ pub fn print(summary: &Summary) {
     }
 }
 
-/// Has a snapshot written, which is in `file` when it is whole, and before that nowhere: what is there stays until then.
+/// Writes a snapshot with `write`, and replaces `file` only once the snapshot is complete.
 fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summary> {
     let target = crate::output::regular_file(
         file,
@@ -94,12 +94,12 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
     )?;
     crate::output::save(&target, |unfinished| {
         write(unfinished.as_file_mut())?;
-        // What can't be read back is no snapshot.
+        // Verify that the snapshot can be read back.
         snapshot::inspect(unfinished.path()).context("the snapshot is incomplete")
     })
 }
 
-/// The store in the data directory, with what is only in the log; `None` while a server has it open.
+/// Opens the store in the data directory, including entries that are only in the log; `None` while a server has it open.
 fn stopped(paths: &Paths) -> Result<Option<Offline>> {
     let id = Identity::load(&paths.data)?.map_or(Identity::first().id, |known| known.id);
     let dir = paths.data.join("store");
@@ -117,7 +117,7 @@ fn stopped(paths: &Paths) -> Result<Option<Offline>> {
     Ok(Some(offline))
 }
 
-/// Of the running server, piece by piece.
+/// Streams a snapshot from the running server.
 async fn save_running(paths: &Paths, file: &Path, out: &mut File) -> Result<()> {
     let client = kubeconfig::client(paths).await?;
     let request = Request::get("/skiff/v1/snapshot").body(kube::client::Body::empty())?;

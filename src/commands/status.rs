@@ -1,4 +1,4 @@
-//! `skiff status`: what runs and how it is.
+//! `skiff status`: the state of processes, nodes and pods.
 
 use std::{
     collections::BTreeMap,
@@ -27,10 +27,10 @@ use crate::{
     paths::Paths,
 };
 
-/// What runs on this machine.
+/// A process of skiff on this machine.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Running {
+struct ProcessStatus {
     role: &'static str,
     pid: i32,
     /// Its proportional set size.
@@ -45,7 +45,7 @@ struct Service {
     state: String,
 }
 
-/// What the API says.
+/// The cluster's state, as the API reports it.
 #[derive(Serialize)]
 struct Cluster {
     version: String,
@@ -59,7 +59,7 @@ struct Cluster {
 struct NodeState {
     name: String,
     ready: bool,
-    /// Conditions other than that, as far as they are true: what each says.
+    /// The messages of the other conditions that are true.
     conditions: BTreeMap<String, String>,
     /// The messages of conditions that should be true and are not.
     problems: BTreeMap<String, String>,
@@ -67,7 +67,7 @@ struct NodeState {
     ingress: Option<IngressListeners>,
 }
 
-/// Where a node's built-in Ingress listens, as the agent publishes it in an annotation.
+/// The listen addresses of a node's built-in Ingress, which the agent publishes in an annotation.
 #[derive(Deserialize, Serialize)]
 struct IngressListeners {
     http: Option<SocketAddr>,
@@ -114,7 +114,7 @@ struct PodCount {
     ready: usize,
 }
 
-/// Prints processes, nodes and pods; fails when the cluster is not up, or a node of it is not ready.
+/// Prints processes, nodes and pods. Fails if the cluster is down or a node is not ready.
 pub fn run(paths: &Paths, args: &FormatArgs) -> Result<()> {
     let reported = report(paths, args);
     crate::join::displacement(paths)?.map_or(reported, |displaced| Err(displaced.into()))
@@ -184,9 +184,9 @@ fn services(paths: &Paths) -> Vec<Service> {
         .collect()
 }
 
-fn running(paths: &Paths) -> Vec<Running> {
+fn running(paths: &Paths) -> Vec<ProcessStatus> {
     let of_role = |role| {
-        process::running(&paths.run, role).map(move |process| Running {
+        process::running(&paths.run, role).map(move |process| ProcessStatus {
             role,
             pid: process.pid(),
             memory_bytes: memory(process.pid()),
@@ -244,7 +244,7 @@ impl NodeState {
     }
 }
 
-fn print_processes(processes: &[Running]) {
+fn print_processes(processes: &[ProcessStatus]) {
     for role in ROLES {
         let mut is_there = false;
         for process in processes.iter().filter(|process| process.role == role) {
@@ -286,14 +286,14 @@ fn print_cluster(cluster: &Cluster) {
     say!("pods     {}, {} ready", cluster.pods.all, cluster.pods.ready);
 }
 
-/// Whether a node says that it is ready, and has said so since then.
+/// Whether a node reports Ready, and has done so after `since`.
 pub fn node_is_ready(node: &Node, since: Option<SystemTime>) -> bool {
     let conditions = node
         .status
         .as_ref()
         .and_then(|s| s.conditions.as_deref())
         .unwrap_or_default();
-    // The API has whole seconds.
+    // API timestamps have whole seconds.
     let is_new = |said: SystemTime| since.is_none_or(|since| said + Duration::from_secs(1) > since);
     conditions.iter().any(|condition| {
         let said = condition.last_heartbeat_time.as_ref();
@@ -318,7 +318,7 @@ fn memory(pid: i32) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Waits until the node is ready; no polling: it is watched. What was said before `since` does not count: it was another agent's word.
+/// Watches the node until it is ready. Reports from before `since` do not count: they came from a previous agent.
 pub async fn wait_for_node(
     client: kube::Client,
     name: &str,

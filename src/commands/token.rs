@@ -81,7 +81,7 @@ fn prefix(paths: &Paths, kind: &TokenKind) -> Result<String> {
     ))
 }
 
-/// Stores a new token, and deletes those that have ended.
+/// Stores a new token, and deletes expired ones.
 async fn create(
     secrets: &Api<Secret>,
     pki: &Pki,
@@ -107,7 +107,7 @@ async fn create(
     Ok(token)
 }
 
-/// Counts from the start of the current second, so that no token outlives its `--ttl`. A TTL of zero never ends.
+/// Counts from the start of the current second, so that no token outlives its `--ttl`. A TTL of zero never expires.
 fn expiry(now: Timestamp, ttl: SignedDuration) -> Result<Option<Timestamp>> {
     let expires = Timestamp::from_second(now.as_second())?.checked_add(ttl);
     Ok(Some(expires.context("--ttl is too long")?).filter(|_| !ttl.is_zero()))

@@ -20,7 +20,7 @@ use crate::{
     paths::Paths,
 };
 
-/// Starts what does not run yet, waits until the node is ready, and says how to go on.
+/// Starts any process that is not running yet, waits until the node is ready, and prints the next steps.
 pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     let (begin, begun) = (Instant::now(), SystemTime::now());
     ensure!(
@@ -34,7 +34,7 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
         );
     }
     check::essentials().context("this machine can't run skiff yet (`skiff check` explains)")?;
-    // Whatever may refuse comes before anything is written: a refused first start must not fix the cluster's settings.
+    // All checks precede the first write: a refused first start must not fix the cluster's settings.
     super::reset::check_finished(paths)?;
     ensure!(
         !super::reset::is_waiting(paths),
@@ -49,7 +49,7 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
         paths.command()
     );
     let node = cluster::node_name(args.node.node_name.as_deref(), paths)?;
-    // One that was killed a moment ago is as good as gone, but only when it is gone can another take its place.
+    // A process that was just killed does not count as running, but it must have exited before its replacement can start.
     let running = |role| {
         Process::load(&process::file(&paths.run, role))
             .filter(|process| !process.is_dying() || !process.wait(Duration::from_secs(30)))
@@ -60,26 +60,26 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
         skiff_node_agent::check_overlay(&paths.data.join("agent"))?;
     }
     paths.create()?;
-    let is_new = cluster::Fixed::read(&paths.data)?.is_none();
-    let fixed = cluster::Fixed::check(&args.server, &paths.data)?;
+    let is_new = cluster::FixedSettings::read(&paths.data)?.is_none();
+    let fixed = cluster::FixedSettings::check(&args.server, &paths.data)?;
     report_ranges(&fixed, args, is_new);
     let args = &{
         let mut args = args.clone();
-        fixed.spell_out(&mut args.server);
+        fixed.apply_to(&mut args.server);
         args
     };
     let timeout = Duration::from_secs(args.timeout);
-    // A monitor that was killed has left both, and they have its options.
+    // If the monitor was killed, its options are recovered from the server and the agent that it left.
     let known = match (monitor, server, agent) {
         (Some(monitor), ..) => Some(monitor.options("monitor")),
-        (None, Some(server), Some(agent)) => Some(monitor::together(
+        (None, Some(server), Some(agent)) => Some(monitor::combined_arguments(
             server.options("server"),
             agent.options("agent"),
         )),
         _ => None,
     };
     if let Some(known) = &known {
-        is_heeded(known, args)?;
+        check_options_apply(known, args)?;
     }
     if let Some(dir) = args.node.volume_dir.as_ref().filter(|_| known.is_none()) {
         // The agent does this too, but its failure would only show in its log.
@@ -139,9 +139,9 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     Ok(())
 }
 
-/// Says when a new cluster got other ranges than the defaults, and warns of ranges that hide a network of the host.
-fn report_ranges(fixed: &cluster::Fixed, args: &UpArgs, is_new: bool) {
-    let usual = cluster::Fixed::default();
+/// Reports when a new cluster got non-default ranges, and warns of ranges that hide a network of the host.
+fn report_ranges(fixed: &cluster::FixedSettings, args: &UpArgs, is_new: bool) {
+    let usual = cluster::FixedSettings::default();
     for (option, given, usual, chosen) in [
         (
             "--cluster-cidr",
@@ -165,29 +165,29 @@ fn report_ranges(fixed: &cluster::Fixed, args: &UpArgs, is_new: bool) {
     }
 }
 
-/// What runs was started with options of its own. Others would be ignored, and whoever gives them must not think that they
-/// hold.
-fn is_heeded(running: &[String], args: &UpArgs) -> Result<()> {
-    let unheeded = unheeded(
+/// Fails if the options differ from those of the running cluster: they would be ignored, and the user
+/// must not think that they apply.
+fn check_options_apply(running: &[String], args: &UpArgs) -> Result<()> {
+    let ignored_options = ignored_options(
         &monitor::arguments(args),
         &monitor::arguments(&UpArgs::of(&[])?),
         running,
     );
     ensure!(
-        unheeded.is_empty(),
+        ignored_options.is_empty(),
         "skiff is already running, started without {}: run `skiff down` first, objects and images are kept",
-        unheeded.join(" ")
+        ignored_options.join(" ")
     );
     Ok(())
 }
 
-/// What is asked beyond the defaults and is not what runs.
-fn unheeded(asked: &[String], defaults: &[String], running: &[String]) -> Vec<String> {
+/// Returns the requested options that are neither defaults nor in effect.
+fn ignored_options(asked: &[String], defaults: &[String], running: &[String]) -> Vec<String> {
     let is_new = |option: &&String| !defaults.contains(option) && !running.contains(option);
     asked.iter().filter(is_new).cloned().collect()
 }
 
-/// The ports must be known to be free before anything is written: server and agent would only say so in their logs.
+/// Checks that the ports are free before anything is written: server and agent would report a conflict only in their logs.
 fn ports_are_free(args: &UpArgs) -> Result<()> {
     require_free_port(args.server.listen, args.server.port, "--port")?;
     args.node.kubelet.require_available()?;
@@ -208,11 +208,11 @@ pub fn require_free_port(address: IpAddr, port: u16, option: &str) -> Result<()>
         })
 }
 
-/// Has this program go on where the version before runs now, with the same options. Nothing ends when it does not know them.
+/// Replaces a running earlier version with this program, keeping its options. Stops nothing if this version does not know them.
 fn replace(paths: &Paths, monitor: Process, options: &[String]) -> Result<()> {
     UpArgs::of(options)
         .context("the running cluster has options that this version does not support; it was left running")?;
-    monitor.end(monitor::LONGEST_END);
+    monitor.end(monitor::STOP_TIMEOUT);
     start_monitor(paths, options).with_context(|| {
         format!(
             "the previous version has stopped and this version failed to start; the previous command was `{} up {}`",
@@ -222,7 +222,7 @@ fn replace(paths: &Paths, monitor: Process, options: &[String]) -> Result<()> {
     })
 }
 
-/// Starts the monitor in a session of its own and waits until the server serves.
+/// Starts the monitor in a new session and waits until the server is ready.
 fn start_monitor(paths: &Paths, options: &[String]) -> Result<()> {
     let log_path = monitor::log_file(paths, "monitor");
     let log = std::fs::OpenOptions::new()
@@ -288,7 +288,7 @@ mod tests {
     fn only_what_was_asked_for_and_does_not_run_is_told() {
         let defaults = options(&["--port=6443", "--max-pods=250"]);
         let running = options(&["--port=7443", "--max-pods=250", "--tls-san=a"]);
-        let told = |asked: &[&str]| unheeded(&options(asked), &defaults, &running);
+        let told = |asked: &[&str]| ignored_options(&options(asked), &defaults, &running);
         assert!(told(&["--port=6443", "--max-pods=250"]).is_empty());
         assert!(told(&["--port=7443", "--tls-san=a"]).is_empty());
         assert_eq!(

@@ -12,7 +12,7 @@ use skiff_node_agent::volumes::{Owner, Store, Volume};
 
 use crate::{
     cli::{Format, NodeArgs, VolumeArgs, VolumeCommand},
-    cluster::{self, Fixed},
+    cluster::{self, FixedSettings},
     output::{self, say},
     paths::Paths,
 };
@@ -55,7 +55,7 @@ pub fn store(paths: &Paths) -> Store {
     Store::new(&cluster::agent_config(
         paths,
         &NodeArgs::default(),
-        &Fixed::default(),
+        &FixedSettings::default(),
     ))
 }
 

@@ -40,7 +40,7 @@ pub struct Invocation {
     pub server_port: Option<u16>,
 }
 
-/// Why the command line cannot be run.
+/// The reason why a command line cannot be run.
 pub enum Error {
     /// A usage error, or a request for help.
     Usage(clap::Error),

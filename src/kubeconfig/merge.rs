@@ -136,12 +136,12 @@ fn entries(own: &Value, name: &str, data: &Path) -> [Entry; 3] {
     ]
 }
 
-struct Merged {
+struct MergeOutput {
     text: String,
     is_reformatted: bool,
 }
 
-fn merge(old: &str, entries: &[Entry; 3]) -> Result<Merged> {
+fn merge(old: &str, entries: &[Entry; 3]) -> Result<MergeOutput> {
     let mut text = if old.trim().is_empty() { EMPTY } else { old }.to_owned();
     let mut config = parse(&text)?;
     let (_, cluster) = &entries[0];
@@ -154,7 +154,7 @@ fn merge(old: &str, entries: &[Entry; 3]) -> Result<Merged> {
             "its {list} have another entry named {}: choose a name with --context",
             new["name"]
         );
-        // What the user has added to an entry stays, such as a namespace or a proxy.
+        // The user's additions to an entry stay, such as a namespace or a proxy.
         let mut entry = known.cloned().unwrap_or_default();
         if known.is_none() || *list != "contexts" {
             json_patch::merge(&mut entry, new);
@@ -191,7 +191,7 @@ fn merge(old: &str, entries: &[Entry; 3]) -> Result<Merged> {
     if is_reformatted {
         text = serde_saphyr::to_string_with_options(&config, unfolded())?;
     }
-    Ok(Merged { text, is_reformatted })
+    Ok(MergeOutput { text, is_reformatted })
 }
 
 /// Folding would put spaces into base64.

@@ -1,8 +1,8 @@
 //! The administrator's kubeconfig: written by the server on this machine, printed by `skiff kubeconfig`.
 //!
-//! A cluster of one server has one context. With more of them the first context is the server of this machine, then comes
-//! the forwarder of an agent on this machine, which leads to whoever lives, then each other server. The forwarder is the current one,
-//! or else a server that answers.
+//! A single-server cluster has one context. With several servers, the contexts are this machine's server, then the forwarder of an
+//! agent on this machine, which leads to any live server, then each other server. The current context is the forwarder, or else a
+//! server that responds.
 
 mod merge;
 
@@ -29,13 +29,13 @@ use tokio::sync::watch;
 use crate::{cli::KubeconfigArgs, cluster, commands::server, join, paths::Paths};
 
 const USER: &str = "kubernetes-admin";
-/// Age at which the administrator's certificate, good for 90 days, is made anew.
-const RENEW: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Clocks jump, and machines sleep for weeks: so it is the clock that is looked at, and often. It is also looked whether an agent
-/// runs here that has a forwarder.
-const LOOK: Duration = Duration::from_secs(5);
-/// How long a server may take to say that it is ready.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Age at which the administrator's certificate, valid for 90 days, is renewed.
+const RENEWAL_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Interval for checking the certificate's age and whether an agent with a forwarder runs here. The wall clock is polled, and often,
+/// because clocks jump and machines sleep for weeks.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout of a server's readiness check.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the administrator's kubeconfig or its path, or merges it into the user's.
 pub fn run(paths: &Paths, args: &KubeconfigArgs) -> Result<()> {
@@ -63,8 +63,8 @@ pub fn current_path(paths: &Paths) -> Result<std::path::PathBuf> {
 
 /// Returns the stored kubeconfig for `server` alone, or with a context that answers.
 fn current(paths: &Paths, stored: &str, server: Option<&str>) -> Result<String> {
-    let mut admin =
-        Admin::parse(stored).with_context(|| format!("kubeconfig {:?}", paths.admin_kubeconfig()))?;
+    let mut admin = AdminKubeconfig::parse(stored)
+        .with_context(|| format!("kubeconfig {:?}", paths.admin_kubeconfig()))?;
     if let Some(url) = server {
         join::authority(url)?;
         return Ok(admin.text(&[Place::only(url.trim_end_matches('/'))], CLUSTER));
@@ -84,7 +84,7 @@ pub async fn node_client(paths: &Paths) -> Result<Client> {
     Ok(Client::try_from(config)?)
 }
 
-/// What the server on this machine has written.
+/// Reads the kubeconfig that this machine's server wrote.
 fn read(paths: &Paths) -> Result<String> {
     if paths.is_node_only() {
         let port = forwarder(paths).map_or_else(|| "PORT".into(), |port| port.to_string());
@@ -98,7 +98,7 @@ fn read(paths: &Paths) -> Result<String> {
         .with_context(|| format!("read {path:?} (there is no cluster here yet: start one with `skiff up`)"))
 }
 
-/// A client of the server on this machine or, when that is dead, of another one.
+/// Returns a client of this machine's server or, if that is down, of another one.
 pub async fn client(paths: &Paths) -> Result<Client> {
     let kubeconfig = Kubeconfig::from_yaml(&read(paths)?).context("parse the kubeconfig")?;
     let mut local = None;
@@ -107,7 +107,7 @@ pub async fn client(paths: &Paths) -> Result<Client> {
         let authority = config.cluster_url.authority().map(ToString::to_string);
         if kubeconfig.contexts.len() > 1 {
             let connecting = tokio::net::TcpStream::connect(authority.unwrap_or_default());
-            if !matches!(tokio::time::timeout(PATIENCE, connecting).await, Ok(Ok(_))) {
+            if !matches!(tokio::time::timeout(PROBE_TIMEOUT, connecting).await, Ok(Ok(_))) {
                 local.get_or_insert(config);
                 continue;
             }
@@ -124,15 +124,16 @@ pub async fn config(kubeconfig: &Kubeconfig, context: &str) -> Result<Config> {
         ..KubeConfigOptions::default()
     };
     let mut config = Config::from_custom_kubeconfig(kubeconfig.clone(), &options).await?;
-    // What the environment names is the way to the world, which images take; servers are reached directly.
+    // A proxy in the environment is for external traffic, such as image pulls; servers are reached directly.
     config.proxy_url = None;
-    // Fifteen times, in silence: a server that can't answer, as without a majority, says why, and people know when to try again.
+    // kube would silently retry fifteen times. A server that cannot serve, for example without a quorum, gives the reason, and the
+    // user can decide when to retry.
     config.default_retry = false;
     Ok(config)
 }
 
-/// What the administrator's kubeconfig says.
-struct Admin {
+/// The parsed administrator's kubeconfig.
+struct AdminKubeconfig {
     ca_pem: String,
     user: String,
     identity: pki::Identity,
@@ -141,7 +142,7 @@ struct Admin {
     parsed: Kubeconfig,
 }
 
-impl Admin {
+impl AdminKubeconfig {
     fn parse(text: &str) -> Result<Self> {
         let parsed = Kubeconfig::from_yaml(text)?;
         let decode =
@@ -193,7 +194,7 @@ impl Admin {
         pki::kubeconfig(&self.ca_pem, servers, current, &self.user, &self.identity)
     }
 
-    /// Makes the forwarder the current server or, without one, the first that answers. A single server is not asked.
+    /// Makes the forwarder the current server or, without one, the first server that responds. A single server is not probed.
     fn choose(&mut self, paths: &Paths) -> Result<()> {
         if self.servers.len() > 1 {
             self.servers.retain(|server| server.name != CLUSTER);
@@ -232,10 +233,10 @@ async fn is_ready(kubeconfig: &Kubeconfig, context: &str) -> bool {
         let request = http::Request::get("/readyz").body(Vec::new())?;
         Ok::<_, anyhow::Error>(Client::try_from(config)?.request_text(request).await?)
     };
-    matches!(tokio::time::timeout(PATIENCE, asked).await, Ok(Ok(_)))
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, asked).await, Ok(Ok(_)))
 }
 
-/// Port of the forwarder of the agent that runs here; its file is locked while it listens.
+/// Returns the forwarder port of the local agent, whose file is locked while it listens.
 fn forwarder(paths: &Paths) -> Option<u16> {
     let path = paths.forwarder();
     let file = File::open(&path).ok()?;
@@ -249,7 +250,7 @@ fn forwarder_place(port: u16) -> Place {
     Place::only(format!("https://127.0.0.1:{port}"))
 }
 
-/// What clients on this machine reach a server of it at.
+/// Returns the URL at which local clients reach a server on this machine.
 pub fn local_url(address: SocketAddr) -> String {
     let local = match address.ip() {
         ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
@@ -258,8 +259,8 @@ pub fn local_url(address: SocketAddr) -> String {
     format!("https://{}", SocketAddr::new(local, address.port()))
 }
 
-/// Keeps the administrator's kubeconfig true.
-pub struct Keeper {
+/// Keeps the administrator's kubeconfig up to date.
+pub struct Updater {
     paths: Paths,
     pki: Arc<Pki>,
     local: Place,
@@ -268,11 +269,11 @@ pub struct Keeper {
     written: String,
 }
 
-impl Keeper {
-    /// Writes it as far as the server on this machine knows before it runs.
+impl Updater {
+    /// Writes the kubeconfig from what this machine's server knows before it runs.
     ///
     /// # Errors
-    /// When no certificate can be made, or the file not be written.
+    /// If no certificate can be issued, or the file cannot be written.
     pub fn start(paths: &Paths, pki: Arc<Pki>, address: SocketAddr, identity: &Identity) -> Result<Self> {
         let mut keeper = Self {
             paths: paths.clone(),
@@ -289,8 +290,8 @@ impl Keeper {
         Ok(keeper)
     }
 
-    /// Writes it anew when the members change, or the CA, long before the certificate ends, and when an agent with a
-    /// forwarder starts or ends here.
+    /// Rewrites the kubeconfig when the members or the CA change, well before the certificate expires, and when a local agent with a
+    /// forwarder starts or stops.
     pub async fn run(mut self, mut members: watch::Receiver<Vec<Record>>) {
         let mut ca = self.pki.follow_ca();
         loop {
@@ -299,12 +300,14 @@ impl Keeper {
                 tracing::error!(error = format!("{error:#}"), "writing the kubeconfig failed");
             }
             let is_new = tokio::select! {
-                () = tokio::time::sleep(LOOK) => false,
+                () = tokio::time::sleep(POLL_INTERVAL) => false,
                 Ok(()) = ca.changed() => true,
                 Ok(()) = members.changed() => false,
             };
-            let age = SystemTime::now().duration_since(self.issued.0).unwrap_or(RENEW);
-            if age >= RENEW || is_new {
+            let age = SystemTime::now()
+                .duration_since(self.issued.0)
+                .unwrap_or(RENEWAL_AGE);
+            if age >= RENEWAL_AGE || is_new {
                 match issue(&self.pki) {
                     Ok(issued) => self.issued = issued,
                     Err(error) => {
@@ -348,7 +351,7 @@ fn issue(pki: &Pki) -> Result<(SystemTime, pki::Identity)> {
     Ok((SystemTime::now(), pki.issue_client(USER, &["system:masters"])?))
 }
 
-/// The servers, this machine's first, and the name of the current one.
+/// Returns the servers, this machine's first, and the name of the current one.
 fn places(local: &Place, me: u64, members: &[Record], forwarder: Option<u16>) -> (Vec<Place>, String) {
     let others: Vec<&Record> = members
         .iter()
@@ -443,7 +446,7 @@ mod tests {
             certificate_pem: "certificate".into(),
             key_pem: "key".into(),
         };
-        // Hosts may have names that YAML takes for numbers or truths.
+        // Host names may look like YAML numbers or booleans.
         let servers: Vec<Place> = ["0123", "on", "skiff"]
             .map(|name| Place {
                 name: name.into(),
@@ -451,7 +454,7 @@ mod tests {
             })
             .into();
         let text = pki::kubeconfig("ca", &servers, "0123", USER, &identity);
-        let read = Admin::parse(&text).unwrap();
+        let read = AdminKubeconfig::parse(&text).unwrap();
         assert_eq!((&read.servers, read.current.as_str()), (&servers, "0123"));
         assert_eq!(read.text(&read.servers, &read.current), text);
     }

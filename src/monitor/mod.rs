@@ -1,10 +1,10 @@
-//! The process behind `skiff up`: starts server and agent, and starts them again when they end.
+//! The supervisor behind `skiff up`: starts server and agent, and restarts them when they exit. [`run`] is the main loop.
 //!
-//! It has no threads and no state of its own: children are remembered in the run directory, so a monitor that was
-//! killed is replaced by the next `skiff up`, which takes over what still runs. What it has to say to the waiting
-//! `skiff up` goes to standard output, a line each: `server ready`, `failed <text>`.
+//! It has no threads and no state of its own. Children are recorded in the run directory, so the next `skiff up` replaces a killed monitor
+//! and adopts the processes that still run. It reports to the waiting `skiff up` on standard output, one line each: `server ready`,
+//! `failed <text>`.
 //!
-//! Sockets that the agent listens on it keeps for the next agent, as systemd does (`FileDescriptorStoreMax`).
+//! It stores the agent's listening sockets for the next agent, as systemd does (`FileDescriptorStoreMax`).
 
 pub mod notify;
 pub mod process;
@@ -38,21 +38,21 @@ use crate::{
 };
 use process::Process;
 
-/// How long a child may take to end before it is killed.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// How long the monitor may take to end with both.
-pub const LONGEST_END: Duration = Duration::from_secs(40);
-/// Size at which a log is begun anew; the one before is kept.
-const LONGEST_LOG: u64 = 10 << 20;
-/// How often the logs are looked at.
-const LOOK: Duration = Duration::from_secs(60);
-/// A child that lived this long is started again at once.
-const SETTLED: Duration = Duration::from_secs(10);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-/// The names of half as many descriptors fit into one variable of the environment.
-const MOST_KEPT: u64 = 16384;
+/// Time for a child to exit before it is killed.
+const CHILD_STOP_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for the monitor to stop both children and exit.
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(40);
+/// Size at which a log is rotated; one previous log is kept.
+const MAX_LOG_BYTES: u64 = 10 << 20;
+/// Interval between checks of the logs' sizes.
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// A child that ran for this long is restarted without delay.
+const STABLE_UPTIME: Duration = Duration::from_secs(10);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
+/// The names of half this many file descriptors fit into one environment variable.
+const MAX_FD_LIMIT: u64 = 16384;
 
-/// A child: how to start it, and the one that runs.
+/// A supervised child: its command line and its current process.
 struct Child {
     role: &'static str,
     arguments: Vec<String>,
@@ -65,7 +65,7 @@ struct Child {
 /// Runs until SIGTERM.
 pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     paths.create()?;
-    // Out of the session of whoever typed `skiff up`: closing that terminal is none of our business.
+    // Leave the session of `skiff up`, so that closing its terminal does not affect the monitor.
     let _ = nix::unistd::setsid();
     let pid_file = process::file(&paths.run, "monitor");
     if let Some(other) = Process::load(&pid_file).filter(|p| Some(*p) != Process::current()) {
@@ -86,33 +86,33 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     let notify = UnixDatagram::bind(&notify_path).with_context(|| format!("listen on {notify_path:?}"))?;
     notify.set_nonblocking(true)?;
 
-    // An agent that has to end still speaks to its server.
+    // The agent first: if it must exit, it still needs its server.
     let mut agent = Child::adopt(paths, "agent", agent_arguments(&args.node, &args.server));
     let mut server = Child::adopt(paths, "server", server_arguments(&args.server));
-    let mut kept = Kept::new();
+    let mut kept = FdStore::new();
     let mut is_serving = server.running.is_some();
     if is_serving {
         say("server ready");
     }
     loop {
         for role in process::ROLES {
-            // It is tried again soon, and there is no better place to complain.
-            let _ = shorten(&log_file(paths, role), LONGEST_LOG);
+            // It is retried soon, and there is no better place to report the error.
+            let _ = rotate_log(&log_file(paths, role), MAX_LOG_BYTES);
         }
-        match server.start_if_due(paths, &notify_path, &Kept::new()) {
-            Err(error) if is_serving => server.put_off(&error),
+        match server.start_if_due(paths, &notify_path, &FdStore::new()) {
+            Err(error) if is_serving => server.retry_later(&error),
             started => started?,
         }
         if is_serving && let Err(error) = agent.start_if_due(paths, &notify_path, &kept) {
-            agent.put_off(&error);
+            agent.retry_later(&error);
         }
         match wait(&signals, &notify, &[&server, &agent], &mut kept)? {
-            Woken::Terminate => break,
-            Woken::Ready => {
+            WakeReason::Terminate => break,
+            WakeReason::Ready => {
                 is_serving = true;
                 say("server ready");
             }
-            Woken::Other => {}
+            WakeReason::Other => {}
         }
         if server.has_ended() && !is_serving {
             say(&format!("failed {}", last_line(paths, "server")));
@@ -122,7 +122,7 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     }
     for child in [&mut agent, &mut server] {
         if let Some((process, _)) = child.running.take() {
-            process.end(PATIENCE);
+            process.end(CHILD_STOP_TIMEOUT);
         }
         let _ = std::fs::remove_file(process::file(&paths.run, child.role));
     }
@@ -132,11 +132,11 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
 }
 
 impl Child {
-    /// A child that may be running already, started by a monitor before us. One of a version before us ends.
+    /// Adopts the child that a previous monitor started, if it still runs. A child of an earlier version is stopped.
     fn adopt(paths: &Paths, role: &'static str, arguments: Vec<String>) -> Self {
         let mut process = Process::load(&process::file(&paths.run, role));
         if let Some(outdated) = process.take_if(|process| process.is_outdated()) {
-            outdated.end(PATIENCE);
+            outdated.end(CHILD_STOP_TIMEOUT);
         }
         let running = process.and_then(|p| Some((p, p.pidfd()?)));
         let start_at = running.is_none().then(Instant::now);
@@ -150,7 +150,7 @@ impl Child {
         }
     }
 
-    fn start_if_due(&mut self, paths: &Paths, notify: &PathBuf, kept: &Kept) -> Result<()> {
+    fn start_if_due(&mut self, paths: &Paths, notify: &PathBuf, kept: &FdStore) -> Result<()> {
         if self.running.is_some() || self.start_at.is_none_or(|at| at > Instant::now()) {
             return Ok(());
         }
@@ -167,7 +167,7 @@ impl Child {
             Command::new(program)
         };
         if !kept.is_empty() {
-            command = listening(&command, kept);
+            command = with_listen_fds(&command, kept);
         }
         command
             .args([
@@ -189,8 +189,8 @@ impl Child {
         if let Some(process) = process
             && let Err(error) = process.save(&process::file(&paths.run, self.role))
         {
-            // It writes this down itself as well, and ends when it can't.
-            complain(&format!(
+            // The child also records itself, and exits if it cannot.
+            log_error(&format!(
                 "process {} of the {}: {error:#}",
                 process.pid(),
                 self.role
@@ -198,7 +198,7 @@ impl Child {
         }
         self.running = process.and_then(|p| Some((p, p.pidfd()?)));
         self.started = Instant::now();
-        // Ended within these few instructions: tried again like any other end.
+        // If the child has exited already, it is restarted as after any other exit.
         self.start_at = self
             .running
             .is_none()
@@ -206,7 +206,7 @@ impl Child {
         Ok(())
     }
 
-    /// Notices the end of the child and plans its next start.
+    /// Detects the child's exit and schedules its restart.
     fn has_ended(&mut self) -> bool {
         if self
             .running
@@ -216,7 +216,7 @@ impl Child {
             return false;
         }
         self.running = None;
-        if self.started.elapsed() > SETTLED {
+        if self.started.elapsed() > STABLE_UPTIME {
             self.pause = Duration::ZERO;
             self.start_at = Some(Instant::now());
         } else {
@@ -225,23 +225,23 @@ impl Child {
         true
     }
 
-    /// It could not even be started (a full disk, no more processes): that passes, and whoever watches must stay.
-    fn put_off(&mut self, error: &anyhow::Error) {
-        complain(&format!("{error:#}"));
+    /// Retries later after a failed start (a full disk, the process limit). Such errors are transient, and the monitor must keep running.
+    fn retry_later(&mut self, error: &anyhow::Error) {
+        log_error(&format!("{error:#}"));
         self.back_off();
     }
 
     fn back_off(&mut self) {
-        self.pause = (self.pause * 2).clamp(Duration::from_millis(100), LONGEST_PAUSE);
+        self.pause = (self.pause * 2).clamp(Duration::from_millis(100), MAX_RESTART_DELAY);
         self.start_at = Some(Instant::now() + self.pause);
     }
 }
 
-/// Descriptors with their names, by number.
-type Kept = BTreeMap<RawFd, (String, OwnedFd)>;
+/// Stored file descriptors with their names, by number.
+type FdStore = BTreeMap<RawFd, (String, OwnedFd)>;
 
-/// The command with the environment that sd_listen_fds(3) asks for. Only the process itself knows its id.
-fn listening(command: &Command, kept: &Kept) -> Command {
+/// Wraps a command with the environment of sd_listen_fds(3). A shell sets `LISTEN_PID`, because only the process itself knows its PID.
+fn with_listen_fds(command: &Command, kept: &FdStore) -> Command {
     let names: Vec<&str> = kept.values().map(|(name, _)| name.as_str()).collect();
     let mut shell = Command::new("/bin/sh");
     shell
@@ -258,24 +258,29 @@ fn listening(command: &Command, kept: &Kept) -> Command {
     shell
 }
 
-/// How many descriptors are kept: who gets them needs as many again before it can raise its limit.
-fn most_kept() -> usize {
-    // Without a shell they can't be handed on.
+/// Returns how many file descriptors to store at most: the receiver needs as many again before it can raise its limit.
+fn max_stored_fds() -> usize {
+    // They cannot be passed on without a shell.
     if !Path::new("/bin/sh").exists() {
         return 0;
     }
-    getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft.min(MOST_KEPT) as usize / 2)
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft.min(MAX_FD_LIMIT) as usize / 2)
 }
 
-/// Why [`wait`] returned.
-enum Woken {
+/// The reason why [`wait`] returned.
+enum WakeReason {
     Terminate,
     Ready,
     Other,
 }
 
-/// Sleeps until a signal, a notification, the end of a child, or the time to start one.
-fn wait(signals: &SignalFd, notify: &UnixDatagram, children: &[&Child], kept: &mut Kept) -> Result<Woken> {
+/// Sleeps until a signal, a notification, a child's exit, or a scheduled start.
+fn wait(
+    signals: &SignalFd,
+    notify: &UnixDatagram,
+    children: &[&Child],
+    kept: &mut FdStore,
+) -> Result<WakeReason> {
     let mut fds = vec![
         PollFd::new(signals, PollFlags::IN),
         PollFd::new(notify, PollFlags::IN),
@@ -293,27 +298,27 @@ fn wait(signals: &SignalFd, notify: &UnixDatagram, children: &[&Child], kept: &m
         .filter(|c| c.running.is_none())
         .filter_map(|c| c.start_at)
         .min();
-    let left = due.map_or(LOOK, |at| {
+    let left = due.map_or(LOG_CHECK_INTERVAL, |at| {
         at.saturating_duration_since(Instant::now()) + Duration::from_millis(1)
     });
     let timeout = Timespec {
-        tv_sec: left.min(LOOK).as_secs() as i64,
-        tv_nsec: left.min(LOOK).subsec_nanos().into(),
+        tv_sec: left.min(LOG_CHECK_INTERVAL).as_secs() as i64,
+        tv_nsec: left.min(LOG_CHECK_INTERVAL).subsec_nanos().into(),
     };
     match poll(&mut fds, Some(&timeout)) {
         Ok(_) | Err(rustix::io::Errno::INTR) => {}
         Err(error) => return Err(error).context("poll"),
     }
-    // Whoever listened there has shut it down.
+    // Drop the sockets that their listener has shut down.
     let hung_up: Vec<bool> = fds[others..].iter().map(|fd| !fd.revents().is_empty()).collect();
     let mut hung_up = hung_up.into_iter();
     kept.retain(|_, _| hung_up.next() == Some(false));
-    let mut woken = Woken::Other;
+    let mut woken = WakeReason::Other;
     while let Ok(message) = notify::receive(notify) {
         if message.is_ready {
-            woken = Woken::Ready;
+            woken = WakeReason::Ready;
         }
-        if let Some((name, descriptor)) = message.kept.filter(|_| kept.len() < most_kept()) {
+        if let Some((name, descriptor)) = message.kept.filter(|_| kept.len() < max_stored_fds()) {
             kept.insert(descriptor.as_raw_fd(), (name, descriptor));
         }
     }
@@ -321,7 +326,7 @@ fn wait(signals: &SignalFd, notify: &UnixDatagram, children: &[&Child], kept: &m
         if signal.ssi_signo == Signal::SIGCHLD as u32 {
             reap();
         } else {
-            return Ok(Woken::Terminate);
+            return Ok(WakeReason::Terminate);
         }
     }
     Ok(woken)
@@ -336,25 +341,25 @@ fn reap() {
     }
 }
 
-/// Whoever waits may have gone away: that is fine.
+/// Reports to the waiting `skiff up`, which may have exited.
 fn say(line: &str) {
     crate::output::say!("{line}");
 }
 
-/// To the monitor's log, whose disk may be the one that is full.
-fn complain(line: &str) {
+/// Writes to the monitor's log, and ignores errors: its disk may be the full one.
+fn log_error(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
-/// Where a child's output goes.
+/// Returns the path of a child's log.
 pub fn log_file(paths: &Paths, role: &str) -> PathBuf {
     paths.logs().join(format!("{role}.log"))
 }
 
-/// Puts what a log of this size has aside, and empties it. Whoever writes to it holds a descriptor that appends, so the file must stay the
-/// same; what is written between the two steps is lost.
-fn shorten(log: &Path, longest: u64) -> io::Result<()> {
-    if fs::metadata(log)?.len() < longest {
+/// Rotates a log that has reached the given size, by copying and truncating it. The writer holds an appending file descriptor, so the
+/// inode must stay the same; lines written between the two steps are lost.
+fn rotate_log(log: &Path, max_bytes: u64) -> io::Result<()> {
+    if fs::metadata(log)?.len() < max_bytes {
         return Ok(());
     }
     let before = log.with_extension("log.1");
@@ -365,7 +370,7 @@ fn shorten(log: &Path, longest: u64) -> io::Result<()> {
     File::options().write(true).open(log)?.set_len(0)
 }
 
-/// The last line a child wrote: usually why it ended.
+/// Returns the last line of a child's log, usually the reason for its exit.
 pub fn last_line(paths: &Paths, role: &str) -> String {
     let log = log_file(paths, role);
     let mut end = [0; 4096];
@@ -387,7 +392,7 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
     ];
     out.extend(fixed_arguments(args));
     if let (Some(policy), Some(log)) = (&args.audit_policy_file, &args.audit_log_path) {
-        // The monitor runs in another directory than whoever types the paths.
+        // The monitor's working directory differs from the user's.
         let absolute = |path: &PathBuf| match path.to_str() {
             Some("-") => path.clone(),
             _ => std::path::absolute(path).unwrap_or_else(|_| path.clone()),
@@ -416,7 +421,7 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
     out
 }
 
-/// What server and agent must have in common.
+/// Returns the flags that server and agent must share.
 fn fixed_arguments(server: &ServerArgs) -> Vec<String> {
     let mut out = Vec::new();
     out.extend(server.cluster_cidr.map(|cidr| format!("--cluster-cidr={cidr}")));
@@ -489,16 +494,16 @@ fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
     out
 }
 
-/// The arguments that make `skiff monitor` do what this `skiff up` was asked.
+/// Returns the arguments of `skiff monitor` for this `skiff up`.
 pub fn arguments(args: &UpArgs) -> Vec<String> {
-    together(
+    combined_arguments(
         server_arguments(&args.server),
         agent_arguments(&args.node, &args.server),
     )
 }
 
-/// The arguments that make `skiff monitor` start a server and an agent with these.
-pub fn together(server: Vec<String>, mut agent: Vec<String>) -> Vec<String> {
+/// Returns the arguments that make `skiff monitor` start a server and an agent with these arguments.
+pub fn combined_arguments(server: Vec<String>, mut agent: Vec<String>) -> Vec<String> {
     agent.retain(|argument| !server.contains(argument));
     [server, agent].concat()
 }
@@ -525,7 +530,7 @@ mod tests {
             run: dir.path().into(),
         };
         let program = dir.path().join("skiff");
-        // Not by us: a program that another thread's child still has open for writing can't be started.
+        // Copy in a child: a program cannot be executed while another thread's fork still has it open for writing.
         let copied = Command::new("cp")
             .args(["/bin/sleep".as_ref(), program.as_os_str()])
             .status();
@@ -559,7 +564,7 @@ mod tests {
         assert!(control.push(SendAncillaryMessage::ScmRights(&sockets)));
         let text = [IoSlice::new(b"FDSTORE=1\nFDNAME=4026531840")];
         rustix::net::sendmsg(&agent, &text, &mut control, SendFlags::empty()).unwrap();
-        let mut kept = Kept::new();
+        let mut kept = FdStore::new();
         wait(&signals, &notify, &[], &mut kept).unwrap();
 
         let mut next = Command::new("sh");
@@ -569,7 +574,7 @@ mod tests {
             &format!("test \"{told}\" = \"$$ 1 4026531840\" && test -S /proc/$$/fd/3"),
         ]);
         let descriptors: Vec<_> = kept.values().map(|(_, kept)| kept.as_fd()).collect();
-        let next = skiff_sys::process::spawn_with(listening(&next, &kept), &descriptors);
+        let next = skiff_sys::process::spawn_with(with_listen_fds(&next, &kept), &descriptors);
         assert!(next.unwrap().wait().unwrap().success());
 
         rustix::net::shutdown(&listener, rustix::net::Shutdown::Both).unwrap();
@@ -591,9 +596,9 @@ mod tests {
         writeln!(log, "{}\nwhy it ended\n", "x".repeat(9000)).unwrap();
         assert_eq!(last_line(&paths, "server"), "why it ended");
         let size = fs::metadata(&path).unwrap().len();
-        shorten(&path, size + 1).unwrap();
+        rotate_log(&path, size + 1).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().len(), size);
-        shorten(&path, size).unwrap();
+        rotate_log(&path, size).unwrap();
         writeln!(log, "goes on").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "goes on\n");
         let before = fs::read_to_string(path.with_extension("log.1")).unwrap();

@@ -1,5 +1,5 @@
-//! The protocol of sd_notify(3), so that systemd understands it too: telling whoever started us that we serve, and giving it descriptors to
-//! keep for the process after us.
+//! The sd_notify(3) protocol, which systemd understands too: reports readiness to the supervisor, and passes it
+//! file descriptors to store for the next process.
 
 use std::{
     io::{self, IoSliceMut},
@@ -10,7 +10,7 @@ use std::{
 
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 
-/// Sends `READY=1` to whoever started us, if it listens.
+/// Sends `READY=1` to the supervisor, if it listens.
 pub fn ready() -> io::Result<()> {
     if let Some(socket) = socket()? {
         socket.send(b"READY=1")?;
@@ -18,7 +18,7 @@ pub fn ready() -> io::Result<()> {
     Ok(())
 }
 
-/// The way to `$NOTIFY_SOCKET`, if there is one.
+/// Returns a socket connected to `$NOTIFY_SOCKET`, if that is set.
 pub fn socket() -> io::Result<Option<UnixDatagram>> {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET").filter(|p| !p.is_empty()) else {
         return Ok(None);
@@ -34,15 +34,15 @@ pub fn socket() -> io::Result<Option<UnixDatagram>> {
     Ok(Some(socket))
 }
 
-/// What a process says to who started it.
+/// A notification from a process to its supervisor.
 #[derive(Debug, Default)]
 pub struct Message {
     pub is_ready: bool,
-    /// A descriptor to keep, with its name.
+    /// A file descriptor to store, with its name.
     pub kept: Option<(String, OwnedFd)>,
 }
 
-/// The next message. Descriptors are taken one at a time, as the agent sends them.
+/// Receives the next message. It takes one file descriptor per message, as the agent sends them.
 pub fn receive(socket: &UnixDatagram) -> io::Result<Message> {
     let mut text = [0; 256];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

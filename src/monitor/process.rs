@@ -1,4 +1,4 @@
-//! Processes of ours, known by pid and start time so that a reused pid is nobody.
+//! skiff's own processes, identified by PID and start time so that a reused PID matches none.
 
 use std::{
     fs::{File, TryLockError},
@@ -23,7 +23,7 @@ const FORMAT: Format = Format {
     remedy: "delete it",
 };
 
-/// A process that runs, or did.
+/// A running or exited process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pid: i32,
@@ -32,23 +32,23 @@ pub struct Process {
 }
 
 impl Process {
-    /// The process with this pid now; `None` when there is none.
+    /// Returns the process that has this PID, if any.
     pub fn of(pid: i32) -> Option<Self> {
         let start_time = skiff_sys::process::alive_since(u32::try_from(pid).ok()?)?;
         Some(Self { pid, start_time })
     }
 
-    /// Ourselves.
+    /// Returns the calling process.
     pub fn current() -> Option<Self> {
         Self::of(std::process::id() as i32)
     }
 
-    /// Process id.
+    /// Returns the PID.
     pub fn pid(self) -> i32 {
         self.pid
     }
 
-    /// What it was started with after the word `command`; empty when it has ended.
+    /// Returns its arguments after the word `command`; empty if it has exited.
     pub fn options(self, command: &str) -> Vec<String> {
         let bytes = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         if !self.is_alive() {
@@ -65,44 +65,44 @@ impl Process {
             .collect()
     }
 
-    /// Where its program is: the one that has taken its place, if it was replaced meanwhile.
+    /// Returns the path of its binary, or of the replacement if the binary was replaced.
     pub fn program(self) -> Option<PathBuf> {
-        present(std::fs::read_link(format!("/proc/{}/exe", self.pid)).ok()?)
+        existing_binary(std::fs::read_link(format!("/proc/{}/exe", self.pid)).ok()?)
     }
 
-    /// Whether it runs the same file as we do; also true when that can't be told.
+    /// Whether it runs the same binary as this process; also true if that cannot be determined.
     pub fn has_our_program(self) -> bool {
         let theirs = inode(format!("/proc/{}/exe", self.pid));
         theirs.is_none_or(|theirs| inode("/proc/self/exe") == Some(theirs))
     }
 
-    /// Whether ours has taken the place of its program: usually a new version. A copy that is elsewhere may as well be an old one.
+    /// Whether our binary has replaced its binary, usually as a new version. A copy at another path might just as well be older.
     pub fn is_outdated(self) -> bool {
         let is_ours = |path| inode(path) == inode("/proc/self/exe");
         !self.has_our_program() && self.program().is_some_and(is_ours)
     }
 
-    /// Whether it is still this process.
+    /// Whether this process still runs.
     pub fn is_alive(self) -> bool {
         Self::of(self.pid) == Some(self)
     }
 
-    /// Whether it has been killed but is not dead yet: on a busy machine that takes a while.
+    /// Whether it has been killed but has not exited yet, which takes a while on a busy machine.
     pub fn is_dying(self) -> bool {
         let read =
             |what: &str| std::fs::read_to_string(format!("/proc/{}/{what}", self.pid)).unwrap_or_default();
         self.is_alive() && (has_pending_kill(&read("status")) || is_exiting(&read("stat")))
     }
 
-    /// A descriptor that becomes readable when it ends; `None` when it has ended.
+    /// Opens a pidfd, which becomes readable when the process exits; `None` if it has exited.
     pub fn pidfd(self) -> Option<OwnedFd> {
         let pid = rustix::process::Pid::from_raw(self.pid)?;
         let fd = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).ok()?;
-        // Only after the descriptor exists does the check say that it is of this process.
+        // Only a check after opening proves that the pidfd refers to this process.
         self.is_alive().then_some(fd)
     }
 
-    /// Sends a signal; nothing happens when it has ended.
+    /// Sends a signal, unless the process has exited.
     pub fn signal(self, signal: Signal) {
         if let Some(fd) = self.pidfd()
             && let Some(signal) = rustix::process::Signal::from_named_raw(signal as i32)
@@ -111,24 +111,24 @@ impl Process {
         }
     }
 
-    /// Waits for its end; false when it has not come in time.
+    /// Waits for the process to exit; returns false on timeout.
     pub fn wait(self, timeout: Duration) -> bool {
         let Some(fd) = self.pidfd() else { return true };
         wait_readable(&fd, timeout)
     }
 
-    /// Asks it to end and, after `patience`, makes it.
-    pub fn end(self, patience: Duration) {
+    /// Sends SIGTERM, and SIGKILL after `timeout`.
+    pub fn end(self, timeout: Duration) {
         self.signal(Signal::SIGTERM);
-        if !self.wait(patience) {
+        if !self.wait(timeout) {
             self.signal(Signal::SIGKILL);
             self.wait(Duration::from_secs(5));
         }
     }
 
-    /// Remembers it in a file.
+    /// Records the process in a file.
     pub fn save(self, path: &Path) -> Result<()> {
-        // Two may write the same at once: a monitor, and the child it speaks of.
+        // A monitor and its child may write the same record at once.
         let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
         let text = FORMAT.encode(&self);
         if let Err(error) = std::fs::write(&temporary, &text) {
@@ -140,14 +140,14 @@ impl Process {
         std::fs::rename(&temporary, path).with_context(|| format!("write {path:?}"))
     }
 
-    /// The remembered process if it is still alive.
+    /// Loads the recorded process, if it is still alive.
     pub fn load(path: &Path) -> Option<Self> {
         // Records are not fsynced, so a power loss can tear one; its process is then gone. See also `check_records`.
         FORMAT.read::<Self>(path).ok()?.filter(|p| p.is_alive())
     }
 }
 
-/// Whether SIGKILL waits to be delivered. Source: proc_pid_status(5), `SigPnd` and `ShdPnd`.
+/// Whether SIGKILL is pending. Source: proc_pid_status(5), `SigPnd` and `ShdPnd`.
 fn has_pending_kill(status: &str) -> bool {
     let pending = status.lines().filter_map(|line| {
         line.strip_prefix("SigPnd:")
@@ -158,7 +158,7 @@ fn has_pending_kill(status: &str) -> bool {
         .any(|mask| mask & (1 << (Signal::SIGKILL as u64 - 1)) != 0)
 }
 
-/// Whether the kernel takes the process apart: `PF_EXITING` in its flags. Source: proc_pid_stat(5), field 9.
+/// Whether the process is exiting: `PF_EXITING` in its flags. Source: proc_pid_stat(5), field 9.
 fn is_exiting(stat: &str) -> bool {
     const PF_EXITING: u64 = 4;
     let fields = stat.rsplit_once(')').map(|(_, rest)| rest);
@@ -166,7 +166,7 @@ fn is_exiting(stat: &str) -> bool {
     flags.is_some_and(|flags| flags & PF_EXITING != 0)
 }
 
-/// Waits until a descriptor is readable; false when it is not in time.
+/// Waits until a file descriptor is readable; returns false on timeout.
 pub fn wait_readable(fd: &OwnedFd, timeout: Duration) -> bool {
     use std::os::fd::AsFd;
     let deadline = Instant::now() + timeout;
@@ -182,10 +182,10 @@ pub fn wait_readable(fd: &OwnedFd, timeout: Duration) -> bool {
     }
 }
 
-/// Locks a file that one process at a time holds while it runs; `None` when another one still does after `patience`. One that was killed
-/// a moment ago holds it until it is gone.
-pub fn lock(file: File, patience: Duration) -> std::io::Result<Option<File>> {
-    let end = Instant::now() + patience;
+/// Takes a lock that one process holds while it runs; `None` if another still holds it after `timeout`. A process that was just killed
+/// holds it until it has exited.
+pub fn lock(file: File, timeout: Duration) -> std::io::Result<Option<File>> {
+    let end = Instant::now() + timeout;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(Some(file)),
@@ -198,23 +198,23 @@ pub fn lock(file: File, patience: Duration) -> std::io::Result<Option<File>> {
     }
 }
 
-/// What tells a file from all others.
+/// Returns the device and inode number that identify a file.
 fn inode(path: impl AsRef<Path>) -> Option<(u64, u64)> {
     let found = std::fs::metadata(path).ok()?;
     Some((found.dev(), found.ino()))
 }
 
-/// The path of this program, for starting it again: of the one that has taken its place, if it was replaced meanwhile.
+/// Returns the path for starting this program again, which is its replacement if it was replaced.
 pub fn own_program() -> PathBuf {
     let shown = std::env::current_exe().ok();
-    // Not /proc/self: it may be another process that starts it.
+    // Not /proc/self: another process may execute the path.
     shown
-        .and_then(present)
+        .and_then(existing_binary)
         .unwrap_or_else(|| format!("/proc/{}/exe", std::process::id()).into())
 }
 
-/// The file at the path that the kernel shows for a program. Source: proc_pid_exe(5), of programs that were unlinked.
-fn present(shown: PathBuf) -> Option<PathBuf> {
+/// Returns the existing file at the path that the kernel shows for a binary. Source: proc_pid_exe(5), on unlinked binaries.
+fn existing_binary(shown: PathBuf) -> Option<PathBuf> {
     let replaced = shown.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
     let replaced = replaced.map(PathBuf::from);
     [Some(shown), replaced]
@@ -223,17 +223,17 @@ fn present(shown: PathBuf) -> Option<PathBuf> {
         .find(|path| path.exists())
 }
 
-/// Where the processes of `skiff up` are remembered.
+/// Returns the path of the record of a process of `skiff up`.
 pub fn file(run: &Path, role: &str) -> PathBuf {
     run.join(format!("{role}.json"))
 }
 
-/// Where one is remembered that runs for itself: no monitor takes it for its child.
+/// Returns the path of a foreground process's record, which is separate so that no monitor adopts the process.
 fn foreground_file(run: &Path, role: &str) -> PathBuf {
     run.join(format!("{role}.foreground.json"))
 }
 
-/// Whether the monitor of this run directory has started us.
+/// Whether the monitor of this run directory started this process.
 pub fn has_monitor(run: &Path) -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some_and(|path| Path::new(&path) == notify_socket(run))
 }
@@ -245,8 +245,8 @@ fn overwrite(path: &Path, json: &str) -> std::io::Result<()> {
     file.write_all_at(format!("{json:width$}").as_bytes(), 0)
 }
 
-/// Remembers ourselves: for the monitor, if it has started us (it may have been killed before it could), else for whoever asks what runs
-/// here. Only for who is the one of its role: another one would be forgotten.
+/// Records this process: for the monitor if that started it (it may have been killed before recording it), else for commands that list
+/// processes. Only the sole process of its role may call this, because it overwrites the record of any other.
 pub fn register(run: &Path, role: &str) -> Result<()> {
     let file = if has_monitor(run) { file } else { foreground_file };
     match Process::current() {
@@ -255,13 +255,13 @@ pub fn register(run: &Path, role: &str) -> Result<()> {
     }
 }
 
-/// The processes of a role that run here: that of `skiff up`, and one in the foreground.
+/// Returns the running processes of a role: that of `skiff up`, and one in the foreground.
 pub fn running(run: &Path, role: &str) -> impl Iterator<Item = Process> {
     let files = [file(run, role), foreground_file(run, role)];
     files.into_iter().filter_map(|file| Process::load(&file))
 }
 
-/// What may run here.
+/// The roles of skiff's processes.
 pub const ROLES: [&str; 3] = ["monitor", "server", "agent"];
 
 /// Refuses a run directory with records of a newer release, whose processes would otherwise look stopped.
@@ -277,12 +277,12 @@ pub fn check_records(run: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Whether a file is the record of a process, living or not.
+/// Whether a file is the record of a process, running or not.
 pub fn is_record(path: &Path) -> bool {
     matches!(FORMAT.read::<Process>(path), Ok(Some(_)))
 }
 
-/// Where a monitor hears from its children.
+/// Returns the path of the socket on which the monitor receives its children's notifications.
 pub fn notify_socket(run: &Path) -> PathBuf {
     run.join("notify.sock")
 }
@@ -329,10 +329,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("skiff");
         let shown = dir.path().join("skiff (deleted)");
-        assert_eq!(present(shown.clone()), None);
+        assert_eq!(existing_binary(shown.clone()), None);
         std::fs::write(&program, "").unwrap();
-        assert_eq!(present(shown), Some(program.clone()));
-        assert_eq!(present(program.clone()), Some(program));
+        assert_eq!(existing_binary(shown), Some(program.clone()));
+        assert_eq!(existing_binary(program.clone()), Some(program));
     }
 
     #[test]
@@ -340,7 +340,7 @@ mod tests {
         let piped = || std::process::Stdio::piped();
         let mut cat = std::process::Command::new("cat");
         let mut child = cat.arg("-").stdin(piped()).stdout(piped()).spawn().unwrap();
-        // Its arguments can be read a moment after it was started: when it answers, they can.
+        // Its arguments become readable a moment after the start, at the latest when it responds.
         child.stdin.as_mut().unwrap().write_all(b"!").unwrap();
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let process = Process::of(child.id() as i32).unwrap();

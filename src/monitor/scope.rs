@@ -1,8 +1,8 @@
-//! A cgroup of the agent's own, from the user's systemd.
+//! Gives the agent its own cgroup through the user's systemd.
 //!
-//! Limits need a cgroup that is delegated to us and holds nobody else. A login session's is not delegated, so the agent is
-//! started in a scope of the user's service manager. Without one (no systemd, no cgroup v2, no bus) it stays where it is, and the
-//! runtime says what that costs.
+//! Limits need a delegated cgroup that holds no other process. A login session's is not delegated, so the agent is started in a
+//! scope of the user's service manager. Without one (no systemd, no cgroup v2, no bus) it stays in its cgroup, and the runtime
+//! reports the consequences.
 
 use std::{
     os::unix::process::CommandExt as _,
@@ -19,8 +19,7 @@ use crate::{
     paths,
 };
 
-/// What every scope is made with.
-/// The default description would show the command line, and with it `--token`.
+/// The options of every scope. The default description would show the command line, including `--token`.
 const SCOPE: [&str; 6] = [
     "--user",
     "--scope",
@@ -31,13 +30,14 @@ const SCOPE: [&str; 6] = [
 ];
 /// Set in an agent that [`enter`] has moved.
 const ENTERED: &str = "SKIFF_AGENT_SCOPE";
-/// systemd before 253 does not know it for scopes, and leaves them alone; later ones would end every pod with the first that took
-/// too much memory.
-const PATIENT: [&str; 2] = ["-p", "OOMPolicy=continue"];
-/// How long the service manager may take to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// systemd before 253 does not support this property for scopes, and leaves them alone; without it, later versions would stop
+/// every pod after the first OOM kill.
+const OOM_POLICY: [&str; 2] = ["-p", "OOMPolicy=continue"];
+/// Timeout for the service manager's response.
+const MANAGER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The cgroup of this user's service manager, below which scopes are made; `None` for root, on cgroup v1, and without systemd.
+/// Returns the cgroup of this user's service manager, the parent of its scopes; `None` for root, on
+/// cgroup v1, and without systemd.
 pub fn manager() -> Option<PathBuf> {
     let uid = getuid();
     let manager = format!("/sys/fs/cgroup/user.slice/user-{uid}.slice/user@{uid}.service");
@@ -45,12 +45,14 @@ pub fn manager() -> Option<PathBuf> {
     (!uid.is_root() && manager.join("cgroup.controllers").exists()).then_some(manager)
 }
 
-/// The command that starts a program in a scope of its own, or plainly where that can't be had. The process stays the same:
-/// systemd-run becomes the program.
+/// Returns a command that starts a program in its own scope, or directly if scopes are unavailable. The PID stays the same:
+/// systemd-run executes the program.
 pub fn command(program: &Path) -> Command {
     let own = || {
         manager()?;
-        [&PATIENT[..], &[]].into_iter().find(|more| works(more))
+        [&OOM_POLICY[..], &[]]
+            .into_iter()
+            .find(|more| can_create_scope(more))
     };
     match own() {
         Some(more) => {
@@ -90,7 +92,7 @@ fn has_usable_cgroup() -> bool {
 
 fn systemd_run(more: &[&str]) -> Command {
     let mut command = Command::new("systemd-run");
-    // The way to the user's bus.
+    // systemd-run finds the user's bus there.
     if let Some(dir) = paths::runtime_dir() {
         command.env("XDG_RUNTIME_DIR", dir);
     }
@@ -100,8 +102,8 @@ fn systemd_run(more: &[&str]) -> Command {
     command
 }
 
-/// Whether the service manager makes such a scope.
-fn works(more: &[&str]) -> bool {
+/// Whether the service manager can create a scope with these extra options.
+fn can_create_scope(more: &[&str]) -> bool {
     let child = systemd_run(more)
         .arg("true")
         .stdin(Stdio::null())
@@ -112,7 +114,7 @@ fn works(more: &[&str]) -> bool {
     let running = i32::try_from(child.id()).ok().and_then(Process::of);
     let ended = running
         .and_then(Process::pidfd)
-        .is_none_or(|fd| process::wait_readable(&fd, PATIENCE));
+        .is_none_or(|fd| process::wait_readable(&fd, MANAGER_TIMEOUT));
     if !ended {
         let _ = child.kill();
     }

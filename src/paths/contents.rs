@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use skiff_control::members::identity::Identity;
 
 use super::run_dir;
-use crate::{cluster::Fixed, commands::reset, monitor::process};
+use crate::{cluster::FixedSettings, commands::reset, monitor::process};
 
 /// Everything skiff makes in the data directory. `agent` is the volume store's to remove.
 pub const IN_DATA: &[&str] = &[
@@ -65,7 +65,7 @@ pub fn is_marked(dir: &Path) -> bool {
         || ["agent/lock", "server.lock"].iter().any(is_lock)
         || run_dir::recorded(dir).is_some()
         || run_dir::has_owner(dir)
-        || matches!(Fixed::read(dir), Ok(Some(_)))
+        || matches!(FixedSettings::read(dir), Ok(Some(_)))
         || matches!(Identity::load(dir), Ok(Some(_)))
         || process::ROLES
             .iter()
@@ -140,8 +140,8 @@ pub fn check_usable(dir: &Path, names: &[&str]) -> Result<()> {
     check_own(dir, &names)
 }
 
-/// Returns the files of which any shows that skiff made the directory with this name.
-fn proofs(name: &str) -> &'static [&'static str] {
+/// Returns the marker files, any of which shows that skiff created the directory with this name.
+fn markers(name: &str) -> &'static [&'static str] {
     match name {
         "store" => &["FORMAT", "LOCK"],
         "pki" | "pki.joining" => &["member.key", "secrets.key"],
@@ -151,7 +151,7 @@ fn proofs(name: &str) -> &'static [&'static str] {
 
 /// Whether skiff made all of the directory with one of its names.
 fn is_made(name: &str, path: &Path) -> bool {
-    name == "agent" || proofs(name).iter().any(|proof| path.join(proof).exists())
+    name == "agent" || markers(name).iter().any(|marker| path.join(marker).exists())
 }
 
 /// Whether a filesystem is mounted at `path`, which then can be neither moved nor removed.
@@ -175,11 +175,11 @@ fn is_made_in(parent: &str, name: &str) -> bool {
     }
 }
 
-/// Removes what skiff has made in a directory, and the directory itself if that was all.
+/// Removes skiff's files from a directory, and the directory itself if it is then empty.
 pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
     let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries(dir).map(|entry| entry.path()).collect();
-    // Files last: they tell whose directory it is, should the removal of another one fail.
+    // Files last: they identify the directory as ours if another removal fails.
     found.sort_by_key(|path| !path.is_dir());
     for path in &found {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -187,15 +187,15 @@ pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
         if !is_ours {
             continue;
         }
-        // Of a link, only the link goes.
+        // Symlinks are removed, not followed.
         if !path.is_dir() || path.is_symlink() {
             skiff_sys::tree::remove(path)?;
             continue;
         }
         if is_made(&name, path) {
-            // The proofs go last, so that a second attempt still knows the directory.
+            // The markers go last, so that a retry still recognizes the directory.
             for entry in entries(path).filter(|_| !is_mount_point(path)) {
-                if !proofs(&name).iter().any(|proof| entry.file_name() == *proof) {
+                if !markers(&name).iter().any(|marker| entry.file_name() == *marker) {
                     skiff_sys::tree::remove(entry.path())?;
                 }
             }
@@ -220,13 +220,13 @@ pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
 fn remove_if_empty(dir: &Path) -> Result<()> {
     remove_empty(dir).or_else(|error| match error.kind() {
         ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty => Ok(()),
-        // In a folder of somebody else's, and where a disk is mounted, the empty directory has to stay.
+        // The empty directory must stay if another user owns its parent, or if it is a mount point.
         ErrorKind::PermissionDenied | ErrorKind::ResourceBusy => Ok(()),
         _ => Err(error).with_context(|| format!("remove {dir:?}")),
     })
 }
 
-/// A link stands for what it points to, a folder on another disk perhaps, and goes with it.
+/// Removes an empty directory. For a symlink, removes its target, which may be on another disk, and then the link.
 fn remove_empty(dir: &Path) -> io::Result<()> {
     let is_link = dir.is_symlink();
     fs::remove_dir(dir.canonicalize()?)?;

@@ -1,4 +1,4 @@
-//! Where things are.
+//! The data and run directories, and the files in them.
 
 mod contents;
 mod run_dir;
@@ -12,22 +12,24 @@ use std::{
 use anyhow::{Context, Result, ensure};
 
 pub use self::contents::{IN_DATA, IN_RUN, check_own, is_marked, is_mount_point, remove};
-use self::run_dir::Places;
+use self::run_dir::RunDirLocator;
 
-/// The two directories everything is under.
+/// The two directories that hold all of skiff's files.
 #[derive(Clone, Debug)]
 pub struct Paths {
-    /// State that survives the machine: `<data>/{pki,store,agent,logs}`.
+    /// Persistent state: `<data>/{pki,store,agent,logs}`.
     pub data: PathBuf,
-    /// State of what runs: sockets, process ids, pods.
+    /// Runtime state: sockets, PIDs, pods.
     pub run: PathBuf,
 }
 
-/// Longest path of a Unix socket (unix(7)), less what is appended to the run directory.
-const LONGEST_RUN_DIR: usize = 107 - "/agent/pods/00000000-0000-0000-0000-000000000000/supervisor.sock".len();
+/// The maximum length of a Unix socket's path (unix(7)), minus the part that is appended to the run directory.
+const MAX_RUN_DIR_BYTES: usize =
+    107 - "/agent/pods/00000000-0000-0000-0000-000000000000/supervisor.sock".len();
 
 impl Paths {
-    /// From the options, else the XDG directories, else (root) the system's. The data directory determines the default run directory.
+    /// Takes the directories from the options, else from XDG, or for root the system's. The data directory
+    /// determines the default run directory.
     pub fn resolve(data: Option<PathBuf>, run: Option<PathBuf>) -> Result<Self> {
         let default = match nix::unistd::getuid().is_root() {
             true => Some("/var/lib/skiff".into()),
@@ -39,24 +41,25 @@ impl Paths {
                 .context("HOME is not set; give --data-dir")?,
         )?;
         let is_default = default.is_some_and(|default| is_same(&default, &data));
-        let run = places().find(&data, is_default, run.map(absolute).transpose()?);
+        let run = locator().find(&data, is_default, run.map(absolute).transpose()?);
         let paths = Self { data, run };
         ensure!(
-            paths.run.as_os_str().len() <= LONGEST_RUN_DIR,
-            "the run directory {:?} is too long for Unix sockets: at most {LONGEST_RUN_DIR} bytes, give a shorter --run-dir",
+            paths.run.as_os_str().len() <= MAX_RUN_DIR_BYTES,
+            "the run directory {:?} is too long for Unix sockets: at most {MAX_RUN_DIR_BYTES} bytes, give a shorter --run-dir",
             paths.run
         );
         Ok(paths)
     }
 
-    /// Fails if one of the two directories is in use with another partner or in the other role, or if a stranger made the run directory.
+    /// Fails if either directory is in use with another partner or in the other role, or if another user created the run directory.
     pub fn check_pair(&self) -> Result<()> {
         self.check_run_dir_owner()?;
         contents::check_roles(&self.data, &self.run)?;
-        places().check(self)
+        locator().check(self)
     }
 
-    /// Anyone can create a default run directory in `/tmp`, and fill it with records and links that commands would act on.
+    /// Refuses a foreign owner: any user can create a default run directory in `/tmp`, and fill it with records
+    /// and links that commands would act on.
     fn check_run_dir_owner(&self) -> Result<()> {
         let uid = nix::unistd::getuid().as_raw();
         let trusted = [0, uid, self.data.metadata().map_or(uid, |found| found.uid())];
@@ -74,7 +77,7 @@ impl Paths {
         Ok(())
     }
 
-    /// Makes sure that the run directory stays out of a stranger's hands while its entries are removed.
+    /// Keeps other users from taking over the run directory while its entries are removed.
     pub fn secure_run_dir(&self) -> Result<()> {
         // Where this user cannot create it, it exists or holds nothing.
         let _ = std::fs::DirBuilder::new().mode(0o700).create(&self.run);
@@ -83,7 +86,7 @@ impl Paths {
 
     /// Fails unless the run directory shows all pods of this node, and keeps it so until the result is dropped.
     pub fn pin_run_dir(&self) -> Result<File> {
-        places().pin(self)
+        locator().pin(self)
     }
 
     /// Whether the agent's data is within its run directory, which `skiff down` empties.
@@ -91,8 +94,8 @@ impl Paths {
         real(&self.data.join("agent")).starts_with(real(&self.run.join("agent")))
     }
 
-    /// Creates both, 0700, and records them as a pair. Refuses directories of somebody else, and those with files that skiff would
-    /// take for its own.
+    /// Creates both with mode 0700, and records them as a pair. Refuses another user's directories, and those
+    /// with files that skiff would mistake for its own.
     pub fn create(&self) -> Result<()> {
         contents::check_usable(&self.data, IN_DATA)?;
         contents::check_usable(&self.run, IN_RUN)?;
@@ -116,10 +119,10 @@ impl Paths {
                 "{dir:?} belongs to user {owner}, not to you (user {uid})"
             );
         }
-        places().claim(self)
+        locator().claim(self)
     }
 
-    /// How `skiff` is called for these directories: plainly where it finds them by itself.
+    /// Returns the `skiff` command for these directories, without flags if it finds them by default.
     pub fn command(&self) -> String {
         let named = |variable| std::env::var_os(variable).map(PathBuf::from);
         let plain = Self::resolve(named("SKIFF_DATA_DIR"), named("SKIFF_RUN_DIR")).ok();
@@ -136,17 +139,17 @@ impl Paths {
 
     /// Whether this machine has joined a cluster as a node, and has no server of it.
     pub fn is_node_only(&self) -> bool {
-        // A server that has lost its key is one still.
+        // A server that has lost its key is still a server.
         let is_server = self.ca_key().exists() || self.data.join("store").exists();
         self.node_kubeconfig().exists() && !is_server
     }
 
-    /// The key of the cluster's CA: whoever has it is a server.
+    /// The cluster's CA key, which only servers have.
     pub fn ca_key(&self) -> PathBuf {
         self.pki().join("ca.key")
     }
 
-    /// Locked by the server that works on the data directory.
+    /// The lock file of the server that uses the data directory.
     pub fn server_lock(&self) -> PathBuf {
         self.data.join("server.lock")
     }
@@ -166,7 +169,7 @@ impl Paths {
         self.data.join("kubeconfig")
     }
 
-    /// Port of the agent's forwarder to the API servers; locked by the agent that works on the data directory.
+    /// The file with the port of the agent's API forwarder; locked by the agent that uses the data directory.
     pub fn forwarder(&self) -> PathBuf {
         self.data.join("forwarder")
     }
@@ -197,17 +200,17 @@ pub fn xdg_dir(variable: &str, default: &str) -> Option<PathBuf> {
     named(variable).or_else(|| Some(named("HOME")?.join(default)))
 }
 
-/// The directory of this user for what lives as long as the machine is up. After `su`, `sudo -u` and in cron's jobs the environment does
-/// not name it, or names somebody else's; a cluster must be found from there too.
+/// Returns this user's runtime directory, which lasts until a reboot. After `su` or `sudo -u` and in cron jobs the environment names none,
+/// or another user's; the cluster must be found from there too.
 pub fn runtime_dir() -> Option<PathBuf> {
     let uid = nix::unistd::getuid().as_raw();
     let named = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     own_directory(named.into_iter().chain([format!("/run/user/{uid}").into()]), uid)
 }
 
-/// The directory of the user's sessions is there only while there are any: a cluster that was started without it, at boot perhaps, goes on
-/// in `/tmp`, and must be found there.
-fn places() -> Places {
+/// Returns the candidates for the run directory. The user's runtime directory exists only during sessions: a cluster that was started
+/// without it, for example at boot, continues in `/tmp` and must be found there.
+fn locator() -> RunDirLocator {
     let uid = nix::unistd::getuid().as_raw();
     let defaults = match uid {
         0 => vec!["/run/skiff".into()],
@@ -219,7 +222,7 @@ fn places() -> Places {
                 .collect()
         }
     };
-    Places { uid, defaults }
+    RunDirLocator { uid, defaults }
 }
 
 /// Resolves the links in as much of a path as exists.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use skiff_control::{pki::PkiError, versioned::Format};
 
-use super::{LONGEST_RUN_DIR, Paths, is_same, real};
+use super::{MAX_RUN_DIR_BYTES, Paths, is_same, real};
 use crate::monitor::process::{self, Process};
 
 pub(super) const RECORD: &str = "run-dir.json";
@@ -52,14 +52,14 @@ enum Usage {
     Taken(Option<PathBuf>),
 }
 
-/// The places for a user's run directories.
-pub(super) struct Places {
+/// Finds and claims a user's run directories.
+pub(super) struct RunDirLocator {
     pub uid: u32,
     /// The run directories of the default data directory, the preferred one first. Never empty.
     pub defaults: Vec<PathBuf>,
 }
 
-impl Places {
+impl RunDirLocator {
     /// Returns the run directory of `data`. `is_default` says whether that is the default data directory.
     pub fn find(&self, data: &Path, is_default: bool, given: Option<PathBuf>) -> PathBuf {
         if let Some(given) = given {
@@ -99,7 +99,7 @@ impl Places {
             run.clone_from(default);
             run.as_mut_os_string()
                 .push(format!("-{}", hex::encode(&hash[..6])));
-            if run.as_os_str().len() <= LONGEST_RUN_DIR {
+            if run.as_os_str().len() <= MAX_RUN_DIR_BYTES {
                 break;
             }
         }
@@ -147,7 +147,7 @@ impl Places {
         let is_claimed = owner(run).is_some_and(|owner| {
             is_same(&owner.data_dir, data) && owner.claimant.is_some_and(Process::is_alive)
         });
-        // JSON cannot hold other paths. Their processes and pods still show whose they are.
+        // JSON cannot hold other paths. Their processes and pods still identify the owner.
         let data_dir = real(data);
         if !is_claimed && data_dir.to_str().is_some() {
             let claimant = Process::current();
@@ -277,8 +277,8 @@ fn data_dir_of(process: Process) -> Option<PathBuf> {
 mod tests {
     use super::*;
 
-    fn places(dir: &Path) -> Places {
-        Places {
+    fn locator(dir: &Path) -> RunDirLocator {
+        RunDirLocator {
             uid: dir.metadata().unwrap().uid(),
             defaults: vec![dir.join("a"), dir.join("b")],
         }
@@ -294,30 +294,33 @@ mod tests {
     #[test]
     fn each_data_directory_has_one_run_directory_however_it_is_spelled() {
         let dir = tempfile::tempdir_in("/tmp").unwrap();
-        let (mut places, at) = (places(dir.path()), |name: &str| dir.path().join(name));
+        let (mut locator, at) = (locator(dir.path()), |name: &str| dir.path().join(name));
         std::os::unix::fs::symlink(".", at("link")).unwrap();
-        let run = places.find(&at("data"), false, None);
-        assert_eq!(places.find(&at("link/data"), false, None), run);
-        assert_ne!(places.find(&at("other"), false, None), run);
-        assert_eq!(places.find(&at("data"), true, None), at("a"));
-        places.defaults[0] = at(&"x".repeat(20));
-        assert!(places.find(&at("data"), false, None).as_os_str().len() <= LONGEST_RUN_DIR);
+        let run = locator.find(&at("data"), false, None);
+        assert_eq!(locator.find(&at("link/data"), false, None), run);
+        assert_ne!(locator.find(&at("other"), false, None), run);
+        assert_eq!(locator.find(&at("data"), true, None), at("a"));
+        locator.defaults[0] = at(&"x".repeat(20));
+        assert!(locator.find(&at("data"), false, None).as_os_str().len() <= MAX_RUN_DIR_BYTES);
 
         // Another shell may have other defaults.
-        places.claim(&created(at("data"), run.clone())).unwrap();
-        assert_eq!(places.find(&at("data"), false, None), run);
+        locator.claim(&created(at("data"), run.clone())).unwrap();
+        assert_eq!(locator.find(&at("data"), false, None), run);
     }
 
     #[test]
     fn a_directory_in_use_is_refused_with_another_partner() {
         let dir = tempfile::tempdir().unwrap();
-        let (places, at) = (places(dir.path()), |name: &str| dir.path().join(name));
-        places.claim(&created(at("data"), at("run"))).unwrap();
+        let (locator, at) = (locator(dir.path()), |name: &str| dir.path().join(name));
+        locator.claim(&created(at("data"), at("run"))).unwrap();
         for (data, run, advice) in [
             ("other", "run", "that --data-dir"),
             ("data", "other-run", "that --run-dir"),
         ] {
-            let error = places.claim(&created(at(data), at(run))).unwrap_err().to_string();
+            let error = locator
+                .claim(&created(at(data), at(run)))
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(advice), "{error}");
         }
         let ended = Owner {
@@ -325,14 +328,14 @@ mod tests {
             claimant: None,
         };
         save(&at("run").join(OWNER), &ended).unwrap();
-        places.claim(&created(at("other"), at("run"))).unwrap();
-        assert_ne!(places.find(&at("data"), false, None), at("run"));
+        locator.claim(&created(at("other"), at("run"))).unwrap();
+        assert_ne!(locator.find(&at("data"), false, None), at("run"));
     }
 
     #[test]
     fn a_cluster_of_an_earlier_release_is_found_in_any_default_by_its_process_or_its_pods() {
         let dir = tempfile::tempdir().unwrap();
-        let (places, at) = (places(dir.path()), |name: &str| dir.path().join(name));
+        let (locator, at) = (locator(dir.path()), |name: &str| dir.path().join(name));
         let paths = created(at("data"), at("b"));
         let lock = File::create(paths.server_lock()).unwrap();
         let mut child = std::process::Command::new("sleep")
@@ -342,17 +345,17 @@ mod tests {
             .unwrap();
         let server = Process::of(child.id() as i32).unwrap();
         server.save(&process::file(&paths.run, "server")).unwrap();
-        let found = places.find(&paths.data, false, None);
+        let found = locator.find(&paths.data, false, None);
         let other = usage(&paths.run, &at("other"));
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!((found, other), (at("b"), Usage::Taken(Some(real(&paths.data)))));
 
-        assert_ne!(places.find(&paths.data, false, None), at("b"));
+        assert_ne!(locator.find(&paths.data, false, None), at("b"));
         created(at("data/agent/pods/uid"), at("b/agent/pods/uid"));
-        assert_eq!(places.find(&paths.data, false, None), at("b"));
+        assert_eq!(locator.find(&paths.data, false, None), at("b"));
         let elsewhere = created(at("data"), at("elsewhere"));
-        let error = places.pin(&elsewhere).unwrap_err().to_string();
+        let error = locator.pin(&elsewhere).unwrap_err().to_string();
         assert!(error.contains("cannot tell"), "{error}");
     }
 }

@@ -22,7 +22,7 @@ use skiff_control::{
 use super::{reset, server, snapshot as snapshots};
 use crate::{
     cli::{BackupArgs, RestoreArgs},
-    cluster::Fixed,
+    cluster::FixedSettings,
     output::{self, say},
     paths::Paths,
 };
@@ -39,14 +39,14 @@ const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 struct Manifest {
     release: String,
     created: jiff::Timestamp,
-    cluster: Fixed,
+    cluster: FixedSettings,
     keys: Keys,
 }
 
 /// Writes a backup of the running server, or of the data directory while it is stopped.
 pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     let encryptor = encryption::encryptor(args)?;
-    let cluster = Fixed::read(&paths.data)?.filter(|_| paths.ca_key().exists());
+    let cluster = FixedSettings::read(&paths.data)?.filter(|_| paths.ca_key().exists());
     let cluster =
         cluster.with_context(|| format!("{:?} holds no server; run this on a server", paths.data))?;
     let target = output::regular_file(&args.file, "give the path of a regular file for the backup")?;
@@ -85,7 +85,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     let input = encryption::open(args).with_context(|| format!("read {:?}", args.file))?;
     let store = paths.data.join("store");
     paths.create()?;
-    let _alone = server::lock(paths)?;
+    let _lock = server::lock(paths)?;
     reset::check_finished(paths)?;
     ensure!(
         store

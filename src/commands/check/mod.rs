@@ -1,4 +1,4 @@
-//! `skiff check`: what this machine has of what skiff needs, and the commands that would add what is missing.
+//! `skiff check`: checks this machine's requirements, and prints the commands that add missing ones.
 
 mod distribution;
 mod namespaces;
@@ -11,20 +11,20 @@ use skiff_node_agent::{NftablesFeature, OverlayError};
 
 use crate::{
     cli::{CheckArgs, UpArgs},
-    cluster::Fixed,
+    cluster::FixedSettings,
     monitor::scope,
     output::shell_word,
     paths::Paths,
 };
 use distribution::Distribution;
 
-/// How a finding matters.
+/// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Ok,
-    /// Works, with less.
-    Less,
-    /// Does not work.
+    /// skiff works with limitations.
+    Limited,
+    /// skiff does not work.
     Missing,
 }
 
@@ -32,7 +32,7 @@ struct Finding {
     level: Level,
     what: &'static str,
     text: String,
-    /// Command (as root) that would help.
+    /// Command that fixes it, to be run as root.
     remedy: Option<String>,
 }
 
@@ -46,9 +46,9 @@ impl Finding {
         }
     }
 
-    fn less(what: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Self {
+    fn limited(what: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
-            level: Level::Less,
+            level: Level::Limited,
             what,
             text: text.into(),
             remedy: Some(remedy.into()),
@@ -83,7 +83,7 @@ pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
     for finding in &findings {
         let mark = match finding.level {
             Level::Ok => "ok     ",
-            Level::Less => "limited",
+            Level::Limited => "limited",
             Level::Missing => "MISSING",
         };
         crate::output::say!("{mark}  {:16} {}", finding.what, finding.text);
@@ -106,7 +106,7 @@ pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
     Ok(())
 }
 
-/// Fails with text and remedy when something is missing without which nothing works.
+/// Fails with the finding and its remedy if an essential requirement is missing.
 pub fn essentials() -> Result<()> {
     for finding in [kernel(), namespaces::check()] {
         if finding.level == Level::Missing {
@@ -186,7 +186,7 @@ fn nftables() -> Finding {
     if problems.is_empty() {
         return Finding::ok("nftables", "filtering, TPROXY and NAT work");
     }
-    Finding::less("nftables", problems.join("; "), load_modules(&modules.join(" ")))
+    Finding::limited("nftables", problems.join("; "), load_modules(&modules.join(" ")))
 }
 
 /// Returns the command that loads kernel modules now and at every boot.
@@ -196,7 +196,7 @@ fn load_modules(names: &str) -> String {
 
 fn ca_roots() -> Finding {
     match rustls_native_certs::load_native_certs().certs.len() {
-        0 => Finding::less(
+        0 => Finding::limited(
             "CA roots",
             "none found: images cannot be pulled from public registries",
             Distribution::detect().install("ca-certificates"),
@@ -244,7 +244,7 @@ fn id_ranges() -> Finding {
     if problems.is_empty() {
         return Finding::ok(what, format!("{user} has a subordinate ID range"));
     }
-    Finding::less(
+    Finding::limited(
         what,
         format!("{}: {without}", problems.join(", and ")),
         remedies.join("\n  "),
@@ -271,18 +271,18 @@ fn overlay(paths: &Paths) -> Finding {
     }
 }
 
-/// The ranges of the cluster, or those that a new one would get.
+/// Checks the cluster's address ranges, or those that a new cluster would get.
 fn address_ranges(paths: &Paths) -> Result<Finding> {
     let what = "address ranges";
     let limited = |text| Finding {
-        level: Level::Less,
+        level: Level::Limited,
         what,
         text,
         remedy: None,
     };
-    let fixed = match Fixed::read(&paths.data) {
+    let fixed = match FixedSettings::read(&paths.data) {
         Ok(Some(fixed)) => fixed,
-        Ok(None) => Fixed::proposed(&UpArgs::of(&[])?.server, &paths.data),
+        Ok(None) => FixedSettings::proposed(&UpArgs::of(&[])?.server, &paths.data),
         Err(error) => return Ok(limited(error.to_string())),
     };
     let ranges = format!("pods {}, services {}", fixed.cluster_cidr, fixed.service_cidr);
@@ -296,7 +296,7 @@ fn cgroups() -> Finding {
         if getuid().is_root() {
             return Finding::ok(what, "version 1 (resource limits are enforced)");
         }
-        return Finding::less(
+        return Finding::limited(
             what,
             "version 1: rootless resource limits need version 2; pods run without limits",
             Distribution::detect().add_kernel_parameter("systemd.unified_cgroup_hierarchy=1"),
@@ -306,7 +306,7 @@ fn cgroups() -> Finding {
         return Finding::ok(what, "version 2");
     }
     let Some(manager) = scope::manager() else {
-        return Finding::less(
+        return Finding::limited(
             what,
             "version 2, but no systemd user instance is running to delegate a cgroup: pods run without limits",
             format!("loginctl enable-linger {}", login()),
@@ -322,13 +322,13 @@ fn cgroups() -> Finding {
         if Path::new("/var/lib/systemd/linger").join(&login).exists() {
             return Finding::ok(what, "version 2, delegated to you");
         }
-        return Finding::less(
+        return Finding::limited(
             what,
             "version 2, delegated to you while you are logged in: pods with limits are killed when you log out",
             format!("loginctl enable-linger {login}"),
         );
     }
-    Finding::less(
+    Finding::limited(
         what,
         format!(
             "version 2, but {} not delegated to you: pods run without those limits",
@@ -339,7 +339,7 @@ fn cgroups() -> Finding {
     )
 }
 
-/// Our login name.
+/// Returns the user's login name.
 pub fn login() -> String {
     skiff_node_agent::login(getuid()).unwrap_or_else(|| getuid().to_string())
 }
@@ -351,7 +351,7 @@ fn tun() -> Finding {
         .open("/dev/net/tun")
     {
         Ok(_) => Finding::ok("/dev/net/tun", "accessible"),
-        // One node needs none; several use another way.
+        // A single node does not need the device, and several nodes have a fallback.
         Err(error) => Finding::ok("/dev/net/tun", format!("not accessible ({error}); not needed")),
     }
 }
@@ -360,7 +360,7 @@ fn port(port: u16) -> Finding {
     match TcpListener::bind(("0.0.0.0", port)) {
         Ok(_) => Finding::ok("port", format!("{port} is free")),
         Err(error) => Finding {
-            level: Level::Less,
+            level: Level::Limited,
             what: "port",
             text: format!(
                 "{port}: {error} (fine if skiff is already running; otherwise choose another with --port)"
@@ -381,11 +381,11 @@ fn disk(paths: &Paths) -> Finding {
             let free = stat.blocks_available() * stat.fragment_size() / (1 << 20);
             if free < 1024 {
                 let text = format!("{free} MiB free under {}: images need more", paths.data.display());
-                return Finding::less("disk", text, "free disk space, or choose another --data-dir");
+                return Finding::limited("disk", text, "free disk space, or choose another --data-dir");
             }
             Finding::ok("disk", format!("{free} MiB free under {}", paths.data.display()))
         }
-        Err(error) => Finding::less(
+        Err(error) => Finding::limited(
             "disk",
             format!("{}: {error}", existing.display()),
             "choose another --data-dir",

@@ -1,4 +1,4 @@
-//! Whether this binary may create namespaces, and the remedy if not.
+//! Checks whether this binary may create namespaces, and suggests a remedy if not.
 
 use std::path::Path;
 
@@ -44,7 +44,7 @@ fn remedy(is_root: bool, program: &Path, sysctl: impl Fn(&str) -> Option<String>
     }
 }
 
-/// Each binary has a profile of its own, named after its path.
+/// Returns the name of a binary's own AppArmor profile, derived from its path.
 fn profile_name(program: &Path) -> String {
     if program == Path::new(PACKAGED_BINARY) {
         return "skiff".into();

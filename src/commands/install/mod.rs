@@ -22,9 +22,9 @@ use skiff_control::{members::identity::Identity, pki::Pki};
 use super::{check, down, members, server, status, up};
 use crate::{
     cli::{InstallArgs, InstallCommand, NodeArgs, ServerArgs, UninstallArgs},
-    cluster::{self, Fixed},
+    cluster::{self, FixedSettings},
     config::{self, Invocation},
-    join::{self, Joined},
+    join::{self, NodeCredentials},
     kubeconfig,
     monitor::process,
     output::{self, say},
@@ -186,7 +186,7 @@ pub fn remove(paths: &Paths) -> Result<()> {
 pub fn start_command(paths: &Paths) -> Option<String> {
     let mut units = systemd::installed(paths);
     units.retain(|unit| *unit != PODS);
-    (!units.is_empty()).then(|| format!("{} start {}", systemd::spelled("systemctl"), units.join(" ")))
+    (!units.is_empty()).then(|| format!("{} start {}", systemd::command_line("systemctl"), units.join(" ")))
 }
 
 fn unit_files(
@@ -206,7 +206,7 @@ fn unit_files(
             .map(|file| units::flag("config", file)),
     );
     let content = file.map(std::fs::read).transpose()?;
-    let common = units::Common {
+    let common = units::UnitSettings {
         is_user: systemd::is_user(),
         program: process::own_program(),
         flags,
@@ -270,7 +270,7 @@ fn check_conflicts(paths: &Paths, plan: &Plan<'_>, units: &[(&str, String)]) -> 
                 "this machine is a node of a cluster: give --join to make it a server too, or run `{skiff} down --purge`"
             )
         }
-        (None, None) if Joined::load(paths)?.is_none() => {
+        (None, None) if NodeCredentials::load(paths)?.is_none() => {
             bail!(
                 "give --join and a token: `skiff token create --print-join-command` on a server prints the command"
             )
@@ -296,7 +296,7 @@ fn describe(plan: &Plan<'_>, units: &[(&str, String)]) -> Result<()> {
     Ok(())
 }
 
-/// Checks what would only show in the server's log, and joins if asked to.
+/// Checks for errors that would otherwise show only in the server's log, and joins if requested.
 fn prepare_server(paths: &Paths, server: &ServerArgs, args: &InstallArgs) -> Result<()> {
     super::reset::check_finished(paths)?;
     if process::running(&paths.run, "server").next().is_none() && !systemd::installed(paths).contains(&SERVER)
@@ -320,7 +320,7 @@ fn prepare_server(paths: &Paths, server: &ServerArgs, args: &InstallArgs) -> Res
         }
         _ => {}
     }
-    Fixed::check(server, &paths.data).map(drop)
+    FixedSettings::check(server, &paths.data).map(drop)
 }
 
 /// Joins, unless this node has joined that server of that cluster. Returns whether it did.
@@ -328,7 +328,7 @@ fn join_as_node(paths: &Paths, plan: &Plan<'_>, name: &str) -> Result<bool> {
     let Some(url) = &plan.args.join else {
         return Ok(false);
     };
-    let known = Joined::load(paths)?.filter(|known| known.node == name && known.has_server(url));
+    let known = NodeCredentials::load(paths)?.filter(|known| known.node == name && known.has_server(url));
     let token = match (plan.args.token.read(), &known) {
         // The token file may be deleted after the join.
         (Err(_), Some(_)) => return Ok(false),

@@ -21,7 +21,7 @@ pub fn is_user() -> bool {
 }
 
 /// Returns how a person calls `systemctl` or `journalctl` for this manager.
-pub fn spelled(program: &str) -> String {
+pub fn command_line(program: &str) -> String {
     format!("{program}{}", if is_user() { " --user" } else { "" })
 }
 
@@ -92,7 +92,7 @@ pub fn require() -> Result<()> {
     Ok(())
 }
 
-/// Has the user's service manager run from boot on, with nobody logged in.
+/// Enables lingering, so that the user's service manager runs from boot without a login.
 pub fn enable_lingering() -> Result<()> {
     let login = crate::commands::check::login();
     if !Path::new("/var/lib/systemd/linger").join(&login).exists() {

@@ -18,7 +18,7 @@ pub const HEADER: &str =
     "# Written by `skiff install`, which replaces this file. Add settings with `systemctl edit`.";
 
 /// The settings that all units of a machine share.
-pub struct Common {
+pub struct UnitSettings {
     pub is_user: bool,
     pub program: PathBuf,
     /// The global flags.
@@ -29,7 +29,7 @@ pub struct Common {
     pub config_hash: String,
 }
 
-impl Common {
+impl UnitSettings {
     pub fn server(&self, flags: &[OsString]) -> String {
         let service = "# A server is ready once it has a quorum, which may take until other machines have booted.\nTimeoutStartSec=infinity\n";
         self.daemon("skiff control plane", "", &self.command("server", flags), service)
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_flag_cannot_add_a_word_a_line_or_a_specifier() {
-        let common = Common {
+        let common = UnitSettings {
             is_user: true,
             program: "/opt/my tools/skiff".into(),
             flags: vec![flag("data-dir", "/d")],
