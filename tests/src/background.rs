@@ -1,4 +1,4 @@
-//! Programs that run beside a test.
+//! Programs that run in the background of a test.
 
 use std::{
     io::{BufRead, BufReader},
@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::DEADLINE;
 
-/// A program whose lines are read as they come; killed when dropped.
+/// A program whose output is read line by line; killed when dropped.
 #[derive(Debug)]
 pub struct Background {
     child: Child,
@@ -21,10 +21,10 @@ pub struct Background {
 }
 
 impl Background {
-    /// Starts it; standard error is read like standard output.
+    /// Starts the program, with standard error merged into standard output.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If it cannot be started.
     pub fn start(command: &mut Command) -> Result<Self> {
         let mut child = command
             .stdin(Stdio::null())
@@ -52,10 +52,10 @@ impl Background {
         })
     }
 
-    /// The next line that fulfils a condition.
+    /// Returns the next line that matches a predicate.
     ///
     /// # Errors
-    /// When the program ends before, or no such line comes within [`DEADLINE`].
+    /// If the program exits first, or no line matches within [`DEADLINE`].
     pub fn line(&mut self, is_it: impl Fn(&str) -> bool) -> Result<String> {
         let end = Instant::now() + DEADLINE;
         loop {
@@ -83,10 +83,10 @@ impl Background {
         }
     }
 
-    /// Waits for its end and returns all its lines.
+    /// Waits for the program to exit, and returns its exit code and all its lines.
     ///
     /// # Errors
-    /// When it does not end within [`DEADLINE`].
+    /// If it does not exit within [`DEADLINE`].
     pub fn end(mut self) -> Result<(i32, String)> {
         let end = Instant::now() + DEADLINE;
         loop {
@@ -104,7 +104,7 @@ impl Background {
         }
     }
 
-    /// All lines taken so far.
+    /// Returns all lines read so far.
     pub fn text(&self) -> String {
         self.seen.join("\n")
     }

@@ -23,7 +23,7 @@ impl Browser {
     /// Starts Chromium with an empty profile.
     ///
     /// # Errors
-    /// [`crate::Unmet`] without `chromium` and `chromedriver`.
+    /// [`crate::UnmetNeed`] without `chromium` and `chromedriver`.
     pub fn start() -> Result<Self> {
         let (chromium, home) = (need("chromium")?, tempfile::tempdir()?);
         let mut command = Command::new(need("chromedriver")?);

@@ -1,10 +1,10 @@
-//! What a `#[test]` function does around the function it is made of.
+//! The wrappers that the generated `#[test]` functions call.
 
 use anyhow::Result;
 
-use crate::{Cluster, Unmet, User};
+use crate::{Cluster, UnmetNeed, User};
 
-/// What the function of a test returns.
+/// The result of a test function.
 pub type Outcome = Result<()>;
 
 /// Runs a test that starts its own cluster.
@@ -15,7 +15,7 @@ pub fn own(user: User, name: &str, test: impl FnOnce(User) -> Outcome) {
     );
 }
 
-/// Runs a test on the cluster it shares with others of the same user.
+/// Runs a test on the cluster that it shares with the other tests of the same user.
 pub fn shared(user: User, name: &str, test: impl FnOnce(&Cluster) -> Outcome) {
     let started = user
         .available()
@@ -23,9 +23,9 @@ pub fn shared(user: User, name: &str, test: impl FnOnce(&Cluster) -> Outcome) {
         .and_then(|()| Cluster::shared(user));
     let outcome = started.and_then(|cluster| {
         let outcome = test(&cluster);
-        // While the cluster still has its logs.
+        // Print the logs before the cluster removes them.
         if let Err(error) = &outcome
-            && !error.is::<Unmet>()
+            && !error.is::<UnmetNeed>()
         {
             eprintln!("{name}: {error:#}\n{}", cluster.last_words());
         }
@@ -41,7 +41,7 @@ pub fn plain(name: &str, test: impl FnOnce() -> Outcome) {
 
 fn finish(name: &str, outcome: Outcome) {
     let Err(error) = outcome else { return };
-    match error.downcast_ref::<Unmet>() {
+    match error.downcast_ref::<UnmetNeed>() {
         Some(unmet) => skiff_test_skip::unmet(unmet),
         None => panic!("{name}: {error:#}"),
     }

@@ -1,9 +1,9 @@
-//! Clocks of servers and agents that are wrong, or move, while the machine's own goes on.
+//! Fake clocks for servers and agents, which leave the machine's clock alone.
 //!
-//! The machine has one clock for all of its namespaces (time namespaces cover the monotonic ones only), and other tests live
-//! by it. libfaketime stands between a program and the C library and adds an offset, read from a file, to what the clock
-//! says: no switch in the program under test, no right to set a clock, and it holds for every library in the program, TLS
-//! too. Monotonic time is left alone, as it is when a real clock is set.
+//! The machine has one wall clock for all namespaces (time namespaces cover only the monotonic ones), and other tests depend on
+//! it. libfaketime intercepts a program's calls to the C library and adds an offset that it reads from a file. That needs no
+//! switch in the program under test and no privilege to set a clock, and it applies to every library in the program, including
+//! TLS. Monotonic time is unaffected, as when a real clock is set.
 
 use std::{
     fs,
@@ -14,21 +14,21 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use crate::Unmet;
+use crate::UnmetNeed;
 
-/// The clock of the programs that are started with it.
+/// A fake clock for the programs that are started with it.
 #[derive(Clone, Debug)]
 pub struct Clock {
     library: PathBuf,
     offset: PathBuf,
-    _shared: Arc<Shared>,
+    _shm_cleanup: Arc<ShmCleanup>,
 }
 
-/// What programs that live by a clock share with their children, in `/dev/shm`: those that are killed leave it there.
+/// Removes the files in `/dev/shm` that programs under libfaketime share with their children, and leave behind when killed.
 #[derive(Debug)]
-struct Shared;
+struct ShmCleanup;
 
-impl Drop for Shared {
+impl Drop for ShmCleanup {
     fn drop(&mut self) {
         let files = fs::read_dir("/dev/shm").into_iter().flatten().flatten();
         for file in files.map(|file| file.path()) {
@@ -44,10 +44,10 @@ impl Drop for Shared {
 }
 
 impl Clock {
-    /// Shows the machine's time; `offset` is the file to keep what it is ahead in.
+    /// Creates a clock at the machine's time. `offset` is the file that stores its offset.
     ///
     /// # Errors
-    /// [`Unmet`] without libfaketime.
+    /// [`UnmetNeed`] without libfaketime.
     pub fn new(offset: &Path) -> Result<Self> {
         let folders =
             ["x86_64-linux-gnu", "aarch64-linux-gnu", "."].map(|name| Path::new("/usr/lib").join(name));
@@ -55,30 +55,30 @@ impl Clock {
             .map(|folder| folder.join("faketime/libfaketimeMT.so.1"))
             .into_iter()
             .find(|file| file.is_file())
-            .ok_or_else(|| Unmet("libfaketime is not installed".into()))?;
+            .ok_or_else(|| UnmetNeed("libfaketime is not installed".into()))?;
         let clock = Self {
             library,
             offset: offset.into(),
-            _shared: Arc::new(Shared),
+            _shm_cleanup: Arc::new(ShmCleanup),
         };
         clock.set(0)?;
         Ok(clock)
     }
 
-    /// So many days ahead, from about now on.
+    /// Sets the clock `days` ahead, with effect after a short delay.
     ///
     /// # Errors
-    /// When the file can't be written.
+    /// If the file cannot be written.
     pub fn set(&self, days: u32) -> Result<()> {
-        // As a whole: it is read at any moment.
+        // Replaced atomically, because it may be read at any moment.
         let new = self.offset.with_extension("new");
         fs::write(&new, format!("+{days}d\n"))
             .and_then(|()| fs::rename(&new, &self.offset))
             .context("set a clock")
     }
 
-    /// The command will live by it.
-    pub fn wind(&self, command: &mut Command) {
+    /// Makes a command use this clock.
+    pub fn apply_to(&self, command: &mut Command) {
         command
             .env("LD_PRELOAD", &self.library)
             .env("FAKETIME_TIMESTAMP_FILE", &self.offset)

@@ -36,17 +36,16 @@ use crate::{
 /// File name of the binary that [`Cluster::install`] puts into a cluster's folder.
 const INSTALLED: &str = "skiff";
 
-/// A cluster in folders of its own and on a port of its own. Dropping it runs `skiff down --purge` and panics when
-/// something of it is left.
+/// A cluster with its own directories and port. Dropping it runs `skiff down --purge`, and panics if anything is left.
 pub struct Cluster {
     user: User,
     /// See [`Self::without_id_range`].
     id_range: bool,
-    /// `state/{data,run}` for skiff, which must be empty in the end, and `home` for kubectl.
+    /// Holds `state/{data,run}` for skiff, which must be empty in the end, and `home` for kubectl.
     dir: TempDir,
-    /// What it lives by, if not the machine's.
+    /// Its fake clock, if it has one.
     clock: OnceLock<Clock>,
-    /// The host's, or one of its own on a [`Lan`](crate::Lan).
+    /// Its network namespace on a [`Lan`](crate::Lan); `None` for the host's.
     netns: Option<Netns>,
     port: u16,
     program: Program,
@@ -71,7 +70,7 @@ impl Cluster {
     /// Starts a cluster and waits until its node is ready.
     ///
     /// # Errors
-    /// [`Unmet`](crate::Unmet) when the machine lacks something; what `skiff up` says when it fails.
+    /// [`UnmetNeed`](crate::UnmetNeed) if the machine lacks a requirement; the output of `skiff up` if that fails.
     pub fn start(user: User) -> Result<Self> {
         Self::start_with(user, "")
     }
@@ -83,7 +82,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The cluster of this user that other tests use at the same time; it ends with the last of them.
+    /// Returns this user's cluster that concurrent tests share; it stops with the last of them.
     pub fn shared(user: User) -> Result<Arc<Self>> {
         static ROOT: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
         static ORDINARY: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
@@ -96,12 +95,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Folders and a port, but nothing runs yet: see [`Self::up`].
+    /// Allocates directories and a port, and starts nothing: see [`Self::up`].
     pub fn new(user: User) -> Result<Self> {
         Self::prepare(user, None, free_port()?)
     }
 
-    /// As [`Self::new`], in a network namespace, whose registry is this one.
+    /// As [`Self::new`], in a network namespace and with its registry.
     pub(crate) fn in_network(user: User, netns: Netns, port: u16, registry: Arc<Registry>) -> Result<Self> {
         let cluster = Self::prepare(user, Some(netns), port)?;
         let _ = cluster.registry.set(registry);
@@ -148,7 +147,7 @@ impl Cluster {
     /// Hides `/etc/subuid` and `/etc/subgid` from skiff, as on a machine whose administrator gave this user no range.
     ///
     /// # Errors
-    /// [`Unmet`](crate::Unmet) unless root runs the tests.
+    /// [`UnmetNeed`](crate::UnmetNeed) unless root runs the tests.
     pub fn without_id_range(mut self) -> Result<Self> {
         crate::need_root()?;
         need("unshare")?;
@@ -163,30 +162,30 @@ impl Cluster {
         Ok(fs::rename(staged, installed)?)
     }
 
-    /// What is started from now on lives by this clock.
+    /// Makes the programs that are started from here on use this clock.
     pub fn live_by(&self, clock: &Clock) {
         let _ = self.clock.set(clock.clone());
     }
 
-    /// `skiff up` with further options; also to start it again.
+    /// Runs `skiff up` with further options; also restarts the cluster.
     pub fn up(&self, options: impl Words) -> Output {
         let mut words = vec!["up".to_owned(), "--port".into(), self.port.to_string()];
         words.extend(options.words());
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let output = self.skiff(words.as_slice());
-        // On a network of its own the others' pods are seen, too, which are still there when this one ends.
+        // On a `Lan` the watch would also see the pods of other hosts, which outlive this one.
         if output.code == 0 && self.netns.is_none() {
             self.note_pods();
         }
         output
     }
 
-    /// `skiff down`.
+    /// Runs `skiff down`.
     pub fn down(&self) -> Output {
         self.skiff("down")
     }
 
-    /// Runs `skiff` with these words, as the cluster's user and for its folders.
+    /// Runs `skiff` with these arguments, as the cluster's user and for its directories.
     pub fn skiff(&self, words: impl Words) -> Output {
         finished(
             self.skiff_command(words)
@@ -219,18 +218,18 @@ impl Cluster {
             .env("SKIFF_DATA_DIR", self.data_dir())
             .env("SKIFF_RUN_DIR", self.run_dir())
             .env("HOME", self.home())
-            // Whatever it makes there would be found at the end.
+            // So that the leftover check finds temporary files.
             .env("TMPDIR", self.dir.path().join("state"))
             .env_remove("XDG_RUNTIME_DIR")
             .env_remove("XDG_DATA_HOME")
             .env_remove("KUBECONFIG");
         if let Some(clock) = self.clock.get() {
-            clock.wind(&mut command);
+            clock.apply_to(&mut command);
         }
         Ok(command)
     }
 
-    /// The command, run where the cluster is.
+    /// Wraps a command to run in the cluster's network namespace.
     pub(crate) fn in_its_network(&self, command: Command) -> Command {
         match &self.netns {
             Some(netns) => netns.wrap(&command),
@@ -238,7 +237,7 @@ impl Cluster {
         }
     }
 
-    /// Runs `work` on this thread in the cluster's network: sockets made there are its own.
+    /// Runs `work` on this thread in the cluster's network namespace, to which new sockets then belong.
     pub fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
         match &self.netns {
             Some(netns) => netns.inside(work),
@@ -270,7 +269,7 @@ impl Cluster {
         command
     }
 
-    /// Starts kubectl beside the test.
+    /// Starts kubectl in the background.
     pub fn kubectl_in_background(&self, words: impl Words) -> Result<Background> {
         Background::start(&mut self.kubectl_command(words))
     }
@@ -280,7 +279,7 @@ impl Cluster {
         &self.kubectl
     }
 
-    /// A client with the administrator's rights; use it inside [`Self::block_on`].
+    /// Returns a client with the administrator's rights; use it inside [`Self::block_on`].
     pub fn client(&self) -> Client {
         let client = self.client.get_or_init(|| {
             self.block_on(self.connect())
@@ -289,7 +288,7 @@ impl Cluster {
         client.clone()
     }
 
-    /// A new client that shows every refusal instead of trying again, which [`Self::client`] does for minutes.
+    /// Returns a new client that does not retry; [`Self::client`] retries for minutes.
     pub fn client_that_asks_once(&self) -> Result<Client> {
         self.block_on(async {
             let mut config = self.config().await?;
@@ -307,7 +306,7 @@ impl Cluster {
         Ok(Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?)
     }
 
-    /// Runs a future to its end on the cluster's runtime.
+    /// Runs a future to completion on the cluster's runtime.
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         self.inside(|| self.runtime().block_on(future))
     }
@@ -319,13 +318,13 @@ impl Cluster {
             .expect("the runtime is there until the cluster is dropped")
     }
 
-    /// Makes a namespace for a test; its service account is there already when this returns.
+    /// Creates a namespace for a test, and waits for its ServiceAccount.
     pub fn namespace(&self) -> Result<Namespace<'_>> {
         let number = self.namespaces.fetch_add(1, Ordering::Relaxed);
         Namespace::create(self, format!("test-{number}"))
     }
 
-    /// Registry with the images of the tests: started with the first test that asks.
+    /// Returns the registry of test images, which starts on first use.
     pub fn registry(&self) -> Result<&Registry> {
         if self.registry.get().is_none() {
             let _ = self.registry.set(Registry::shared()?);
@@ -333,12 +332,12 @@ impl Cluster {
         Ok(self.registry.get().context("the registry")?)
     }
 
-    /// Name of the image with this tag: `v1` says "Hello from POD", `v2` says "Bye from POD", on port 8080.
+    /// Returns the name of the image with this tag: `v1` serves "Hello from POD" and `v2` "Bye from POD", on port 8080.
     pub fn image(&self, tag: &str) -> Result<String> {
         Ok(self.registry()?.reference(tag))
     }
 
-    /// What runs of this cluster now, containers included.
+    /// Returns the cluster's running processes, including containers.
     pub fn processes(&self) -> Vec<Process> {
         process::of_cluster(self.dir.path())
     }
@@ -351,7 +350,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Whom it belongs to.
+    /// The user that owns the cluster.
     pub fn user(&self) -> User {
         self.user
     }
@@ -376,16 +375,16 @@ impl Cluster {
         self.dir.path().join("state/run")
     }
 
-    /// A folder for what a test writes; also the home of kubectl and skiff.
+    /// A directory for the test's files; also the home of kubectl and skiff.
     pub fn home(&self) -> PathBuf {
         self.dir.path().join("home")
     }
 
-    /// The end of each log.
+    /// Returns the tail of each log.
     pub fn last_words(&self) -> String {
         let mut text = String::new();
         for role in ["monitor", "server", "agent"] {
-            // Those of a host on a network of its own were started by the test.
+            // On a `Lan` host the test starts the programs, whose logs are in the home directory.
             for folder in [self.data_dir().join("logs"), self.home()] {
                 let Ok(log) = fs::read(folder.join(format!("{role}.log"))) else {
                     continue;
@@ -401,7 +400,7 @@ impl Cluster {
         text
     }
 
-    /// What there is of it on the machine, to be looked for after its end.
+    /// Collects the cluster's resources on the machine, to check for leftovers after it has stopped.
     pub(crate) fn traces(&self) -> Traces {
         let mut pods = locked(&self.pods).clone();
         for dir in [
@@ -417,7 +416,7 @@ impl Cluster {
         }
     }
 
-    /// What is left of it after `skiff down --purge`, a line each. `traces` were taken before.
+    /// Runs `skiff down --purge` and returns the leftovers, one line each. The traces are collected first.
     pub fn left_after_down(&self) -> Vec<String> {
         let traces = self.traces();
         let down = self.skiff("down --purge --yes");
@@ -431,7 +430,7 @@ impl Cluster {
         left
     }
 
-    /// Remembers the ids of all pods from now on: a cgroup that is left can only be known by them.
+    /// Records the UIDs of all pods from here on: only they identify a leftover cgroup.
     fn note_pods(&self) {
         let client = self.client();
         let pods = self.pods.clone();
@@ -469,7 +468,7 @@ impl Drop for Cluster {
             "left after `skiff down --purge`:\n{}\n{last_words}",
             left.join("\n")
         );
-        // Not to disturb the tests that follow, and the machine.
+        // Kill leftovers, so that they disturb neither later tests nor the machine.
         for process in process::of_cluster(self.dir.path()) {
             process.kill();
         }
@@ -485,7 +484,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A program that can't be run is a failed one.
+/// Treats a program that cannot be run as a failed one.
 pub(crate) fn finished(output: Result<Output>) -> Output {
     output.unwrap_or_else(|error| Output {
         command: String::new(),
@@ -495,12 +494,12 @@ pub(crate) fn finished(output: Result<Output>) -> Output {
     })
 }
 
-/// A port nobody listens on, outside the ranges the kernel and the API give away.
+/// Returns an unused port outside the ranges that the kernel and the API allocate from.
 pub(crate) fn free_port() -> Result<u16> {
     const FIRST: u16 = 20000;
     const COUNT: u16 = 9000;
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Other test runs on this machine start elsewhere.
+    // Other test runs on this machine start at another offset.
     let start = u16::try_from(std::process::id() * 37 % u32::from(COUNT))?;
     let port =
         std::iter::repeat_with(|| (NEXT.fetch_add(1, Ordering::Relaxed).wrapping_add(start)) % COUNT + FIRST)

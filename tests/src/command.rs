@@ -1,4 +1,4 @@
-//! Programs that are run to their end.
+//! Runs programs to completion.
 
 use std::{
     io::{Read, Write},
@@ -12,10 +12,10 @@ use rustix::{
     process::{Pid, PidfdFlags, pidfd_open},
 };
 
-/// Longer than anything that is run may take.
-const LONGEST: Duration = Duration::from_secs(120);
+/// Longer than any command may take.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a program left.
+/// The result of a finished program.
 #[derive(Clone, Debug)]
 pub struct Output {
     /// The command line, for messages.
@@ -29,10 +29,10 @@ pub struct Output {
 }
 
 impl Output {
-    /// Standard output of a program that succeeded.
+    /// Returns the standard output of a program that succeeded.
     ///
     /// # Errors
-    /// With everything it said, when its exit code is not 0.
+    /// With all its output, if the exit code is not 0.
     pub fn ok(self) -> Result<String> {
         if self.code != 0 {
             bail!("{self}");
@@ -40,10 +40,10 @@ impl Output {
         Ok(self.stdout)
     }
 
-    /// Standard error of a program that failed with this exit code.
+    /// Returns the standard error of a program that failed with this exit code.
     ///
     /// # Errors
-    /// When it succeeded, or failed otherwise.
+    /// If it exited with any other code.
     pub fn fails(self, code: i32) -> Result<String> {
         ensure!(self.code == code, "exit code {code} was expected of\n{self}");
         Ok(self.stderr)
@@ -60,15 +60,15 @@ impl std::fmt::Display for Output {
     }
 }
 
-/// Runs a command to its end, without input.
+/// Runs a command to completion, without input.
 ///
 /// # Errors
-/// When it can't be started or takes longer than two minutes (it is killed then).
+/// If it cannot be started, or takes longer than two minutes and is killed.
 pub fn run(command: &mut Command) -> Result<Output> {
     run_with_input(command, b"")
 }
 
-/// Runs a command to its end and gives it `input`.
+/// Runs a command to completion with `input` on standard input.
 ///
 /// # Errors
 /// As [`run`].
@@ -91,7 +91,7 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> Result<Output> {
     let mut stderr = child.stderr.take().context("standard error")?;
     let (stdout, stderr, in_time) = std::thread::scope(|scope| {
         scope.spawn(move || {
-            // It may end without reading everything.
+            // It may exit without reading everything.
             let _ = stdin.write_all(input);
         });
         let read_all = |from: &mut dyn Read| {
@@ -102,7 +102,7 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> Result<Output> {
         let stdout = scope.spawn(move || read_all(&mut stdout));
         let stderr = scope.spawn(move || read_all(&mut stderr));
         let limit = Timespec {
-            tv_sec: LONGEST.as_secs() as i64,
+            tv_sec: TIMEOUT.as_secs() as i64,
             tv_nsec: 0,
         };
         let in_time =
@@ -126,6 +126,6 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> Result<Output> {
         stdout,
         stderr,
     };
-    ensure!(in_time, "did not end within {LONGEST:?}: {output}");
+    ensure!(in_time, "did not end within {TIMEOUT:?}: {output}");
     Ok(output)
 }

@@ -1,4 +1,4 @@
-//! Disks of their own for what is tested: small, and full or read-only when a test says so.
+//! Small dedicated disks that a test can fill or make read-only.
 
 use std::{
     fs::File,
@@ -9,30 +9,30 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{Unmet, need, need_root, run};
+use crate::{UnmetNeed, need, need_root, run};
 
-/// What a [`Disk`] is made of.
+/// The backing of a [`Disk`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskKind {
-    /// Memory: it can be read-only at a start.
+    /// Memory, which can be read-only when a program starts.
     Memory,
-    /// A block device, which can [fail](Disk::fail) under who uses it.
+    /// A block device, which can [fail](Disk::fail) while in use.
     Device,
 }
 
-/// A file system of its own, mounted until this is dropped.
+/// A dedicated file system, mounted until this is dropped.
 #[derive(Debug)]
 pub struct Disk {
     path: PathBuf,
-    /// The file behind the device.
+    /// The device's backing file.
     image: Option<PathBuf>,
 }
 
 impl Disk {
-    /// Mounts one of so many MiB on an empty directory; a device's contents are in a file beside it.
+    /// Mounts a disk of `mebibytes` MiB on an empty directory; a device's backing file is beside it.
     ///
     /// # Errors
-    /// [`Unmet`](crate::Unmet) for ordinary users, and for a device where there are no loop devices.
+    /// [`UnmetNeed`](crate::UnmetNeed) for ordinary users, and for a device where there are no loop devices.
     pub fn mount(path: &Path, kind: DiskKind, mebibytes: u32) -> Result<Self> {
         need_root()?;
         need("mount")?;
@@ -45,7 +45,7 @@ impl Disk {
             }
             DiskKind::Device => {
                 if !Path::new("/dev/loop-control").exists() {
-                    return Err(Unmet("loop devices".into()).into());
+                    return Err(UnmetNeed("loop devices".into()).into());
                 }
                 let image = path.with_extension("image");
                 File::create(&image)?.set_len(u64::from(mebibytes) << 20)?;
@@ -69,10 +69,10 @@ impl Disk {
         Ok(())
     }
 
-    /// What the kernel does when the device fails: read-only, at once, also for who has files open.
+    /// Simulates a device failure: the kernel makes the file system read-only at once, even for open files.
     ///
     /// # Errors
-    /// When it is not a device.
+    /// If the disk is not a device.
     pub fn fail(&self) -> Result<()> {
         ensure!(self.image.is_some(), "memory does not fail");
         run(Command::new("mount")
@@ -82,14 +82,14 @@ impl Disk {
         Ok(())
     }
 
-    /// The device is good again. Nothing may have a file open.
+    /// Repairs the failed device. No file may be open.
     ///
     /// # Errors
     /// Those of mount(8).
     pub fn mend(&self) -> Result<()> {
         run(Command::new("umount").arg(&self.path))?.ok()?;
-        // Mount namespaces that other tests made meanwhile may still hold the failed one, which would be found again: so it is another
-        // device with the same on it.
+        // Mount namespaces that other tests created meanwhile may still hold the failed device, which would be reused. So attach
+        // another device with the same content.
         if let Some(image) = &self.image {
             let copy = image.with_extension("copy");
             std::fs::copy(image, &copy)?;
@@ -98,7 +98,7 @@ impl Disk {
         self.attach()
     }
 
-    /// Where it is.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -107,10 +107,10 @@ impl Disk {
         self.path.join("filler")
     }
 
-    /// Leaves no byte free.
+    /// Fills the disk completely.
     ///
     /// # Errors
-    /// Other ones than that it is full.
+    /// Any I/O error other than a full disk.
     pub fn fill(&self) -> Result<()> {
         let mut file = File::create(self.filler())?;
         let zeros = [0; 64 << 10];
@@ -126,10 +126,10 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes away what [`Self::fill`] has put there.
+    /// Frees the space that [`Self::fill`] used.
     ///
     /// # Errors
-    /// When it was not filled.
+    /// If the disk was not filled.
     pub fn clear(&self) -> Result<()> {
         std::fs::remove_file(self.filler()).context("clear the disk")
     }

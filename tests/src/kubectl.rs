@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-/// A command line: one string that is split at white space, or the words themselves.
+/// A command line: a string that is split at white space, or a list of arguments.
 pub trait Words {
-    /// The words.
+    /// Returns the arguments.
     fn words(&self) -> Vec<String>;
 }
 
@@ -44,7 +44,7 @@ impl Words for &[&str] {
     }
 }
 
-/// The versions of kubectl on this machine beside the one in `PATH`, ascending: programs named `kubectl.1.N`, as some
+/// Returns this machine's versions of kubectl besides the one in `PATH`, ascending: programs named `kubectl.1.N`, as some
 /// distributions install them. Empty on most machines.
 pub fn kubectl_versions() -> Vec<(String, PathBuf)> {
     let path = std::env::var_os("PATH").unwrap_or_default();

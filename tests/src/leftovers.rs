@@ -1,4 +1,4 @@
-//! What a cluster may have left on the machine.
+//! Finds a cluster's leftovers on the machine.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -7,17 +7,17 @@ use crate::{
     process::{self, Process},
 };
 
-/// What there is of a cluster outside its folder while it runs, to be looked for when it has stopped.
+/// A running cluster's resources outside its directory, to check for after it has stopped.
 #[derive(Debug, Default)]
 pub(crate) struct Traces {
-    /// Its pods' ids, which are in the names of their cgroups.
+    /// Its pods' UIDs, which are in the names of their cgroups.
     pub pods: BTreeSet<String>,
-    /// Everything that ran.
+    /// All its processes.
     pub processes: Vec<Process>,
 }
 
-/// Links of the host, tables of its firewall and named network namespaces that belong to the cluster with this run directory. Others
-/// may come and go on the same machine meanwhile.
+/// Returns the host's links, firewall tables and named network namespaces that belong to the cluster with this run directory. Other
+/// clusters may come and go on the same machine meanwhile.
 fn names(run: &Path) -> Vec<String> {
     let entries = |dir: &str| {
         let found = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -40,7 +40,7 @@ fn names(run: &Path) -> Vec<String> {
     names
 }
 
-/// What a node network calls what it makes on the host: FNV-1a of its directory, see `node-agent/network`.
+/// Returns the name that a node network gives its host resources: FNV-1a of its directory, see `node-agent/network`.
 fn own_name(network: &Path) -> String {
     let bytes = network.as_os_str().as_encoded_bytes();
     let hash = bytes.iter().fold(0x811c_9dc5_u32, |hash, byte| {
@@ -49,7 +49,7 @@ fn own_name(network: &Path) -> String {
     format!("skiff-{:03x}", hash & 0x0fff)
 }
 
-/// What is in the network of a host of its own beside what its maker put there, a line each.
+/// Lists the contents of a host's network namespace that the harness did not create, one line each.
 pub(crate) fn in_network(netns: &Netns) -> Vec<String> {
     let links = netns.ip("-oneline link show").unwrap_or_default();
     let links = links
@@ -65,7 +65,7 @@ pub(crate) fn in_network(netns: &Netns) -> Vec<String> {
 }
 
 impl Traces {
-    /// Of these, what is still there; a line each.
+    /// Lists the resources that still exist, one line each.
     pub fn left(&self, dir: &Path) -> Vec<String> {
         let mut left = Vec::new();
         let mut running = process::of_cluster(dir);

@@ -1,12 +1,13 @@
 //! Harness for the tests that need a real kernel or several parts together.
 //!
-//! [`Cluster::start`] runs `skiff up` in directories of its own and on ports of its own; dropping it runs
-//! `skiff down --purge` and fails the test when anything is left on the machine. [`Lan::new`] makes a network whose
-//! hosts are clusters, servers or agents of their own. [`Registry::shared`] serves the images of the tests. [`cases!`] makes `#[test]` functions of plain functions, for root and for an ordinary user.
+//! The main path starts at [`Cluster::start`] in `cluster.rs`, which runs `skiff up` with its own directories and ports. Dropping
+//! the cluster runs `skiff down --purge`, and fails the test if anything is left on the machine. [`Lan::new`] creates a network
+//! whose hosts run their own clusters, servers or agents. [`Registry::shared`] serves the test images. [`cases!`] turns plain
+//! functions into `#[test]` functions, for root and for an ordinary user.
 //!
-//! The program under test is `$SKIFF_BIN`, or `target/debug/skiff`. What a test needs beyond that it asks for with
-//! [`need`]: an unmet need skips the test and says why, but with `CI=true` in the environment it is a failure.
-//! `SKIFF_TEST_KEEP=1` leaves clusters running, for a look at them.
+//! The program under test is `$SKIFF_BIN`, or `target/debug/skiff`. A test declares further requirements with [`need`]: an unmet
+//! one skips the test with the reason, or fails it if `CI=true` is set. `SKIFF_TEST_KEEP=1` leaves clusters running for
+//! inspection.
 
 mod background;
 mod browser;
@@ -37,10 +38,10 @@ pub use command::{Output, run, run_with_input};
 pub use disk::{Disk, DiskKind};
 pub use image::ImageArchive;
 pub use kubectl::{Words, kubectl_versions};
-pub use lan::{API_PORT, Host, Lan, Link, Way, node_is_ready};
+pub use lan::{API_PORT, Direction, Host, Lan, Link, node_is_ready};
 pub use members::Members;
 pub use namespace::Namespace;
-pub use need::{Unmet, need, need_disk, need_root};
+pub use need::{UnmetNeed, need, need_disk, need_root};
 pub use netns::Netns;
 pub use objects::{container_status, has_condition, is_ready, pod, shell_pod, web_deployment, web_service};
 pub use process::{Process, Role};
@@ -49,14 +50,14 @@ pub use user::{User, skiff_binary, target_dir};
 
 use std::time::{Duration, Instant};
 
-/// How long a test waits for anything that is expected to happen: generous, since it only costs time when it does not.
+/// Timeout for anything that a test expects to happen. It is generous, because it costs time only when a test fails.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Asks again and again, 20 ms apart, until there is an answer, for conditions that can't be watched (whether a port
-/// answers); objects are waited for with [`Namespace::wait`].
+/// Polls every 20 ms until `ask` succeeds. For conditions that cannot be watched, such as an open port;
+/// wait for objects with [`Namespace::wait`].
 ///
 /// # Errors
-/// The last error, when there was no answer within [`DEADLINE`].
+/// The last error, if there was no success within [`DEADLINE`].
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let end = Instant::now() + DEADLINE;
     loop {
@@ -68,9 +69,9 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> anyhow::Result<T>) -> 
     }
 }
 
-/// Makes tests of functions: `shared:` ones take a [`&Cluster`](Cluster) that other tests use at the same time, `own:`
-/// ones take the [`User`] to start a cluster as; both run as root and as an ordinary user. `root:` and `ordinary:` take
-/// a [`User`] too, for what makes sense for one of them only. `plain:` ones take nothing.
+/// Turns functions into tests. `shared:` ones take a [`&Cluster`](Cluster) that concurrent tests share, and `own:` ones the
+/// [`User`] to start a cluster as; both run as root and as an ordinary user. `root:` and `ordinary:` ones take a [`User`] too,
+/// and run only as that one. `plain:` ones take nothing.
 #[macro_export]
 macro_rules! cases {
     (@each $user:expr, $call:ident: $($name:ident)*) => {

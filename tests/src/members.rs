@@ -1,5 +1,4 @@
-//! Members of a control plane as processes on this machine: each on a port of loopback, or each on a place of its own in a
-//! [`Lan`].
+//! Control-plane members as processes on this machine: each on a loopback port, or each on its own link in a [`Lan`].
 
 use std::{
     fs::File,
@@ -26,24 +25,24 @@ use crate::{
     user::Program,
 };
 
-/// Servers `0..`, of which the first makes the cluster and the others join it. They end with this.
+/// Servers `0..`: the first creates the cluster, and the others join it. They are stopped on drop.
 #[derive(Debug)]
 pub struct Members {
     members: Mutex<Vec<Member>>,
-    ground: Ground,
+    isolation: Isolation,
     program: Program,
     runtime: Runtime,
     dir: TempDir,
 }
 
-/// What members share with nobody, or with the machine.
+/// The resources that members have of their own instead of sharing the machine's.
 #[derive(Debug, Default)]
-struct Ground {
-    /// The network they are in, and the clients beside them; else loopback.
+struct Isolation {
+    /// The network of the members and their clients; `None` for loopback.
     lan: Option<Lan>,
-    /// The disk for the data of each, and its size in MiB; else that of `/tmp`.
+    /// The kind and size in MiB of each member's data disk; `None` for the disk of `/tmp`.
     disk: Option<(DiskKind, u32)>,
-    /// Each has a clock of its own; else the machine's.
+    /// Whether each member has a fake clock.
     has_clocks: bool,
 }
 
@@ -66,10 +65,10 @@ impl Drop for Member {
 }
 
 impl Members {
-    /// Starts so many members and waits until all of them vote.
+    /// Starts `count` members and waits until all are voters.
     ///
     /// # Errors
-    /// With what a server said that ended.
+    /// With the log of a server that exited.
     pub fn start(count: usize) -> Result<Self> {
         Self::start_with(count, "")
     }
@@ -79,57 +78,57 @@ impl Members {
     /// # Errors
     /// As [`Self::start`].
     pub fn start_with(count: usize, options: impl Words) -> Result<Self> {
-        Self::start_on(Ground::default(), count, options)
+        Self::start_on(Isolation::default(), count, options)
     }
 
-    /// As [`Self::start`], each with a [`Disk`] of so many MiB for its data.
+    /// As [`Self::start`], each with a data [`Disk`] of `mebibytes` MiB.
     ///
     /// # Errors
-    /// As [`Self::start`], and [`Unmet`](crate::Unmet) where [`Disk::mount`] is.
+    /// As [`Self::start`], and [`UnmetNeed`](crate::UnmetNeed) where [`Disk::mount`] is.
     pub fn start_on_disks(count: usize, kind: DiskKind, mebibytes: u32) -> Result<Self> {
-        let ground = Ground {
+        let isolation = Isolation {
             disk: Some((kind, mebibytes)),
-            ..Ground::default()
+            ..Isolation::default()
         };
-        Self::start_on(ground, count, "")
+        Self::start_on(isolation, count, "")
     }
 
     /// As [`Self::start`], each with a [`Clock`].
     ///
     /// # Errors
-    /// As [`Self::start`], and [`Unmet`](crate::Unmet) where [`Clock::new`] is.
+    /// As [`Self::start`], and [`UnmetNeed`](crate::UnmetNeed) where [`Clock::new`] is.
     pub fn start_with_clocks(count: usize) -> Result<Self> {
-        let ground = Ground {
+        let isolation = Isolation {
             has_clocks: true,
-            ..Ground::default()
+            ..Isolation::default()
         };
-        Self::start_on(ground, count, "")
+        Self::start_on(isolation, count, "")
     }
 
-    /// As [`Self::start`], each in a network namespace of its own. The clients are in that of the bridge: they reach
-    /// everybody, whatever is dropped between members.
+    /// As [`Self::start`], each in its own network namespace. The clients are in the bridge's, so they reach every member
+    /// whatever is dropped between members.
     ///
     /// # Errors
-    /// As [`Self::start`], and [`Unmet`](crate::Unmet) where [`Lan::new`] is.
+    /// As [`Self::start`], and [`UnmetNeed`](crate::UnmetNeed) where [`Lan::new`] is.
     pub fn start_apart(count: usize) -> Result<Self> {
-        let ground = Ground {
+        let isolation = Isolation {
             lan: Some(Lan::new()?),
-            ..Ground::default()
+            ..Isolation::default()
         };
-        Self::start_on(ground, count, "")
+        Self::start_on(isolation, count, "")
     }
 
-    fn start_on(ground: Ground, count: usize, options: impl Words) -> Result<Self> {
+    fn start_on(isolation: Isolation, count: usize, options: impl Words) -> Result<Self> {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         runtime.worker_threads(2).enable_all();
-        if let Some(lan) = &ground.lan {
+        if let Some(lan) = &isolation.lan {
             let netns = lan.switch().clone();
             runtime.on_thread_start(move || netns.enter());
         }
         let members = Self {
             members: Mutex::default(),
-            ground,
+            isolation,
             program: Program::find(User::Root)?,
             runtime: runtime.build()?,
             dir: tempfile::Builder::new().prefix("skiff-").tempdir_in("/tmp")?,
@@ -166,18 +165,18 @@ impl Members {
         Ok(words.into())
     }
 
-    /// A place for one more member, in which nothing runs yet; returns its number.
+    /// Prepares one more member without starting it; returns its number.
     ///
     /// # Errors
-    /// When there is no port, or what [`Self::start_apart`] and others need.
+    /// If there is no port, or a requirement of [`Self::start_apart`] and the like is unmet.
     pub fn place(&self) -> Result<usize> {
-        let link = self.ground.lan.as_ref().map(Lan::link).transpose()?;
+        let link = self.isolation.lan.as_ref().map(Lan::link).transpose()?;
         let address = match &link {
             Some(link) => SocketAddr::from((link.address(), API_PORT)),
             None => SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?)),
         };
         let number = self.lock().len();
-        let disk = match self.ground.disk {
+        let disk = match self.isolation.disk {
             Some((kind, mebibytes)) => {
                 std::fs::create_dir(self.data(number))?;
                 Some(Disk::mount(&self.data(number), kind, mebibytes)?)
@@ -185,7 +184,11 @@ impl Members {
             None => None,
         };
         let offset = self.dir.path().join(format!("clock-{number}"));
-        let clock = self.ground.has_clocks.then(|| Clock::new(&offset)).transpose()?;
+        let clock = self
+            .isolation
+            .has_clocks
+            .then(|| Clock::new(&offset))
+            .transpose()?;
         self.lock().push(Member {
             address,
             link: link.map(Arc::new),
@@ -199,7 +202,7 @@ impl Members {
     /// Starts the server of a member, which must not be running.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If it cannot be started.
     pub fn launch(&self, number: usize, options: impl Words) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log(number))?;
         let process = self
@@ -224,10 +227,10 @@ impl Members {
         self.command(number, words)
     }
 
-    /// Waits until a member serves and votes, and the group has a leader.
+    /// Waits until a member is ready and a voter, and the group has a leader.
     ///
     /// # Errors
-    /// When it ends, or takes too long.
+    /// If it exits, or on timeout.
     pub fn serves(&self, number: usize) -> Result<()> {
         let ended = eventually("a member that serves", || {
             if let Some(process) = &mut self.lock()[number].process
@@ -264,10 +267,10 @@ impl Members {
         Ok(answer["members"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Which member leads, as one of them sees it.
+    /// Returns the leader, as member `asked` sees it.
     ///
     /// # Errors
-    /// When none does.
+    /// If there is none.
     pub fn leader(&self, asked: usize) -> Result<usize> {
         eventually("a leader", || {
             let list = self.list(asked)?;
@@ -296,7 +299,7 @@ impl Members {
             .context("it is not known")
     }
 
-    /// Runs `skiff` for the folders of a member, where it is.
+    /// Runs `skiff` with a member's directories and in its network.
     pub fn skiff(&self, number: usize, words: impl Words) -> Output {
         finished(run(&mut self.command(number, words)))
     }
@@ -311,7 +314,7 @@ impl Members {
             None => command,
         };
         if let Some(clock) = member.and_then(|member| member.clock.as_ref()) {
-            clock.wind(&mut command);
+            clock.apply_to(&mut command);
         }
         command
             .env("SKIFF_LOG", "info,skiff_control::peers=debug")
@@ -327,14 +330,14 @@ impl Members {
     pub async fn connect(&self, number: usize) -> Result<Client> {
         let kubeconfig = Kubeconfig::read_from(self.data(number).join("kubeconfig"))?;
         let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
-        // Answers are what is looked at.
+        // Tests inspect the responses, including refusals.
         config.default_retry = false;
         Ok(Client::try_from(config)?)
     }
 
-    /// Runs a future to its end, where the clients are.
+    /// Runs a future to completion in the clients' network.
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        match &self.ground.lan {
+        match &self.isolation.lan {
             Some(lan) => lan.switch().inside(|| self.runtime.block_on(future)),
             None => self.runtime.block_on(future),
         }
@@ -354,7 +357,7 @@ impl Members {
         }
     }
 
-    /// Kills the server of a member, without a warning.
+    /// Sends SIGKILL to the server of a member.
     pub fn kill(&self, number: usize) {
         drop(self.lock()[number].process.take().map(|mut process| {
             let _ = process.kill();
@@ -362,10 +365,10 @@ impl Members {
         }));
     }
 
-    /// Waits for the end of a server; whether it ended well.
+    /// Waits for a server to exit, and returns whether it succeeded.
     ///
     /// # Errors
-    /// When it does not end.
+    /// If it does not exit.
     pub fn ended(&self, number: usize) -> Result<bool> {
         eventually("the end of a server", || {
             let mut members = self.lock();
@@ -385,7 +388,7 @@ impl Members {
         Ok(())
     }
 
-    /// Does something to the disk of a member that was [started on one](Self::start_on_disks).
+    /// Calls `work` with the disk of a member that was [started on one](Self::start_on_disks).
     ///
     /// # Errors
     /// When it was not, and those of `work`.
@@ -395,7 +398,7 @@ impl Members {
         work(disk.context("it has no disk of its own")?)
     }
 
-    /// Sets the clock of a member that was [started with one](Self::start_with_clocks) so many days ahead.
+    /// Sets the clock of a member that was [started with one](Self::start_with_clocks) `days` ahead.
     ///
     /// # Errors
     /// When it was not.
@@ -405,12 +408,12 @@ impl Members {
         clock.context("it has no clock of its own")?.set(days)
     }
 
-    /// What the server of a member said.
+    /// Returns the log of a member's server.
     pub fn log_of(&self, number: usize) -> String {
         std::fs::read_to_string(self.log(number)).unwrap_or_default()
     }
 
-    /// Where the API of a member is.
+    /// Returns the URL of a member's API.
     pub fn url(&self, number: usize) -> String {
         format!("https://{}", self.address(number))
     }
@@ -419,7 +422,7 @@ impl Members {
         self.lock()[number].address
     }
 
-    /// The place of a member that was [started apart](Self::start_apart).
+    /// Returns the link of a member that was [started apart](Self::start_apart).
     ///
     /// # Panics
     /// When it was not.

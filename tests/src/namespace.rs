@@ -51,7 +51,7 @@ impl<'c> Namespace<'c> {
         Ok(namespace)
     }
 
-    /// The same namespace with another program as kubectl.
+    /// Makes this namespace use another kubectl binary.
     pub fn with_kubectl(&mut self, program: PathBuf) {
         self.kubectl = program;
     }
@@ -92,7 +92,7 @@ impl<'c> Namespace<'c> {
         command
     }
 
-    /// Starts kubectl in this namespace beside the test.
+    /// Starts kubectl in this namespace, in the background.
     pub fn kubectl_in_background(&self, words: impl Words) -> Result<Background> {
         Background::start(&mut self.kubectl_command(words))
     }
@@ -112,7 +112,7 @@ impl<'c> Namespace<'c> {
         Api::namespaced(self.cluster.client(), &self.name)
     }
 
-    /// The object now.
+    /// Fetches an object.
     pub fn get<K>(&self, name: &str) -> Result<K>
     where
         K: Resource<Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
@@ -121,10 +121,10 @@ impl<'c> Namespace<'c> {
         Ok(self.cluster.block_on(self.api::<K>().get(name))?)
     }
 
-    /// Watches an object until `condition` is true of it (`None`: it does not exist), and returns it as it was then.
+    /// Watches an object until `condition` holds (`None`: it does not exist), and returns that version.
     ///
     /// # Errors
-    /// With the object as it was last, when that does not happen within [`DEADLINE`].
+    /// With the object's last version, if the condition does not hold within [`DEADLINE`].
     pub fn wait<K>(&self, name: &str, what: &str, condition: impl Fn(Option<&K>) -> bool) -> Result<Option<K>>
     where
         K: Resource<Scope = NamespaceResourceScope>
@@ -167,10 +167,10 @@ impl<'c> Namespace<'c> {
         self.wait_pod(name, "to be ready", is_ready)
     }
 
-    /// Waits until a pod has ended and returns its logs.
+    /// Waits until a pod has terminated, and returns its logs.
     ///
     /// # Errors
-    /// Also when it ended badly.
+    /// Also if the pod failed.
     pub fn wait_succeeded(&self, name: &str) -> Result<String> {
         let ended = |pod: &Pod| {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -259,7 +259,7 @@ impl<'c> Namespace<'c> {
 impl Drop for Namespace<'_> {
     fn drop(&mut self) {
         let all: Api<NamespaceObject> = Api::all(self.cluster.client());
-        // The cluster may be stopped or gone by now: it takes everything along then.
+        // The cluster may be stopped or gone already, and then takes the namespace with it.
         let _ = self.cluster.block_on(async {
             let at_once = DeleteParams::default();
             tokio::time::timeout(

@@ -1,46 +1,46 @@
-//! What a test needs of the machine.
+//! A test's requirements on the machine.
 
 use std::path::{Path, PathBuf};
 
-/// The machine lacks something: the test is skipped, or fails where everything ought to be there (`CI=true`).
+/// An unmet requirement: the test is skipped, or fails where all must be met (`CI=true`).
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Unmet(pub String);
+pub struct UnmetNeed(pub String);
 
-/// The path of a program.
+/// Requires a program, and returns its path.
 ///
 /// # Errors
-/// [`Unmet`] when it is not in `PATH`.
-pub fn need(program: &str) -> Result<PathBuf, Unmet> {
+/// [`UnmetNeed`] when it is not in `PATH`.
+pub fn need(program: &str) -> Result<PathBuf, UnmetNeed> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     // Debian keeps some outside an ordinary user's PATH.
     let folders = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
     folders
         .map(|folder| folder.join(program))
         .find(|file| file.is_file())
-        .ok_or_else(|| Unmet(format!("the program {program} is not installed")))
+        .ok_or_else(|| UnmetNeed(format!("the program {program} is not installed")))
 }
 
-/// Being root.
+/// Requires root.
 ///
 /// # Errors
-/// [`Unmet`] for everyone else.
-pub fn need_root() -> Result<(), Unmet> {
+/// [`UnmetNeed`] for any other user.
+pub fn need_root() -> Result<(), UnmetNeed> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    Err(Unmet("this needs root".into()))
+    Err(UnmetNeed("this needs root".into()))
 }
 
-/// Room on the disk of a folder: a node with less says that it is short of it and takes no pods.
+/// Requires free space on a directory's disk: with less, a node reports disk pressure and accepts no pods.
 ///
 /// # Errors
-/// [`Unmet`] with what is free and what is needed.
-pub fn need_disk(folder: &Path) -> Result<(), Unmet> {
-    // What the tests themselves write comes on top of the twentieth that a node wants free.
+/// [`UnmetNeed`] with the free and the required space.
+pub fn need_disk(folder: &Path) -> Result<(), UnmetNeed> {
+    // Room for the tests' own files, on top of the 5% that a node keeps free.
     const MARGIN: u64 = 2 << 30;
     let stat = rustix::fs::statvfs(folder).map_err(|error| {
-        Unmet(format!(
+        UnmetNeed(format!(
             "the disk of {} can't be asked: {error}",
             folder.display()
         ))
@@ -50,7 +50,7 @@ pub fn need_disk(folder: &Path) -> Result<(), Unmet> {
     if free >= needed {
         return Ok(());
     }
-    Err(Unmet(format!(
+    Err(UnmetNeed(format!(
         "the disk of {} has {} MiB free, and a node that takes pods needs {} MiB (a twentieth of the disk, and 2 GiB for the tests)",
         folder.display(),
         free >> 20,

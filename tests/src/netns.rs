@@ -1,4 +1,4 @@
-//! Network namespaces that tests make.
+//! Network namespaces for tests.
 
 use std::{fs::File, os::fd::AsRawFd, process::Command, sync::Arc};
 
@@ -7,21 +7,21 @@ use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::{need, need_root};
 
-/// A network namespace without a name: it goes with the last handle, process and socket in it.
+/// An unnamed network namespace. It lasts as long as a handle, process or socket refers to it.
 #[derive(Clone, Debug)]
 pub struct Netns(Arc<File>);
 
 impl Netns {
-    /// An empty namespace whose loopback is up.
+    /// Creates an empty namespace with loopback up.
     ///
     /// # Errors
-    /// [`Unmet`](crate::Unmet) for ordinary users, and without iproute2 and util-linux.
+    /// [`UnmetNeed`](crate::UnmetNeed) for ordinary users, and without iproute2 and util-linux.
     pub fn create() -> Result<Self> {
         need_root()?;
         for program in ["ip", "nsenter"] {
             need(program)?;
         }
-        // On a thread that ends at once: it is in the new namespace for good.
+        // On a throwaway thread, which never leaves the new namespace.
         let made = std::thread::spawn(|| -> Result<File> {
             unshare(CloneFlags::CLONE_NEWNET).context("make a network namespace")?;
             Self::of_thread()
@@ -38,25 +38,25 @@ impl Netns {
         File::open("/proc/thread-self/ns/net").context("look at our network namespace")
     }
 
-    /// Moves the calling thread here for good.
+    /// Moves the calling thread into this namespace permanently.
     pub(crate) fn enter(&self) {
         setns(&*self.0, CloneFlags::CLONE_NEWNET).expect("enter a network namespace that we made");
     }
 
     /// Runs `work` on the calling thread in this namespace. Threads it starts are in it, too.
     pub fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
-        struct Home(File);
-        impl Drop for Home {
+        struct RestoreOnDrop(File);
+        impl Drop for RestoreOnDrop {
             fn drop(&mut self) {
                 setns(&self.0, CloneFlags::CLONE_NEWNET).expect("go back to our network namespace");
             }
         }
-        let _home = Home(Self::of_thread().expect("/proc is there"));
+        let _home = RestoreOnDrop(Self::of_thread().expect("/proc is there"));
         self.enter();
         work()
     }
 
-    /// The command, run in this namespace: it is entered before a program that changes users changes them.
+    /// Wraps a command to run in this namespace, which is entered before any change of user.
     pub fn wrap(&self, command: &Command) -> Command {
         let mut wrapped = Command::new("nsenter");
         wrapped
@@ -80,7 +80,7 @@ impl Netns {
         wrapped
     }
 
-    /// A program to be run in this namespace as the user of the test.
+    /// Returns a command that runs a program in this namespace as the test's user.
     pub fn command(&self, program: &str) -> Command {
         self.wrap(&Command::new(program))
     }

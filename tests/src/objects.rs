@@ -47,10 +47,10 @@ pub fn web_deployment(name: &str, image: &str, replicas: u32) -> Value {
     })
 }
 
-/// A service of type NodePort in front of [`web_deployment`]. Its port is one that no other cluster of this test run has: they share
-/// the machine's, and each would choose as if it were alone.
+/// A NodePort Service for [`web_deployment`]. Its port is unique in this test run: clusters share the machine's ports, and each
+/// would allocate as if it were alone.
 pub fn web_service(name: &str) -> Value {
-    // The part of the range that the API gives away last.
+    // The part of the range that the API allocates last.
     const PORTS: Range<u16> = 30000..30086;
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let port =
@@ -79,7 +79,7 @@ pub fn has_condition(pod: &Pod, kind: &str) -> bool {
         .any(|condition| condition.type_ == kind && condition.status == "True")
 }
 
-/// Whether a pod is ready and is to stay.
+/// Whether a pod is ready and not being deleted.
 pub fn is_ready(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_none() && has_condition(pod, "Ready")
 }

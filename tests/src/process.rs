@@ -8,7 +8,7 @@ use std::{
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-/// What a process does.
+/// The role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// Keeps server and agent running.
@@ -27,12 +27,12 @@ pub enum Role {
     Container,
 }
 
-/// A process, known by id and start time.
+/// A process, identified by PID and start time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
-    /// What it does.
+    /// Its role.
     pub role: Role,
-    /// Process id.
+    /// Its PID.
     pub pid: i32,
     /// Clock ticks after boot (proc(5), stat field 22).
     pub start_time: u64,
@@ -46,12 +46,12 @@ impl Process {
         stat(self.pid).is_some_and(|stat| stat.start_time == self.start_time && stat.state != 'Z')
     }
 
-    /// Whether it is dead and nobody has asked for its exit code.
+    /// Whether it has exited and has not been reaped.
     pub fn is_zombie(&self) -> bool {
         stat(self.pid).is_some_and(|stat| stat.start_time == self.start_time && stat.state == 'Z')
     }
 
-    /// Sends a signal to this process, never to another one that got its id; nothing happens when it has ended.
+    /// Sends a signal to this process, never to one that reused its PID. Does nothing if it has exited.
     pub fn signal(&self, signal: Signal) {
         let pidfd = Pid::from_raw(self.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
         if let Some(pidfd) = pidfd.filter(|_| self.is_alive()) {
@@ -59,7 +59,7 @@ impl Process {
         }
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     pub fn kill(&self) {
         self.signal(Signal::KILL);
     }
@@ -89,8 +89,8 @@ fn pids() -> Vec<i32> {
         .collect()
 }
 
-/// All processes of the cluster with this folder: those started with it, what descends from them, and what has mounts
-/// from it.
+/// Returns the processes of the cluster in this directory: those started with it, their descendants, and
+/// those with mounts from it.
 pub(crate) fn of_cluster(dir: &Path) -> Vec<Process> {
     let dir = dir.to_string_lossy().into_owned();
     let own_mounts = fs::read_link("/proc/self/ns/mnt").ok();

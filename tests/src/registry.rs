@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{Netns, cluster::free_port, eventually, need, user::target_dir};
 
-/// A `docker-registry` on loopback; it ends with its last user.
+/// A `docker-registry` on loopback; it stops with its last user.
 #[derive(Debug)]
 pub struct Registry {
     process: Child,
@@ -23,30 +23,30 @@ pub struct Registry {
     _dir: tempfile::TempDir,
 }
 
-/// What changes the images: they are made again when it changes.
+/// The script that builds the images, which are rebuilt when it changes.
 const RECIPE: &str = include_str!("../lib/hello-image.sh");
 
-/// Whom [`Registry::private`] lets in, as `htpasswd -B` writes it: user `someone`, password `secret`.
+/// The account of [`Registry::private`], as `htpasswd -B` writes it: user `someone`, password `secret`.
 const ACCOUNT: &str = "someone:$2b$04$bnAHpLPGmOIKFMy8cMdRnu4pPvqLB7Az11JFknx64Y.VZSnlC6q5e\n";
 
 impl Registry {
-    /// A registry of its own with the same images, for the user `someone` with the password `secret` only.
+    /// Starts a separate registry with the same images, only for the user `someone` with the password `secret`.
     pub fn private() -> Result<Self> {
-        // Makes the images.
+        // Builds the images.
         let _open = Self::shared()?;
         Self::start(true, None, loopback()?)
     }
 
-    /// A registry of its own with the same images in a network namespace, at port 5000 of this address there.
+    /// Starts a separate registry with the same images in a network namespace, on port 5000 of `address`.
     pub(crate) fn in_network(netns: &Netns, address: Ipv4Addr) -> Result<Self> {
         let _filled = Self::shared()?;
         Self::start(false, Some(netns.clone()), (address, 5000).into())
     }
 
-    /// The registry of this test run. The images are made once and kept under Cargo's target folder.
+    /// Returns the registry of this test run. The images are built once and cached in Cargo's target directory.
     ///
     /// # Errors
-    /// [`Unmet`](crate::Unmet) when a program it takes is not installed.
+    /// [`UnmetNeed`](crate::UnmetNeed) if a required program is not installed.
     pub fn shared() -> Result<Arc<Self>> {
         static SHARED: Mutex<Weak<Registry>> = Mutex::new(Weak::new());
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -156,7 +156,7 @@ impl Registry {
     }
 }
 
-/// A free port of loopback.
+/// Returns a free loopback port.
 fn loopback() -> Result<SocketAddr> {
     Ok((Ipv4Addr::LOCALHOST, free_port()?).into())
 }

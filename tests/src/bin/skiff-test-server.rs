@@ -1,5 +1,5 @@
-//! A server to be probed, run inside a pod: the gRPC health service on one port and HTTPS on another, both with a
-//! certificate nobody knows. It is well until `/tmp/sick` exists.
+//! A probe target that runs inside a pod: the gRPC health service on one port and HTTPS on another, both with an untrusted
+//! certificate. It is healthy until `/tmp/sick` exists.
 //!
 //! `skiff-test-server GRPC_PORT HTTPS_PORT`
 
@@ -22,7 +22,7 @@ fn is_well() -> bool {
     !Path::new("/tmp/sick").exists()
 }
 
-/// Knows the service `app` and no other.
+/// A health service that knows only the service `app`.
 struct App;
 
 #[tonic::async_trait]

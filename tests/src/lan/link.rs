@@ -1,4 +1,4 @@
-//! A place in a [`Lan`](super::Lan), and what its packets go through.
+//! A host's attachment to a [`Lan`](super::Lan), with fault injection for its packets.
 
 use std::{
     fs,
@@ -12,27 +12,27 @@ use anyhow::Result;
 use super::Lan;
 use crate::netns::Netns;
 
-/// Table of the packets that are dropped.
+/// The nftables table with the drop rules.
 const TABLE: &str = "parted";
 
-/// Address of a router for those behind it.
+/// A router's address on its inner network.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 168, 60, 1);
 
-/// Which packets, as the one sees it who drops them.
+/// The direction of packets, as seen by the host that drops them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
-    /// Those that come.
+pub enum Direction {
+    /// Incoming.
     In,
-    /// Those that go.
+    /// Outgoing.
     Out,
-    /// All.
+    /// Both directions.
     Both,
 }
 
 /// A network namespace with `eth0` on the bridge, or behind a router.
 #[derive(Debug)]
 pub struct Link {
-    /// The bridge's, or the router's.
+    /// The network namespace of the bridge or the router.
     switch: Netns,
     gateway: Ipv4Addr,
     netns: Netns,
@@ -47,8 +47,7 @@ impl Link {
         Ok(link)
     }
 
-    /// A place behind this one, which becomes a router: it lends its own address to whoever speaks first from behind it, and the wire
-    /// there takes packets of `mtu` bytes.
+    /// Adds a link behind this one, which becomes a masquerading router. The inner link has an MTU of `mtu` bytes.
     pub(super) fn plug_behind(&self, number: u8, mtu: u32) -> Result<Self> {
         let link = Self::connect(&self.netns, ROUTER, number)?;
         let port = port(number);
@@ -60,9 +59,9 @@ impl Link {
         self.netns.inside(|| -> Result<()> {
             let folder = Path::new("/proc/sys/net");
             fs::write(folder.join("ipv4/ip_forward"), "1")?;
-            let patience = Lan::ROUTER_PATIENCE.as_secs().to_string();
+            let timeout = Lan::NAT_UDP_TIMEOUT.as_secs().to_string();
             for name in ["nf_conntrack_udp_timeout", "nf_conntrack_udp_timeout_stream"] {
-                fs::write(folder.join("netfilter").join(name), &patience)?;
+                fs::write(folder.join("netfilter").join(name), &timeout)?;
             }
             Ok(())
         })?;
@@ -72,7 +71,7 @@ impl Link {
     fn connect(switch: &Netns, gateway: Ipv4Addr, number: u8) -> Result<Self> {
         let netns = Netns::create()?;
         switch.connect(&port(number), &netns, "eth0")?;
-        // As distributions have it; a new namespace allows nobody.
+        // As distributions set it; a new namespace allows no group.
         netns.inside(|| fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"))?;
         let [a, b, c, _] = gateway.octets();
         let link = Self {
@@ -86,7 +85,7 @@ impl Link {
         Ok(link)
     }
 
-    /// Which one it is in its network, from 1.
+    /// Returns its number in its network, from 1.
     pub fn number(&self) -> u8 {
         self.number
     }
@@ -96,7 +95,7 @@ impl Link {
         &self.netns
     }
 
-    /// Its address now.
+    /// Returns its current address.
     pub fn address(&self) -> Ipv4Addr {
         *locked(&self.address)
     }
@@ -109,7 +108,7 @@ impl Link {
         Ok(())
     }
 
-    /// Takes its address away and gives it another one, as DHCP may.
+    /// Replaces its address, as DHCP may.
     ///
     /// # Errors
     /// Those of `ip`.
@@ -119,7 +118,7 @@ impl Link {
         self.configure()
     }
 
-    /// What comes to it takes its time from now on.
+    /// Limits the bandwidth of incoming traffic.
     ///
     /// # Errors
     /// Those of `tc`.
@@ -132,26 +131,26 @@ impl Link {
         Ok(())
     }
 
-    /// Drops everything between it and `other` from now on.
+    /// Drops all packets between it and `other`.
     ///
     /// # Errors
     /// Those of `nft`.
     pub fn part_from(&self, other: &Self) -> Result<()> {
-        self.drop_between(other, Way::Both)
+        self.drop_between(other, Direction::Both)
     }
 
-    /// Drops what goes this way between it and `other` from now on.
+    /// Drops the packets in one direction, or both, between it and `other`.
     ///
     /// # Errors
     /// Those of `nft`.
-    pub fn drop_between(&self, other: &Self, way: Way) -> Result<()> {
+    pub fn drop_between(&self, other: &Self, direction: Direction) -> Result<()> {
         let address = other.address();
-        let incoming = (way != Way::Out).then(|| format!("ip saddr {address}"));
-        let outgoing = (way != Way::In).then(|| format!("ip daddr {address}"));
+        let incoming = (direction != Direction::Out).then(|| format!("ip saddr {address}"));
+        let outgoing = (direction != Direction::In).then(|| format!("ip daddr {address}"));
         self.drop_packets(incoming.as_deref(), outgoing.as_deref())
     }
 
-    /// Drops UDP from and to its network from now on.
+    /// Drops UDP from and to its network.
     ///
     /// # Errors
     /// Those of `nft`.
@@ -162,7 +161,7 @@ impl Link {
         )
     }
 
-    /// Drops what comes by TCP to one of its ports from now on.
+    /// Drops incoming TCP to one of its ports.
     ///
     /// # Errors
     /// Those of `nft`.
@@ -170,19 +169,19 @@ impl Link {
         self.drop_packets(Some(&format!("iifname eth0 tcp dport {port}")), None)
     }
 
-    /// Drops so many of a hundred packets from and to its network, by chance, from now on.
+    /// Drops a random percentage of the packets from and to its network.
     ///
     /// # Errors
     /// Those of `nft`.
-    pub fn lose_packets(&self, of_hundred: u32) -> Result<()> {
-        let chance = format!("numgen random mod 100 < {of_hundred}");
+    pub fn lose_packets(&self, percent: u32) -> Result<()> {
+        let chance = format!("numgen random mod 100 < {percent}");
         self.drop_packets(
             Some(&format!("iifname eth0 {chance}")),
             Some(&format!("oifname eth0 {chance}")),
         )
     }
 
-    /// Adds to what is dropped already.
+    /// Adds drop rules to the existing ones.
     fn drop_packets(&self, incoming: Option<&str>, outgoing: Option<&str>) -> Result<()> {
         let rule = |which: Option<&str>| which.map(|which| format!("{which} drop;")).unwrap_or_default();
         let table = format!(
@@ -197,19 +196,19 @@ impl Link {
         Ok(())
     }
 
-    /// Nothing is dropped any more.
+    /// Removes all drop rules.
     ///
     /// # Errors
     /// Those of `nft`.
     pub fn rejoin(&self) -> Result<()> {
-        // Adding a table that is there already changes nothing, and one must be there to be deleted.
+        // Only an existing table can be deleted, and adding one is idempotent.
         let script = format!("add table ip {TABLE}\ndelete table ip {TABLE}\n");
         crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), script.as_bytes())?.ok()?;
         Ok(())
     }
 }
 
-/// The other end of its wire.
+/// Returns the name of the peer of its veth.
 fn port(number: u8) -> String {
     format!("port{number}")
 }

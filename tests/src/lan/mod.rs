@@ -29,17 +29,17 @@ use k8s_openapi::api::core::v1::Node;
 use kube::{Api, runtime::wait::await_condition};
 use rustix::process::{Pid, Signal, kill_process};
 
-pub use link::{Link, Way};
+pub use link::{Direction, Link};
 
 use crate::{Cluster, DEADLINE, Output, Registry, User, Words, netns::Netns};
 
-/// Port of the API servers of hosts: each has a network of its own.
+/// The API server port of every host; each has its own network namespace.
 pub const API_PORT: u16 = 6443;
 
-/// How long a program may take to end after SIGTERM.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Time for a program to exit after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A network of its own for hosts. It goes with its last host.
+/// An isolated network of hosts. It is removed with its last host.
 #[derive(Debug)]
 pub struct Lan {
     switch: Netns,
@@ -48,16 +48,16 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// Address of the bridge, the hosts' default gateway: what listens on it is the world outside of the cluster.
+    /// Address of the bridge, the hosts' default gateway. Its listeners stand for the world outside the cluster.
     pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 1);
 
-    /// How long routers remember a UDP flow without packets: as long as the most impatient ones of the world.
-    pub const ROUTER_PATIENCE: Duration = Duration::from_secs(30);
+    /// Idle timeout of a UDP flow in the routers, as short as that of the strictest real ones.
+    pub const NAT_UDP_TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// A bridge without hosts.
+    /// Creates a bridge without hosts.
     ///
     /// # Errors
-    /// [`Unmet`](crate::Unmet) for ordinary users, and without iproute2 and util-linux.
+    /// [`UnmetNeed`](crate::UnmetNeed) for ordinary users, and without iproute2 and util-linux.
     pub fn new() -> Result<Self> {
         let switch = Netns::create()?;
         switch.ip("link add lan0 type bridge")?;
@@ -75,7 +75,7 @@ impl Lan {
         &self.switch
     }
 
-    /// Registry with the images of the tests, reached by all hosts.
+    /// Returns the registry of test images, which all hosts can reach.
     pub fn registry(&self) -> Result<&Arc<Registry>> {
         if self.registry.get().is_none() {
             let _ = self
@@ -85,7 +85,7 @@ impl Lan {
         self.registry.get().context("the registry")
     }
 
-    /// A network namespace with `eth0` on the bridge, an address and a default route, in which nothing runs yet.
+    /// Creates an idle network namespace with `eth0` on the bridge, an address and a default route.
     ///
     /// # Errors
     /// As [`Netns::create`].
@@ -97,7 +97,7 @@ impl Lan {
         self.hosts.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// A new host: a [`Link`], and what is started there is run as `user`, with a data and a run directory of its own.
+    /// Creates a host: a [`Link`] whose programs run as `user`, with their own data and run directories.
     ///
     /// # Errors
     /// As [`Cluster::new`].
@@ -105,8 +105,8 @@ impl Lan {
         self.host_at(self.link()?, user)
     }
 
-    /// The same behind a router of its own: nobody reaches it to whom it has not spoken first (masquerading, see
-    /// [`Self::ROUTER_PATIENCE`]), and its wire takes packets of `mtu` bytes.
+    /// Creates a host behind its own masquerading router (see [`Self::NAT_UDP_TIMEOUT`]), so that only peers that it has
+    /// contacted can reach it. Its link has an MTU of `mtu` bytes.
     ///
     /// # Errors
     /// As [`Self::host`].
@@ -125,14 +125,14 @@ impl Lan {
     }
 }
 
-/// A host of a [`Lan`]; also a [`Cluster`], for what is asked of the API server on it. Dropping it ends what it runs,
-/// then does what dropping a cluster does.
+/// A host of a [`Lan`]; also a [`Cluster`], for requests to its API server. Dropping it stops its
+/// programs, then drops the cluster.
 #[derive(Debug)]
 pub struct Host {
     cluster: Cluster,
     link: Link,
     name: String,
-    /// What was started, by the first word of its command line.
+    /// The started programs, by the first word of their command line.
     programs: Mutex<BTreeMap<String, Child>>,
 }
 
@@ -145,7 +145,7 @@ impl Deref for Host {
 }
 
 impl Host {
-    /// Its place in the network.
+    /// Returns its link.
     pub fn link(&self) -> &Link {
         &self.link
     }
@@ -155,12 +155,12 @@ impl Host {
         &self.name
     }
 
-    /// Its address now.
+    /// Returns its current address.
     pub fn address(&self) -> Ipv4Addr {
         self.link.address()
     }
 
-    /// Address of an API server on it.
+    /// Returns the URL of its API server.
     pub fn url(&self) -> String {
         format!("https://{}:{API_PORT}", self.address())
     }
@@ -174,7 +174,7 @@ impl Host {
             .create(true)
             .append(true)
             .open(self.home().join(format!("{role}.log")))?;
-        // On the command line, not only in the environment: the cluster's processes are known by them.
+        // On the command line, not only in the environment, because that is how the cluster's processes are found.
         let folder = |dir: PathBuf| dir.to_string_lossy().into_owned();
         let mut all = vec!["--data-dir".to_owned(), folder(self.data_dir())];
         all.extend(["--run-dir".to_owned(), folder(self.run_dir())]);
@@ -191,19 +191,19 @@ impl Host {
         Ok(())
     }
 
-    /// Sends a signal to what was started with this command, and waits for its end.
+    /// Signals the program that was started with this command, and waits for it to exit.
     pub fn end(&self, role: &str, signal: Signal) -> Result<()> {
         let child = locked(&self.programs).remove(role);
         let mut child = child.with_context(|| format!("{role} does not run"))?;
         let pid = Pid::from_raw(i32::try_from(child.id())?).context("process id")?;
-        // A zombie at worst, until we have waited: the id is nobody else's.
+        // The PID cannot be reused before we have waited: at worst it is a zombie.
         let _ = kill_process(pid, signal);
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + STOP_TIMEOUT;
         while child.try_wait()?.is_none() {
             if Instant::now() > end {
                 child.kill()?;
                 child.wait()?;
-                bail!("{role} did not end within {PATIENCE:?} of {signal:?}");
+                bail!("{role} did not end within {STOP_TIMEOUT:?} of {signal:?}");
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -214,14 +214,14 @@ impl Host {
         self.home().join("notify.sock")
     }
 
-    /// Starts `skiff server OPTIONS` and waits until it serves.
+    /// Starts `skiff server OPTIONS` and waits until it is ready.
     pub fn serve(&self, options: impl Words) -> Result<()> {
         let mut words = vec!["server".to_owned(), "--port".into(), API_PORT.to_string()];
         words.extend(options.words());
         self.start_ready(words)
     }
 
-    /// As [`Self::start`], and waits until it says that it is ready, as systemd does (sd_notify(3)).
+    /// As [`Self::start`], and waits for its readiness notification, as systemd does (sd_notify(3)).
     fn start_ready(&self, words: Vec<String>) -> Result<()> {
         let socket = self.notify_socket();
         let _ = fs::remove_file(&socket);
@@ -230,7 +230,7 @@ impl Host {
         notify.set_read_timeout(Some(DEADLINE))?;
         self.start(words)?;
         let mut message = [0; 256];
-        // A call with a time limit is not taken up again after the signal of a child that has ended (signal(7)).
+        // A call with a timeout is not restarted after SIGCHLD (signal(7)).
         let received = loop {
             match notify.recv(&mut message) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -246,7 +246,7 @@ impl Host {
         Ok(())
     }
 
-    /// Starts `skiff agent OPTIONS`, joined to the server, which knows it by [`Self::name`]; does not wait for the Node.
+    /// Starts `skiff agent OPTIONS`, which joins `server` as [`Self::name`]. Does not wait for the Node.
     pub fn join(&self, server: &Self, options: impl Words) -> Result<()> {
         let token = server.skiff("token").ok()?;
         let mut words: Vec<String> = ["agent", "--join", &server.url(), "--token", token.trim()]
@@ -290,7 +290,7 @@ impl Host {
         Ok(())
     }
 
-    /// Runs a program in the host's network as the user of the test, to its end.
+    /// Runs a program to completion in the host's network namespace, as the test's user.
     pub fn run(&self, program: &str, words: impl Words) -> Result<Output> {
         crate::run(self.link.netns().command(program).args(words.words()))
     }
@@ -299,7 +299,7 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         let roles: Vec<String> = locked(&self.programs).keys().cloned().collect();
-        // The agent before the server, which it may still have something to tell.
+        // The agent first: it may still need the server.
         for role in roles {
             if let Err(error) = self.end(&role, Signal::TERM) {
                 eprintln!("{}: {error:#}", self.name);
@@ -308,7 +308,7 @@ impl Drop for Host {
     }
 }
 
-/// Whether a Node says that it is ready.
+/// Whether a Node reports Ready.
 pub fn node_is_ready(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
     conditions

@@ -1,4 +1,4 @@
-//! Whom a cluster belongs to.
+//! The users that clusters run as.
 
 mod ordinary;
 
@@ -14,23 +14,23 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use rustix::process::geteuid;
 
-use crate::{Unmet, need};
+use crate::{UnmetNeed, need};
 
-/// Whom a cluster belongs to.
+/// The user that owns a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum User {
-    /// User 0; only there when the tests run as root.
+    /// UID 0; available only when the tests run as root.
     Root,
-    /// The one who runs the tests, unless that is root: then another one, who has a range in `/etc/subuid`.
+    /// The user who runs the tests or, if that is root, another one with a range in `/etc/subuid`.
     Ordinary,
 }
 
 impl User {
-    /// Whether clusters can be started as this user.
+    /// Checks that clusters can be started as this user.
     ///
     /// # Errors
-    /// [`Unmet`] with the reason when not.
-    pub fn available(self) -> Result<(), Unmet> {
+    /// [`UnmetNeed`] with the reason.
+    pub fn available(self) -> Result<(), UnmetNeed> {
         match self {
             Self::Root => crate::need_root(),
             Self::Ordinary => {
@@ -43,13 +43,13 @@ impl User {
     /// Name of the user.
     ///
     /// # Errors
-    /// [`Unmet`] when there is no ordinary user and none can be made.
-    pub fn name(self) -> Result<String, Unmet> {
+    /// [`UnmetNeed`] when there is no ordinary user and none can be made.
+    pub fn name(self) -> Result<String, UnmetNeed> {
         match self {
             Self::Root => Ok("root".into()),
             Self::Ordinary if !geteuid().is_root() => Ok(geteuid().as_raw().to_string()),
             Self::Ordinary => ordinary::name()
-                .ok_or_else(|| Unmet("there is no ordinary user with a range in /etc/subuid".into())),
+                .ok_or_else(|| UnmetNeed("there is no ordinary user with a range in /etc/subuid".into())),
         }
     }
 
@@ -57,7 +57,7 @@ impl User {
     ///
     /// # Errors
     /// As [`Self::name`].
-    pub fn command(self, program: impl AsRef<OsStr>) -> Result<Command, Unmet> {
+    pub fn command(self, program: impl AsRef<OsStr>) -> Result<Command, UnmetNeed> {
         let mut command = if self == Self::Ordinary && geteuid().is_root() {
             let name = self.name()?;
             let mut command = Command::new(need("setpriv")?);
@@ -72,7 +72,7 @@ impl User {
         Ok(command)
     }
 
-    /// Gives a file or folder to this user.
+    /// Makes this user the owner of a file or directory.
     pub fn own(self, path: &Path) -> Result<()> {
         if self == Self::Ordinary && geteuid().is_root() {
             let name = self.name()?;
@@ -92,7 +92,7 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// `$SKIFF_BIN` or the debug build; a copy of it when it lies where this user can't look.
+    /// Returns `$SKIFF_BIN` or the debug build, or a copy if this user cannot access it.
     pub fn find(user: User) -> Result<Self> {
         let path = skiff_binary();
         ensure!(
@@ -129,7 +129,7 @@ impl Program {
         })
     }
 
-    /// Where it is.
+    /// Returns its path.
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -59,7 +59,7 @@ fn up_starts_a_ready_node_and_down_leaves_nothing(user: User) -> Result<()> {
             ", ready",
         ],
     )?;
-    // A proxy is the way to the world, not to the cluster.
+    // An HTTP proxy is for external traffic, not for the cluster.
     let mut status = cluster.skiff_command("status -o json")?;
     let status = run(status.env("HTTPS_PROXY", "http://127.0.0.1:9"))?.ok()?;
     let status: serde_json::Value = serde_json::from_str(&status)?;
@@ -97,7 +97,7 @@ fn down_without_purge_keeps_the_objects_and_a_snapshot_brings_them_back(user: Us
     )?;
     same(cluster.kubectl("get nodes -o name").ok()?, node)?;
 
-    // Of the running server, then of its data directory; both hold the same object.
+    // From the running server, then from its data directory; both hold the same object.
     let [live, stopped] = ["live", "stopped"].map(|name| cluster.home().join(name).display().to_string());
     let saved = cluster.skiff(format!("snapshot save {live}")).ok()?;
     has(&saved, &["core/configmaps", "saved"])?;
@@ -133,7 +133,7 @@ fn a_snapshot_of_the_first_format_is_restored_and_one_of_an_unknown_format_refus
     let (first, newer) = (cluster.home().join("first"), cluster.home().join("newer"));
     let mut bytes = fs::read(kept)?;
     fs::write(&first, &bytes)?;
-    // Behind the eight bytes that say what it is.
+    // After the eight magic bytes.
     bytes[8] = 200;
     fs::write(&newer, &bytes)?;
     for file in [&first, &newer] {
@@ -160,7 +160,7 @@ fn a_snapshot_of_the_first_format_is_restored_and_one_of_an_unknown_format_refus
         &skiff("restore", &first).ok()?,
         &["revision 1000000042, 41 objects", "restored"],
     )?;
-    // A store of a format that nobody knows is left alone.
+    // A store of an unknown format is left alone.
     let format = cluster.data_dir().join("store/FORMAT");
     let known = fs::read(&format)?;
     fs::write(&format, "7\n")?;
@@ -211,7 +211,7 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
     let ns = cluster.namespace()?;
     ns.apply(&[shell_pod("p", &cluster.image("v1")?, "echo up; sleep 1000")])?;
     let before = ns.wait_ready("p")?;
-    // Not the command line: the shell becomes the last command it runs.
+    // Not by command line: the shell executes its last command in place.
     let containers = || -> Vec<(i32, u64)> {
         let found = cluster.processes_with(Role::Container).into_iter();
         found.map(|process| (process.pid, process.start_time)).collect()
@@ -238,7 +238,8 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
     };
     same(id(&ns.get::<Pod>("p")?), id(&before))?;
 
-    // So does a new version in the place of the one before, with its options. One that is elsewhere leaves alone what runs.
+    // So does a new version at the path of the old one, with its options. A binary at another path
+    // leaves the running cluster alone.
     let monitor = cluster.processes_with(Role::Monitor).pop().context("a monitor")?;
     let program = cluster.home().join("skiff");
     fs::copy(format!("/proc/{}/exe", monitor.pid), &program)?;
@@ -269,7 +270,7 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
 
 fn a_data_directory_cut_short_is_healed_or_refused(user: User) -> Result<()> {
     let cluster = Cluster::new(user)?;
-    // What a machine that lost its power during the very first start may leave.
+    // The possible leftovers of a power loss during the first start.
     let pki = cluster.data_dir().join("pki");
     for dir in [cluster.data_dir(), pki.clone(), cluster.data_dir().join("store")] {
         fs::create_dir(&dir)?;
@@ -282,7 +283,7 @@ fn a_data_directory_cut_short_is_healed_or_refused(user: User) -> Result<()> {
     cluster.up("").ok()?;
     cluster.kubectl("create configmap kept").ok()?;
     cluster.down().ok()?;
-    // A key that is gone is no reason to make another: everything signed with it would be worth nothing.
+    // A lost key must not be regenerated: that would invalidate everything signed with it.
     fs::write(pki.join("ca.crt"), "nonsense")?;
     let refused = cluster.up("");
     ensure!(
@@ -292,7 +293,7 @@ fn a_data_directory_cut_short_is_healed_or_refused(user: User) -> Result<()> {
     Ok(())
 }
 
-/// Whoever types `skiff up` at once after a kill must not be told that it runs already.
+/// A `skiff up` right after a kill must not report that the cluster already runs.
 fn a_monitor_that_is_being_killed_is_followed_by_another(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
     for _ in 0..3 {
@@ -415,7 +416,7 @@ fn the_command_line_teaches() -> Result<()> {
     let script = skiff("completion bash")?.ok()?;
     let bash = need("bash")?;
     skiff_tests::run_with_input(Command::new(bash).arg("-n"), script.as_bytes())?.ok()?;
-    // What can't be written is a failure, a reader who has seen enough is none.
+    // A write error is a failure; a closed pipe is not.
     let (reader, gone) = std::io::pipe()?;
     drop(reader);
     let full = fs::File::options().write(true).open("/dev/full")?;

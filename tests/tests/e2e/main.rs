@@ -1,4 +1,4 @@
-//! What a user of skiff relies on, end to end.
+//! End-to-end tests of the behaviour that users rely on.
 
 mod autoscaling;
 mod clients;

@@ -31,7 +31,7 @@ fn map(name: &str, value: &str) -> Result<ConfigMap> {
     )?)
 }
 
-/// Fails what takes longer than anything may.
+/// Fails if a future exceeds the deadline.
 async fn in_time<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(DEADLINE, future)
         .await

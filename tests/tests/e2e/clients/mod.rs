@@ -1,4 +1,4 @@
-//! Client libraries as they come.
+//! Unmodified client libraries.
 
 mod dashboard;
 mod election;

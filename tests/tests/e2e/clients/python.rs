@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf, process::Command, sync::OnceLock};
 
 use anyhow::Result;
-use skiff_tests::{Cluster, Unmet, shell_pod};
+use skiff_tests::{Cluster, UnmetNeed, shell_pod};
 
 use crate::has;
 
@@ -48,9 +48,9 @@ apps = client.AppsV1Api()
 print("apps", len(apps.list_namespaced_deployment(namespace).items), client.VersionApi().get_code().major)
 "#;
 
-/// Python with the client installed, made once and kept under Cargo's target folder.
+/// Returns a Python with the client installed, created once and cached in Cargo's target directory.
 pub fn python() -> Result<PathBuf> {
-    static MADE: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    static PYTHON: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let make = || -> Result<PathBuf> {
         let venv = skiff_tests::target_dir().join("test-python");
         let program = venv.join("bin/python");
@@ -67,9 +67,9 @@ pub fn python() -> Result<PathBuf> {
         }
         Ok(program)
     };
-    let made = MADE.get_or_init(|| make().map_err(|error| format!("{error:#}")));
+    let made = PYTHON.get_or_init(|| make().map_err(|error| format!("{error:#}")));
     made.clone()
-        .map_err(|error| Unmet(format!("no Python with the kubernetes client: {error}")).into())
+        .map_err(|error| UnmetNeed(format!("no Python with the kubernetes client: {error}")).into())
 }
 
 fn the_python_client_lists_watches_patches_and_executes(cluster: &Cluster) -> Result<()> {

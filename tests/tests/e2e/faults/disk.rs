@@ -1,4 +1,4 @@
-//! A disk without space: writes are refused with the reason, nothing acknowledged is lost, and space heals it. The pod that
+//! A full disk: writes are refused with the reason, no acknowledged write is lost, and freeing space recovers. The pod that
 //! filled it is evicted, or can be deleted.
 
 use std::{fs::File, io::Read as _, process::Command};
@@ -20,11 +20,11 @@ skiff_tests::cases! {
     ordinary: a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted;
 }
 
-/// More than what fits, but bounded: a disk that never fills up is a failure of the test.
-const MOST_WRITES: usize = 2000;
+/// More writes than fit, but bounded: the test fails if the disk never fills up.
+const MAX_WRITES: usize = 2000;
 
-/// Everything the cluster writes, on a disk of its own. It is not below the cluster's folder but linked from there: other
-/// clusters that start meanwhile have it in their mount namespaces too, and are not this one's.
+/// A dedicated disk for everything the cluster writes. It is linked from the cluster's directory, not mounted below it: clusters
+/// that start meanwhile have it in their mount namespaces too, and must not be taken for this one.
 struct SmallDisk<'a> {
     cluster: &'a Cluster,
     disk: Disk,
@@ -51,12 +51,12 @@ impl<'a> SmallDisk<'a> {
 impl Drop for SmallDisk<'_> {
     fn drop(&mut self) {
         let _ = self.disk.clear();
-        // What runs holds the disk.
+        // Running processes keep the disk busy.
         self.cluster.skiff("down --purge");
     }
 }
 
-/// A map of 8 KiB that no log can make smaller.
+/// Returns a ConfigMap of 8 KiB that the log cannot compress.
 fn map(number: usize) -> Result<ConfigMap> {
     let mut noise = [0; 6 << 10];
     File::open("/dev/urandom")?.read_exact(&mut noise)?;
@@ -68,7 +68,7 @@ fn map(number: usize) -> Result<ConfigMap> {
 
 /// Uses up the space that the log has allocated ahead, and checks the refusal.
 fn write_until_refused(mut write: impl FnMut(usize) -> Result<()>) -> Result<()> {
-    let refused = (10..MOST_WRITES)
+    let refused = (10..MAX_WRITES)
         .find_map(|number| write(number).err())
         .context("the disk is full, and writes are taken for ever")?;
     has(&format!("{refused:#}"), &["no space left"])
@@ -96,8 +96,8 @@ fn a_full_disk_refuses_writes_and_loses_nothing(user: User) -> Result<()> {
         server.kill();
     }
     small.disk.clear()?;
-    // A name for each try: one that was not answered may have been done.
-    let mut names = MOST_WRITES..;
+    // A new name for each attempt: an unanswered create may have succeeded.
+    let mut names = MAX_WRITES..;
     eventually("writes again", || write(names.next().context("a number")?))?;
     for map in &acknowledged {
         let name = map.metadata.name.as_deref().unwrap_or_default();

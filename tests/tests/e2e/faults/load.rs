@@ -1,5 +1,5 @@
-//! An HTTP client of a few threads that counts who answered: one new connection per request, as the least forgiving client does.
-//! Plain blocking sockets; the same code also runs inside a pod ([`from_a_pod`]).
+//! A multi-threaded HTTP client that counts responses by backend. It opens one connection per request, like the least forgiving
+//! client. Plain blocking sockets; the same code also runs inside a pod ([`from_a_pod`]).
 
 use std::{
     collections::BTreeMap,
@@ -19,33 +19,33 @@ use anyhow::{Context, Result};
 use serde_json::json;
 use skiff_tests::{Namespace, pod};
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// Answers by what the answerer called itself.
+    /// Response counts by backend name.
     pub answers: BTreeMap<String, u64>,
-    /// Requests without a whole answer.
+    /// Requests without a complete response.
     pub failures: Vec<Failure>,
 }
 
-/// A request without a whole answer.
+/// A request without a complete response.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// When it was sent.
     pub began: Instant,
-    /// When it was over.
+    /// When it ended.
     pub ended: Instant,
-    /// What happened.
+    /// The error.
     pub text: String,
 }
 
 impl Outcome {
-    /// Whole answers.
+    /// Returns the number of complete responses.
     pub fn answered(&self) -> u64 {
         self.answers.values().sum()
     }
 
-    /// The largest distance of an answerer from its even share, as a part of that share.
+    /// Returns the largest deviation of a backend from its even share, as a fraction of that share.
     pub fn unevenness(&self) -> f64 {
         let even = self.answered() as f64 / self.answers.len().max(1) as f64;
         self.answers
@@ -55,7 +55,7 @@ impl Outcome {
     }
 }
 
-/// A run under way.
+/// A run in progress.
 pub struct Load {
     stop: Arc<AtomicBool>,
     outcome: Arc<Mutex<Outcome>>,
@@ -101,14 +101,14 @@ impl Load {
         self.outcome.lock().expect("no panic while held").clone()
     }
 
-    /// Lets the requests under way end, and no more begin.
+    /// Starts no more requests, and waits for those in flight.
     pub fn stop(self) -> Outcome {
         self.stop.store(true, Ordering::Relaxed);
         self.finish()
     }
 }
 
-/// One request; the last word of the body is the name of the answerer.
+/// Sends one request, and returns the backend's name: the last word of the body.
 fn request(target: SocketAddr) -> Result<String, String> {
     let failed = |step: &str| {
         let step = step.to_owned();
@@ -135,12 +135,12 @@ fn request(target: SocketAddr) -> Result<String, String> {
     }
 }
 
-/// What the client in a pod is told, in the environment: `ADDRESS THREADS REQUESTS`.
-const TASK: &str = "SKIFF_TEST_LOAD";
-/// The test that is the client in a pod.
+/// The environment variable that configures the client in a pod: `ADDRESS THREADS REQUESTS`.
+const LOAD_VARIABLE: &str = "SKIFF_TEST_LOAD";
+/// The test that acts as the client in a pod.
 const CLIENT: &str = "faults::load::the_client_inside_a_pod";
 
-/// Sends `requests` requests from a pod: this very program with the libraries it has loaded, in a folder of the host.
+/// Sends `requests` requests from a pod, which runs this test binary and its loaded libraries from a host directory.
 pub fn from_a_pod(
     space: &Namespace<'_>,
     target: SocketAddr,
@@ -177,7 +177,7 @@ pub fn from_a_pod(
     let container = json!({
         "name": "client", "image": cluster.image("v1")?, "volumeMounts": mount,
         "command": [format!("/load/{loader}"), "--library-path", "/load", "/load/client", "--exact", CLIENT, "--ignored", "--nocapture"],
-        "env": [{"name": TASK, "value": format!("{target} {threads} {requests}")}],
+        "env": [{"name": LOAD_VARIABLE, "value": format!("{target} {threads} {requests}")}],
     });
     let volumes = json!([{"name": "load", "hostPath": {"path": dir}}]);
     let spec = json!({"restartPolicy": "Never", "containers": [container], "volumes": volumes});
@@ -205,7 +205,9 @@ pub fn from_a_pod(
 #[test]
 #[ignore = "run inside a pod, by other tests"]
 fn the_client_inside_a_pod() {
-    let Ok(task) = std::env::var(TASK) else { return };
+    let Ok(task) = std::env::var(LOAD_VARIABLE) else {
+        return;
+    };
     let words: Vec<&str> = task.split(' ').collect();
     let number = |index: usize| words[index].parse::<u64>().expect("a number");
     let target = words[0].parse().expect("an address");

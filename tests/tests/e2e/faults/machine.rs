@@ -1,4 +1,4 @@
-//! A machine that does not give what a cluster wants.
+//! A machine that lacks a cluster's requirements.
 
 use std::{net::TcpListener, os::unix::fs::PermissionsExt};
 

@@ -1,4 +1,4 @@
-//! What a cluster does under load and when something of it is killed or missing.
+//! A cluster under load, and with killed or missing parts.
 
 mod disk;
 mod load;

@@ -1,4 +1,4 @@
-//! Any process of skiff killed at any moment, with writes going on.
+//! Kills any process of skiff at any moment, during writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,8 +21,8 @@ skiff_tests::cases! {
     own: every_acknowledged_write_and_every_pod_survives_kills_of_any_process;
 }
 
-/// Descriptors a process of ours has at most, in a cluster of a few pods.
-const MOST_DESCRIPTORS: usize = 300;
+/// Upper bound on the file descriptors of a skiff process, in a cluster of a few pods.
+const MAX_DESCRIPTORS: usize = 300;
 const REPLICAS: usize = 3;
 
 /// `SKIFF_FAULT_ROUNDS` and `SKIFF_FAULT_SEED`, or five rounds with any seed.
@@ -71,7 +71,7 @@ fn every_acknowledged_write_and_every_pod_survives_kills_of_any_process(user: Us
         converged(&cluster, &space)
             .with_context(|| format!("round {round}, seed {seed}, {victim:?} killed"))
             .inspect_err(|_| eprintln!("{}", told(&cluster, &space)))?;
-        // Writes go on after each kill.
+        // Writes continue after each kill.
         eventually("another write", || {
             ensure!(writer.count() > acknowledged);
             Ok(())
@@ -95,7 +95,7 @@ fn every_acknowledged_write_and_every_pod_survives_kills_of_any_process(user: Us
     bounded(&cluster)
 }
 
-/// Every process is there, the node and every pod is ready, and nothing of a former pod or process is left.
+/// Checks that all processes run, the node and all pods are ready, and former pods and processes left nothing.
 fn converged(cluster: &Cluster, space: &Namespace<'_>) -> Result<()> {
     eventually("the cluster to converge", || {
         let pods = cluster
@@ -166,7 +166,7 @@ fn converged(cluster: &Cluster, space: &Namespace<'_>) -> Result<()> {
     })
 }
 
-/// What pods and agent have to say when they do not converge.
+/// Returns diagnostics of the pods and the agent, for a failure to converge.
 fn told(cluster: &Cluster, space: &Namespace<'_>) -> String {
     let mut text = space
         .kubectl("get events --sort-by=.metadata.creationTimestamp")
@@ -193,7 +193,7 @@ fn told(cluster: &Cluster, space: &Namespace<'_>) -> String {
     text
 }
 
-/// No process has gathered descriptors.
+/// Checks that no process has leaked file descriptors.
 fn bounded(cluster: &Cluster) -> Result<()> {
     for process in cluster
         .processes()
@@ -201,7 +201,7 @@ fn bounded(cluster: &Cluster) -> Result<()> {
         .filter(|process| process.role != Role::Container)
     {
         let count = fs::read_dir(format!("/proc/{}/fd", process.pid))?.count();
-        ensure!(count < MOST_DESCRIPTORS, "{count} descriptors: {process:?}");
+        ensure!(count < MAX_DESCRIPTORS, "{count} descriptors: {process:?}");
     }
     Ok(())
 }
@@ -237,7 +237,7 @@ impl Writer {
                     metadata,
                     ..Default::default()
                 };
-                // An answer that did not come promises nothing.
+                // An unanswered request guarantees nothing.
                 if maps.create(&PostParams::default(), &map).await.is_ok() {
                     names.lock().expect("no panic while held").push(name);
                 }

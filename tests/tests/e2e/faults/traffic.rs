@@ -69,13 +69,13 @@ fn a_rolling_update_fails_no_request(cluster: &Cluster) -> Result<()> {
     roll(&space)
 }
 
-/// As everybody does it in Kubernetes: the hook gives the endpoints time to follow before the signal.
+/// The usual Kubernetes pattern: the hook gives the endpoints time to update before the signal.
 fn a_rolling_update_of_servers_that_end_at_once_fails_no_request(cluster: &Cluster) -> Result<()> {
     let space = cluster.namespace()?;
     let mut deployment = web_deployment("web", &cluster.image("v1")?, 3);
     let spec = &mut deployment["spec"]["template"]["spec"];
     spec["terminationGracePeriodSeconds"] = json!(30);
-    // The image's own server is process 1, which takes no notice of the signal.
+    // The image's own server is PID 1, which ignores the signal.
     let script = "trap 'kill -9 $server; exit 0' TERM; /bin/serve & server=$!; while true; do wait; done";
     spec["containers"][0]["command"] = json!(["sh", "-c", script]);
     spec["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 1}}});
@@ -93,7 +93,7 @@ fn roll(space: &Namespace<'_>) -> Result<()> {
     let image = format!("web={}", cluster.image("v2")?);
     space.kubectl(["set", "image", "deployment/web", &image]).ok()?;
     space.wait_rolled_out("web")?;
-    // Pods of the old template are draining still.
+    // Pods of the old template are still draining.
     eventually("three pods", || {
         ensure!(space.pods("app=web")?.len() == 3);
         Ok(())
@@ -186,7 +186,7 @@ fn only_requests_a_replica_had_when_it_was_killed_fail(user: User) -> Result<()>
             Ok(())
         })?;
         kills.push((before, Instant::now()));
-        // A container that ends again and again would be held back: its pod is replaced.
+        // A container that exits repeatedly would be backed off, so its pod is replaced.
         let pods = space.api::<Pod>();
         let is_hurt = |pod: &Pod| {
             container_status(pod, "web").is_some_and(|status| {
@@ -216,7 +216,7 @@ fn only_requests_a_replica_had_when_it_was_killed_fail(user: User) -> Result<()>
     only_failed_at_a_kill(&load.stop(), &kills)
 }
 
-/// No request has failed but those that were under way when something was killed; `kills` has the times before and after.
+/// Checks that only requests in flight during a kill failed. `kills` has the times before and after each.
 fn only_failed_at_a_kill(outcome: &Outcome, kills: &[(Instant, Instant)]) -> Result<()> {
     let (had, others): (Vec<_>, Vec<_>) = outcome.failures.iter().partition(|failure| {
         kills
@@ -281,7 +281,7 @@ fn a_pods_connection_to_a_service_outlives_the_agent(user: User) -> Result<()> {
     for agent in cluster.processes_with(Role::Agent) {
         agent.kill();
     }
-    // What is read now, a new agent has read.
+    // Lines from here on were read by a new agent.
     let after = more_than(before.len() + 10)?;
     let every: Vec<String> = (1..=after.len()).map(|number| number.to_string()).collect();
     ensure!(after == every, "{after:?}");
@@ -318,7 +318,7 @@ fn a_node_port_takes_connections_while_no_agent_runs(user: User) -> Result<()> {
     ensure!(refused.is_none(), "{refused:?}");
     only_failed_at_a_kill(&outcome, &kills)?;
 
-    // What nobody wants any more is refused, whoever kept it.
+    // The port of a deleted Service refuses connections, whichever process stored its listener.
     space.kubectl("delete service web").ok()?;
     eventually("the end of the node port", || {
         ensure!(std::net::TcpStream::connect(target).is_err());

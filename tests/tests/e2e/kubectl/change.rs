@@ -39,7 +39,7 @@ fn apply_creates_configures_and_leaves_unchanged(cluster: &Cluster) -> Result<()
         ns.kubectl("get configmap c -o jsonpath={.data.k}").ok()?.as_str(),
         "2",
     )?;
-    // What an earlier apply set and this one does not name is removed.
+    // Fields that an earlier apply set and this one omits are removed.
     let without =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {"other": "x"}});
     ns.kubectl_with_input("apply -f -", without.to_string()).ok()?;
@@ -228,7 +228,7 @@ fn create_run_and_expose_make_objects(cluster: &Cluster) -> Result<()> {
             .trim(),
         "deployment.apps/d condition met",
     )?;
-    // It speaks when it is spoken to: nobody hears what a container said before he was attached.
+    // The container prints only after input, because output from before the attach is not shown.
     let out = ns.kubectl_with_input(
         format!("run once --image={image} --restart=Never --stdin --rm --command -- sh -c")
             .split(' ')
@@ -258,7 +258,7 @@ fn create_run_and_expose_make_objects(cluster: &Cluster) -> Result<()> {
 fn delete_keeps_the_grace_and_cascades_as_asked(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
     let image = cluster.image("v1")?;
-    // Ends only when killed: the grace period passes.
+    // It exits only on SIGKILL, after the grace period.
     let stubborn = shell_pod("stubborn", &image, "trap '' TERM; while true; do sleep 1; done");
     ns.apply(&[
         stubborn,

@@ -1,4 +1,4 @@
-//! Commands that only look.
+//! Read-only commands.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -147,7 +147,7 @@ fn get_prints_the_object_in_every_format(cluster: &Cluster) -> Result<()> {
 
 fn get_watches(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    // What is there already tells that kubectl has listed and sees everything after that.
+    // An existing pod in the output shows that kubectl has listed, and sees all later events.
     ns.apply(&[shell_pod("first", &cluster.image("v1")?, "exit 0")])?;
     let mut watch = ns.kubectl_in_background("get pods -w")?;
     let mut events = ns.kubectl_in_background("get pods -w --output-watch-events")?;
@@ -211,7 +211,7 @@ fn describe_tells_what_an_operator_asks(cluster: &Cluster) -> Result<()> {
         web_service("web"),
     ])?;
     ns.wait_rolled_out("web")?;
-    // The controller notes the revision without asking for anything new.
+    // The controller records the revision without raising the generation.
     let generations = "jsonpath={.metadata.generation} {.status.observedGeneration}";
     same(
         ns.kubectl(["get", "deployment", "web", "-o", generations])

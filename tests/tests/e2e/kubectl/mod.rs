@@ -1,4 +1,4 @@
-//! The stock kubectl: what it prints and does, as with any Kubernetes.
+//! The stock kubectl: its output and effects match those with any Kubernetes.
 
 mod change;
 mod look;

@@ -78,7 +78,7 @@ fn a_new_image_rolls_out_and_can_be_undone(cluster: &Cluster) -> Result<()> {
         "deployment.apps/web restarted",
     )?;
     ns.kubectl("rollout status deployment/web --timeout=60s").ok()?;
-    // The old ones may still be on their way out: only who stays counts, once the last one is marked to go.
+    // Old pods may still be terminating: count only the others, once the last old one is marked for deletion.
     eventually("two new pods to stay", || {
         let table = ns.kubectl("get pods -l app=web --no-headers").ok()?;
         let staying = table.lines().filter(|row| !row.contains(" Terminating "));

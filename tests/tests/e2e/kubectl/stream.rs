@@ -261,7 +261,7 @@ fn port_forward_reaches_the_pod(cluster: &Cluster) -> Result<()> {
         has(&answer, &["Hello from web"])?;
     }
     drop(forward);
-    // A port that nobody listens on.
+    // A port without a listener.
     let mut forward = ns.kubectl_in_background("port-forward pod/web :81")?;
     let line = forward.line(|line| line.starts_with("Forwarding from 127.0.0.1:"))?;
     let port: u16 = line.split([':', ' ']).nth(3).context("a port")?.parse()?;
@@ -285,7 +285,7 @@ fn the_proxies_of_pods_and_services_pass_requests_on(cluster: &Cluster) -> Resul
     has(&get(format!("pods/{pod}/proxy/")).ok()?, &[&hello])?;
     has(&get(format!("pods/{pod}:8080/proxy/")).ok()?, &[&hello])?;
     for service in ["web", "web:80", "web:http", "http:web:http"] {
-        // The rollout is over before the endpoints are everywhere.
+        // The rollout finishes before the endpoints have propagated.
         eventually("the service's endpoints", || {
             has(&get(format!("services/{service}/proxy/")).ok()?, &[&hello])
         })?;

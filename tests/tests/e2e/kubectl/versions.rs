@@ -1,4 +1,4 @@
-//! The versions of kubectl people have, with what differs between them: streams (SPDY, WebSocket), discovery, explain.
+//! The kubectl versions in use, and their differences: streams (SPDY, WebSocket), discovery, explain.
 
 use std::{
     fs,

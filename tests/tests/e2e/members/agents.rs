@@ -70,10 +70,10 @@ fn nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed(user: Use
             has(&log(through).ok()?, &["hello"])
         })?;
     }
-    // What it has to do, it hears from the others.
+    // It gets its work from the other members.
     namespace.apply(&[shell_pod("later", &image, "echo later")])?;
     has(&namespace.wait_succeeded("later")?, &["later"])?;
-    // Without a majority nothing new is decided, and what runs goes on.
+    // Without a quorum nothing new is decided, and running pods continue.
     let container = json!({"name": "web", "image": image});
     namespace.apply(&[pod(
         "web",
@@ -88,7 +88,7 @@ fn nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed(user: Use
     })?;
     asks()?;
     second.serve("")?;
-    // Revoked, it is nobody's node any more: its connections end, and new ones are refused.
+    // Once the node is revoked, its connections are closed and new ones are refused.
     third
         .skiff(["server", "revoke-node", node.name()].as_slice())
         .ok()?;

@@ -1,14 +1,14 @@
-//! Members on hosts of their own: each is killed, and the network parts them in every way, while clients that reach all of
-//! them write.
+//! Members on separate hosts: each is killed, and the network is partitioned in every way, while clients
+//! that reach all members write.
 
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use kube::api::PostParams;
-use skiff_tests::{Members, Way, eventually};
+use skiff_tests::{Direction, Members, eventually};
 
 use super::{
-    failover::LONGEST_GAP,
+    failover::MAX_OUTAGE,
     writers::{Writers, map, maps, refused, takes_writes},
 };
 use crate::has;
@@ -18,24 +18,24 @@ skiff_tests::cases! {
         nothing_acknowledged_is_lost_whoever_is_killed_and_whatever_is_cut;
 }
 
-/// What is dropped, of three.
+/// A partition of three members.
 #[derive(Clone, Copy, Debug)]
-enum Cut {
-    /// All between the leader and the others.
+enum Partition {
+    /// Drops all packets between the leader and the others.
     Leader,
-    /// What the leader sends.
+    /// Drops packets from the leader.
     LeaderIsNotHeard,
-    /// What is sent to the leader.
+    /// Drops packets to the leader.
     LeaderHearsNothing,
-    /// All between one follower and the others.
+    /// Drops all packets between one follower and the others.
     Follower,
-    /// What the leader sends to one follower.
+    /// Drops packets from the leader to one follower.
     FollowerHearsNoLeader,
-    /// All between the two followers.
+    /// Drops all packets between the two followers.
     Followers,
 }
 
-/// Who is who while nothing is dropped.
+/// The members' roles before the partition.
 struct Roles {
     leader: usize,
     followers: [usize; 2],
@@ -51,7 +51,7 @@ impl Roles {
     }
 }
 
-impl Cut {
+impl Partition {
     const ALL: [Self; 6] = [
         Self::Follower,
         Self::Followers,
@@ -66,21 +66,21 @@ impl Cut {
             leader,
             followers: [one, other],
         } = *roles;
-        let drop = |at: usize, towards: &[usize], way: Way| {
+        let drop = |at: usize, towards: &[usize], way: Direction| {
             let mut far = towards.iter();
             far.try_for_each(|far| members.link(at).drop_between(&members.link(*far), way))
         };
         match self {
-            Self::Leader => drop(leader, &[one, other], Way::Both),
-            Self::LeaderIsNotHeard => drop(leader, &[one, other], Way::Out),
-            Self::LeaderHearsNothing => drop(leader, &[one, other], Way::In),
-            Self::Follower => drop(one, &[leader, other], Way::Both),
-            Self::FollowerHearsNoLeader => drop(one, &[leader], Way::In),
-            Self::Followers => drop(one, &[other], Way::Both),
+            Self::Leader => drop(leader, &[one, other], Direction::Both),
+            Self::LeaderIsNotHeard => drop(leader, &[one, other], Direction::Out),
+            Self::LeaderHearsNothing => drop(leader, &[one, other], Direction::In),
+            Self::Follower => drop(one, &[leader, other], Direction::Both),
+            Self::FollowerHearsNoLeader => drop(one, &[leader], Direction::In),
+            Self::Followers => drop(one, &[other], Direction::Both),
         }
     }
 
-    /// Who has no majority then, where it is worth the seconds until a write is refused.
+    /// Returns the member without a quorum, in the cases that are worth the seconds until a write is refused.
     fn refuses(self, roles: &Roles) -> Option<usize> {
         match self {
             Self::Leader => Some(roles.leader),
@@ -107,19 +107,19 @@ fn nothing_acknowledged_is_lost_whoever_is_killed_and_whatever_is_cut() -> Resul
         members.kill(number);
         let gap = writers.gap(Instant::now())?;
         println!("writes again {gap:?} after one of three was killed");
-        ensure!(gap < LONGEST_GAP, "writes again after {gap:?}");
+        ensure!(gap < MAX_OUTAGE, "writes again after {gap:?}");
         let begun = Instant::now();
         members.launch(number, "")?;
         members.serves(number)?;
         println!("it is there again after {:?}", begun.elapsed());
     }
-    for cut in Cut::ALL {
+    for cut in Partition::ALL {
         let roles = Roles::of(&members)?;
         cut.make(&members, &roles)?;
         let begun = Instant::now();
         let gap = writers.gap(begun)?;
         println!("{cut:?}: writes again after {gap:?}");
-        ensure!(gap < LONGEST_GAP, "{cut:?}: writes again after {gap:?}");
+        ensure!(gap < MAX_OUTAGE, "{cut:?}: writes again after {gap:?}");
         if let Some(alone) = cut.refuses(&roles) {
             let took = members.block_on(refused(&members, alone, "no leader"))?;
             println!("{cut:?}: refused {took:?} later by who is alone");
@@ -144,7 +144,7 @@ fn nothing_acknowledged_is_lost_whoever_is_killed_and_whatever_is_cut() -> Resul
     Ok(())
 }
 
-/// The receiver is killed in the middle, then its network is cut; nobody else waits for it.
+/// The receiver is killed mid-transfer, then partitioned; no other member waits for it.
 fn a_new_member_gets_its_snapshot_whatever_cuts_it(
     members: &Members,
     writers: &Writers<'_>,
@@ -189,11 +189,11 @@ fn a_new_member_gets_its_snapshot_whatever_cuts_it(
     let took = begun.elapsed();
     let gap = writers.gap(begun)?;
     println!("a member was taken in after {took:?}; the longest pause of writes was {gap:?}");
-    ensure!(gap < LONGEST_GAP, "writes waited {gap:?} for a new member");
+    ensure!(gap < MAX_OUTAGE, "writes waited {gap:?} for a new member");
     Ok(new)
 }
 
-/// Some more MB for the snapshot.
+/// Adds a few MB to the snapshot.
 async fn fill(members: &Members, through: usize) -> Result<()> {
     let api = maps(members, through).await?;
     for number in 0..80 {

@@ -1,4 +1,4 @@
-//! What a server writes down of requests, and how old a TLS it speaks.
+//! A server's audit log, and its minimum TLS version.
 
 use anyhow::{Result, ensure};
 use futures::StreamExt as _;
@@ -123,13 +123,13 @@ fn secrets_are_sealed_with_a_new_key_on_all_members() -> Result<()> {
         )?;
         write(1, round)?;
     }
-    // A member that starts again opens all of them with what is in its store.
+    // A restarted member decrypts all of them with the contents of its store.
     members.kill(1);
     members.launch(1, "")?;
     members.serves(1)?;
     for name in ["before", "first", "second"] {
         for number in [0, 1] {
-            // Two members need each other: until they have found each other again, there is no reading.
+            // Two members need each other: reads fail until they have reconnected.
             let value = eventually("a secret", || read(number, name))?;
             same(value, Some(name.to_owned()))?;
         }
@@ -144,7 +144,7 @@ fn old_tls_is_spoken_only_when_asked() -> Result<()> {
         let words = ["--silent", "--insecure", "--tls-max", version, &url];
         run(std::process::Command::new(&curl).args(words))
     };
-    // Who may ask for it is known a moment after the start.
+    // The request is authorized only a moment after the start.
     let answers = |members: &Members, version: &str| {
         eventually("an answer", || {
             same(ask(members, version)?.ok()?, "ok".to_owned())

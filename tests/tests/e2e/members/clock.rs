@@ -1,4 +1,4 @@
-//! Clocks that are wrong, and clocks that go past the end of every certificate.
+//! Skewed clocks, and clocks that pass the expiry of every certificate.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use skiff_tests::{Clock, Lan, Members, User, eventually};
 
-use super::{failover::LONGEST_GAP, writers::Writers};
+use super::{failover::MAX_OUTAGE, writers::Writers};
 use crate::has;
 
 skiff_tests::cases! {
@@ -17,7 +17,7 @@ skiff_tests::cases! {
 }
 
 const TWO_YEARS: u32 = 730;
-const WRONG: &str = "synchronize the two clocks";
+const CLOCK_SKEW_MESSAGE: &str = "synchronize the two clocks";
 
 fn a_clock_that_is_years_ahead_costs_the_others_nothing() -> Result<()> {
     let members = Members::start_with_clocks(3)?;
@@ -26,20 +26,23 @@ fn a_clock_that_is_years_ahead_costs_the_others_nothing() -> Result<()> {
     let writers = Writers::start(&members, &[leader, other], "clock")?;
     writers.more(20)?;
 
-    // A member that starts with it finds the certificates of the others ended, and they find its own not begun: all say so.
+    // A member that starts with this clock finds the others' certificates expired, and they find its own
+    // not yet valid. All report that.
     members.kill(ahead);
     members.set_clock(ahead, TWO_YEARS)?;
     members.launch(ahead, "")?;
     for number in [ahead, leader] {
-        eventually("a word on the clocks", || has(&members.log_of(number), &[WRONG]))?;
+        eventually("a word on the clocks", || {
+            has(&members.log_of(number), &[CLOCK_SKEW_MESSAGE])
+        })?;
     }
     writers.more(20)?;
-    // Put right, it is in again, without a restart.
+    // With the clock corrected, it rejoins without a restart.
     members.set_clock(ahead, 0)?;
     members.serves(ahead)?;
     writers.more(20)?;
 
-    // The leader's goes wrong while it leads: its connections are there, and it may go on for as long as they are.
+    // The leader's clock jumps while it leads. Its connections are established, and it may continue while they last.
     members.set_clock(leader, TWO_YEARS)?;
     let begun = Instant::now();
     writers.more(20)?;
@@ -51,7 +54,7 @@ fn a_clock_that_is_years_ahead_costs_the_others_nothing() -> Result<()> {
     })?;
     let gap = writers.gap(begun)?;
     println!("the longest pause of writes was {gap:?} when the leader's clock went wrong");
-    ensure!(gap < LONGEST_GAP, "writes again after {gap:?}");
+    ensure!(gap < MAX_OUTAGE, "writes again after {gap:?}");
     members.set_clock(leader, 0)?;
     members.serves(leader)?;
     let count = writers.finish(&[0, 1, 2])?;
@@ -67,7 +70,7 @@ fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Res
     node.live_by(&clock);
     server.serve("")?;
     node.join(&server, "")?;
-    // Somebody who lives by the same clock asks: the server must have a certificate that is good now, and so must he.
+    // The client uses the same clock: both it and the server need a certificate that is valid at that time.
     let answers = || has(&server.skiff("server list").ok()?, &["leader"]);
     let said = |what: &str| -> Result<usize> {
         let log = std::fs::read_to_string(node.home().join("agent.log"))?;
@@ -81,8 +84,9 @@ fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Res
         })
     };
     says("node registered", 1)?;
-    // A node's certificate is good for 90 days and renewed in the last 30, a server's is good for 14. Each renewal of the node's
-    // needs the one before, and a server that has renewed its own; the second is long after the end of the first of all.
+    // A node's certificate is valid for 90 days and renewed in the last 30; a server's is valid for 14. Each renewal of the
+    // node's needs the previous certificate, and a server that has renewed its own. The second renewal is long after the original
+    // certificate has expired.
     for (renewals, days) in [(1, 65), (2, 130)] {
         clock.set(days)?;
         says("this node's certificate is renewed", renewals)

@@ -7,7 +7,7 @@ use kube::api::ListParams;
 use skiff_tests::{DiskKind, Members, eventually};
 
 use super::{
-    failover::LONGEST_GAP,
+    failover::MAX_OUTAGE,
     writers::{Writers, maps, refused, takes_writes},
 };
 use crate::has;
@@ -43,7 +43,7 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
         has(&checks, &["[-]disk failed: no space left for the Raft log"])?;
         let gap = writers.gap(begun)?;
         println!("a full disk (leads: {leads}): writes again after {gap:?}");
-        ensure!(gap < LONGEST_GAP, "writes again after {gap:?}");
+        ensure!(gap < MAX_OUTAGE, "writes again after {gap:?}");
         eventually("a leader with space", || {
             ensure!(members.leader(third)? != full);
             Ok(())
@@ -55,7 +55,7 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
         ensure!(code == 200, "{code}: {checks}");
     }
 
-    // Read-only: it says so and ends, and comes back when it is not.
+    // Read-only: the server reports that and exits, and returns once the disk is writable.
     members.kill(other);
     members.with_disk(other, |disk| disk.set_read_only(true))?;
     members.launch(other, "")?;
@@ -66,7 +66,7 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
     members.launch(other, "")?;
     members.serves(other)?;
 
-    // Damaged at its end while it was down: refused, whatever the damage, with what to do; and that works.
+    // The log's tail is damaged while the server is down: any damage is refused with instructions, and they work.
     writers.more(20)?;
     let id = members.id(third, other)?;
     members.kill(third);
@@ -104,7 +104,8 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
     Ok(())
 }
 
-/// The kernel makes it read-only while the server runs: that one serves reads and says why not more, the others go on.
+/// The kernel makes the disk read-only while the server runs. That server serves reads and reports why
+/// it refuses more; the others continue.
 fn a_disk_that_fails_under_the_leader_costs_nobody_a_write() -> Result<()> {
     let members = Members::start_on_disks(3, DiskKind::Device, MEBIBYTES)?;
     let leader = members.leader(0)?;
@@ -114,15 +115,15 @@ fn a_disk_that_fails_under_the_leader_costs_nobody_a_write() -> Result<()> {
     let begun = Instant::now();
     let gap = writers.gap(begun)?;
     println!("the leader's disk failed: writes again after {gap:?}");
-    ensure!(gap < LONGEST_GAP, "writes again after {gap:?}");
+    ensure!(gap < MAX_OUTAGE, "writes again after {gap:?}");
     members.block_on(refused(&members, leader, "the store of this server is closed: "))?;
     let (code, checks) = readiness(&members, leader)?;
     ensure!(code == 500, "{code}: {checks}");
     has(&checks, &["[-]disk failed: closed: "])?;
-    // A write that begins after it is refused, an fsync that was under way is told of the failure itself.
+    // A later write is refused, whereas an fsync in progress gets the I/O error itself.
     let reasons = ["Read-only file system", "Input/output error"];
     ensure!(reasons.iter().any(|reason| checks.contains(reason)), "{checks}");
-    // As it was: whether anything came since only those know who can write.
+    // A stale read: only members that can write know whether anything has changed since.
     let stale = ListParams {
         resource_version: Some("0".into()),
         ..ListParams::default()

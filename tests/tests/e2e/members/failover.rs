@@ -26,7 +26,7 @@ skiff_tests::cases! {
 
 /// Elections take at most 1.4 s; the rest is for a machine that runs other tests meanwhile. The figure of a quiet one is
 /// printed by `tests/bench/failover`.
-pub const LONGEST_GAP: Duration = Duration::from_secs(10);
+pub const MAX_OUTAGE: Duration = Duration::from_secs(10);
 
 fn nothing_acknowledged_is_lost_when_the_leader_is_killed() -> Result<()> {
     let members = Members::start(3)?;
@@ -38,13 +38,13 @@ fn nothing_acknowledged_is_lost_when_the_leader_is_killed() -> Result<()> {
     let killed = Instant::now();
     let gap = writers.gap(killed)?;
     println!("writes again {gap:?} after the leader was killed");
-    ensure!(gap < LONGEST_GAP, "writes again after {gap:?}");
+    ensure!(gap < MAX_OUTAGE, "writes again after {gap:?}");
     ensure!(members.leader(others[0])? != leader);
-    // It comes back while writes go on, and has everything.
+    // It returns during writes, and catches up.
     members.launch(leader, "")?;
     members.serves(leader)?;
     writers.more(50)?;
-    // A follower dies and comes back: nobody who asks others notices.
+    // A follower dies and returns; clients of other members do not notice.
     let follower = others
         .iter()
         .copied()
@@ -62,7 +62,7 @@ fn controllers_and_scheduler_move_with_the_leader() -> Result<()> {
     let members = Members::start(3)?;
     let leader = members.leader(0)?;
     let other = (leader + 1) % 3;
-    // There is no node: that a pod can't be placed is what its scheduler says of it.
+    // There is no node, so the scheduler shows its work by marking the pod unschedulable.
     let is_looked_at = |name: &str| {
         eventually("a deployment's pod, looked at by the scheduler", || {
             members.block_on(async {
@@ -91,7 +91,7 @@ fn controllers_and_scheduler_move_with_the_leader() -> Result<()> {
     is_looked_at("after")?;
     let took = killed.elapsed();
     println!("controllers and scheduler go on {took:?} after the leader was killed");
-    ensure!(took < LONGEST_GAP, "{took:?}");
+    ensure!(took < MAX_OUTAGE, "{took:?}");
     Ok(())
 }
 
@@ -104,10 +104,10 @@ fn a_hanging_leader_is_replaced_and_follows_when_it_wakes() -> Result<()> {
     members.signal(leader, Signal::STOP);
     let stopped = Instant::now();
     let gap = writers.gap(stopped)?;
-    ensure!(gap < LONGEST_GAP, "writes again after {gap:?}");
+    ensure!(gap < MAX_OUTAGE, "writes again after {gap:?}");
     writers.more(20)?;
     members.signal(leader, Signal::CONT);
-    // What it answers when it has woken up is not what it knew before: reads ask the majority.
+    // After waking up it serves no stale data, because reads consult the quorum.
     writers.finish(&[leader, others[0], others[1]])?;
     ensure!(members.leader(leader)? != leader);
     Ok(())

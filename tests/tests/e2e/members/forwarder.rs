@@ -21,9 +21,9 @@ skiff_tests::cases! {
 }
 
 /// On a quiet machine it is less than one second; the rest is for one that runs other tests meanwhile.
-const LONGEST_GAP: Duration = Duration::from_secs(5);
+const MAX_OUTAGE: Duration = Duration::from_secs(5);
 
-/// The current context of a host's kubeconfig, and where it leads.
+/// Returns the current context of a host's kubeconfig, and its server's URL.
 fn current(host: &Host) -> Result<(String, String)> {
     host.skiff("kubeconfig --path").ok()?;
     let show = |words: &str| host.kubectl(words).ok();
@@ -33,7 +33,7 @@ fn current(host: &Host) -> Result<(String, String)> {
     ))
 }
 
-/// Asks until nobody can tell it to stop, each time with a connection of its own; returns the longest time without an answer.
+/// Sends requests, each on a new connection, until `stop` is signalled or dropped. Returns the longest time without a response.
 fn ask(host: &Host, stop: &mpsc::Receiver<()>) -> Duration {
     let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
     while stop.try_recv() == Err(mpsc::TryRecvError::Empty) {
@@ -59,7 +59,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
     same(contexts.lines().count(), 3)?;
     ensure!(!contexts.lines().any(|name| name == "skiff"), "{contexts}");
 
-    // Pods have all of them behind the service.
+    // Pods reach all of them through the Service.
     let endpoints = first.kubectl("get endpoints kubernetes").ok()?;
     for host in [&first, &second, &third] {
         has(&endpoints, &[&format!("{}:6443", host.address())])?;
@@ -78,7 +78,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
         &["server: https://10.9.8.7:1", "current-context: skiff"],
     )?;
 
-    // The first one leads: what dies is a server that others can do without.
+    // The first one is the leader, so the others can do without the server that dies.
     let leader = first.skiff("server list").ok()?;
     let leads = leader.lines().find(|line| line.contains("leader"));
     ensure!(
@@ -95,7 +95,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
             let told = match event {
                 Ok(watcher::Event::InitDone) => Some("a new list".to_owned()),
                 Ok(watcher::Event::Apply(map)) => map.metadata.name,
-                // Whatever ends a connection: the watch goes on where it was.
+                // However a connection ends, the watch resumes where it was.
                 _ => None,
             };
             if told.is_some_and(|told| seen.send(told).is_err()) {
@@ -133,7 +133,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
         Ok(asking.join().unwrap_or(Duration::MAX))
     })?;
     println!("the longest time without an answer was {longest:?}");
-    ensure!(longest < LONGEST_GAP, "{longest:?} without an answer");
+    ensure!(longest < MAX_OUTAGE, "{longest:?} without an answer");
 
     // It is used again when it is back, and without the agent.
     second.serve("")?;

@@ -1,4 +1,4 @@
-//! New keys for the whole cluster while it runs.
+//! Key rotation in a running cluster.
 
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::Secret;
@@ -17,7 +17,7 @@ skiff_tests::cases! {
         keys_are_made_anew_under_load_while_members_die;
 }
 
-/// Whether the cluster answers somebody who has this kubeconfig.
+/// Whether the cluster serves a client with this kubeconfig.
 fn is_served(members: &Members, kubeconfig: &str) -> Result<bool> {
     let kubeconfig = Kubeconfig::from_yaml(kubeconfig)?;
     members.block_on(async {
@@ -58,7 +58,7 @@ fn keys_are_made_anew_under_load_while_members_die() -> Result<()> {
     write_secret(&members, 0, "before")?;
     let writers = Writers::start(&members, &[0, 1], "keys")?;
     writers.more(20)?;
-    // One member is away while the others get new keys. It comes back with the old ones, and follows.
+    // One member is down during the rotation. It returns with the old keys, and catches up.
     let away = members.id(2, 0)?;
     members.kill(2);
     members.skiff(1, "server rotate-keys").ok()?;
@@ -71,7 +71,7 @@ fn keys_are_made_anew_under_load_while_members_die() -> Result<()> {
     )?;
     members.launch(2, "")?;
     members.serves(2)?;
-    // Killed just after, a member comes back with them.
+    // A member that is killed right afterwards restarts with the new keys.
     members.kill(1);
     members.launch(1, "")?;
     members.serves(1)?;
@@ -84,7 +84,7 @@ fn keys_are_made_anew_under_load_while_members_die() -> Result<()> {
         let ca = std::fs::read_to_string(members.data(number).join("pki/ca.crt"))?;
         same(ca.matches("BEGIN CERTIFICATE").count(), 2)?;
         ensure!(is_served(&members, &kubeconfig(number)?)?);
-        // What seals is on disk before a member says that it has the keys.
+        // The sealing key is on disk before a member reports that it has the keys.
         let now = file(number)?;
         ensure!(now != sealed_by && now == file(0)?, "the file of member {number}");
     }
@@ -145,7 +145,7 @@ fn nodes_and_pods_follow_the_keys_of_the_cluster(user: User) -> Result<()> {
         ensure!(!refusal.contains(&format!("node {}", node.name())), "{refusal}");
         has(&refusal, &[&format!("node {}", away.name())])
     })?;
-    // One that was away comes back with what it knew.
+    // One that was down returns with its old state.
     away.start(
         [vec!["agent".to_owned()], away.node_options()]
             .concat()
@@ -165,7 +165,7 @@ fn nodes_and_pods_follow_the_keys_of_the_cluster(user: User) -> Result<()> {
         let map = server.kubectl("get configmap kube-root-ca.crt -o yaml").ok()?;
         same(map.matches("BEGIN CERTIFICATE").count(), 1)
     })?;
-    // Streams to the nodes go over connections with their new certificates; what they have to do, they hear.
+    // Streams to the nodes use connections with their new certificates, and the nodes still get their work.
     let kubectl = |words: &[&str]| {
         server
             .kubectl([&["-n", namespace.name()], words].concat().as_slice())

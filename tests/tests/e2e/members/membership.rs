@@ -1,4 +1,4 @@
-//! Members that join, move, go, and are replaced.
+//! Members that join, move, leave, and are replaced.
 
 use anyhow::{Context, Result, ensure};
 use kube::api::{ListParams, PostParams};
@@ -45,7 +45,7 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
     members
         .skiff(1, ["server", "remove", &id.to_string()].as_slice())
         .ok()?;
-    // Its certificate is refused: it says why and ends.
+    // Its certificate is refused: it reports the reason and exits.
     members.launch(dead, "")?;
     ensure!(!members.ended(dead)?, "a removed member must not end well");
     has(&members.log_of(dead), &["was removed from the cluster"])?;
@@ -89,7 +89,7 @@ fn a_member_is_not_removed_when_another_has_just_died() -> Result<()> {
 fn members_that_are_removed_while_they_run_end() -> Result<()> {
     let members = Members::start(3)?;
     let mut left = vec![0, 1, 2];
-    // The leader, which is asked itself, and a follower.
+    // The leader, through its own API, and a follower.
     for leads in [true, false] {
         let leader = members.leader(left[0])?;
         let goes = |number: &usize| (*number == leader) == leads;
@@ -117,7 +117,7 @@ fn a_member_that_comes_back_under_another_address_goes_on() -> Result<()> {
     members.serves(leader)?;
     ensure!(members.id(leader, others[0])? == id, "it is another member now");
     writers.finish(&[0, 1, 2])?;
-    // Clients of the service `kubernetes` hear of it.
+    // The Service `kubernetes` reflects the change.
     let address = members.list(leader)?;
     let mine = address
         .iter()

@@ -1,4 +1,4 @@
-//! A control plane of three members when one of them dies, hangs, moves, goes or comes.
+//! A control plane of three members when one of them dies, hangs, moves, leaves or joins.
 
 pub mod agents;
 mod apart;

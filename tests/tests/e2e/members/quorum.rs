@@ -1,4 +1,4 @@
-//! What is left without a majority.
+//! Behaviour without a quorum.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use skiff_tests::{Members, eventually, run, run_with_input};
 
 use super::{
-    failover::LONGEST_GAP,
+    failover::MAX_OUTAGE,
     writers::{Writers, map, maps, refused},
 };
 use crate::has;
@@ -23,7 +23,7 @@ skiff_tests::cases! {
         of_five_two_are_spared_and_the_last_one_goes_on_alone;
 }
 
-/// A client that sees headers.
+/// Sends a GET with a client that exposes the headers.
 async fn get(members: &Members, number: usize, path: &str) -> Result<(u16, String)> {
     let client = members.connect(number).await?;
     let request = http::Request::get(path).body(kube::client::Body::empty())?;
@@ -54,7 +54,7 @@ fn without_a_majority_writes_are_refused_soon_and_reads_are_marked() -> Result<(
     }
     members.block_on(async {
         refused(&members, left, "no leader").await?;
-        // What may be old is told so where it was asked for, and refused where it was not.
+        // A read that accepts stale data gets it with a warning; any other read is refused.
         let (code, warning) = get(&members, left, STALE).await?;
         ensure!(code == 200 && warning.contains("out of date"), "{code} {warning}");
         let (code, _) = get(&members, left, "/api/v1/namespaces/default/configmaps").await?;
@@ -91,7 +91,7 @@ fn of_five_two_are_spared_and_the_last_one_goes_on_alone() -> Result<()> {
     members.kill(others[1]);
     let gap = writers.gap(Instant::now())?;
     println!("writes again {gap:?} after two of five were killed");
-    ensure!(gap < LONGEST_GAP, "writes again after {gap:?}");
+    ensure!(gap < MAX_OUTAGE, "writes again after {gap:?}");
     members.kill(others[2]);
     let took = members.block_on(refused(&members, last, "no leader"))?;
     println!("a write was refused after {took:?} with two of five left");
@@ -106,7 +106,7 @@ fn of_five_two_are_spared_and_the_last_one_goes_on_alone() -> Result<()> {
     recovers(&members, last, &others)
 }
 
-/// The others are gone for good.
+/// Recovers after the permanent loss of the other members.
 fn recovers(members: &Members, last: usize, gone: &[usize]) -> Result<()> {
     let acknowledged = members.block_on(names(members, last))?;
     ensure!(acknowledged.len() >= 40, "{acknowledged:?}");
@@ -118,7 +118,7 @@ fn recovers(members: &Members, last: usize, gone: &[usize]) -> Result<()> {
     for number in 0..5 {
         members.kill(number);
     }
-    // It shows what it has, and does nothing unless it is told to.
+    // It shows its state, and changes nothing without confirmation.
     let shown = [
         &format!("This server is member {id}. It keeps:"),
         "core/configmaps",
@@ -140,7 +140,7 @@ fn recovers(members: &Members, last: usize, gone: &[usize]) -> Result<()> {
     let kept = members.block_on(names(members, last))?;
     let lost: Vec<&String> = acknowledged.difference(&kept).collect();
     ensure!(lost.is_empty(), "acknowledged, and not there any more: {lost:?}");
-    // One that was given up does not come back with what it alone may know.
+    // A dropped member cannot return with entries that only it may have.
     let given_up = gone[0];
     members.launch(given_up, "")?;
     ensure!(
@@ -168,7 +168,7 @@ async fn names(members: &Members, through: usize) -> Result<BTreeSet<String>> {
         .collect())
 }
 
-/// The command with a terminal in front of it.
+/// Wraps a command to run on a terminal.
 fn on_a_terminal(command: &Command) -> Command {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let line: Vec<String> = words.map(|word| word.to_string_lossy().into_owned()).collect();

@@ -1,4 +1,4 @@
-//! Clients that write all the time, and remember what was acknowledged.
+//! Clients that write continuously, and record the acknowledged writes.
 
 use std::{
     collections::BTreeMap,
@@ -19,8 +19,8 @@ use serde_json::json;
 use skiff_tests::{DEADLINE, Host, Members, eventually};
 use tokio::{runtime::Runtime, task::JoinSet};
 
-/// How long a client waits before it asks another member.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout after which a client tries another member.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITERS: usize = 4;
 
 /// A write that was acknowledged.
@@ -80,7 +80,7 @@ pub fn map(name: &str) -> Result<ConfigMap> {
     )?)
 }
 
-/// How long it takes until a write through this member is refused, which it must be, for this reason.
+/// Checks that a write through this member is refused for this reason, and returns how long that took.
 pub async fn refused(members: &Members, number: usize, reason: &str) -> Result<Duration> {
     let begun = Instant::now();
     let api = maps(members, number).await?;
@@ -99,7 +99,7 @@ pub async fn refused(members: &Members, number: usize, reason: &str) -> Result<D
     Ok(took)
 }
 
-/// Waits until a write through this member is taken. Who was cut off may lead, or follow, in its own opinion only for a while.
+/// Waits until a write through this member succeeds. A member that was partitioned may briefly have a stale view of who leads.
 pub fn takes_writes(members: &Members, number: usize) -> Result<()> {
     eventually("a member that takes writes", || {
         members.block_on(async {
@@ -113,7 +113,7 @@ pub fn takes_writes(members: &Members, number: usize) -> Result<()> {
 }
 
 impl<'a> Writers<'a> {
-    /// Starts writing through these members, in turns: after an error or silence, through the next one.
+    /// Starts writing through these members, moving to the next after an error or a timeout.
     pub fn start(members: &'a dyn Servers, through: &[usize], prefix: &str) -> Result<Self> {
         let clients: Result<Vec<Client>> = through.iter().map(|number| members.client(*number)).collect();
         let clients = clients?;
@@ -147,19 +147,19 @@ impl<'a> Writers<'a> {
         })
     }
 
-    /// How long after `since` the first write begun after it was acknowledged.
+    /// Returns the time from `since` until the first write that began after it was acknowledged.
     pub fn gap(&self, since: Instant) -> Result<Duration> {
         self.more(WRITERS + 1)?;
         let acknowledged = locked(&self.acknowledged);
         let times: Vec<Instant> = acknowledged.iter().map(|write| write.answered).collect();
-        // The longest pause that ends after `since`: writes that were under way may still be answered just after it.
+        // The longest pause that ends after `since`: writes in flight may still be answered just after it.
         let pauses = times.windows(2).filter(|pair| pair[1] > since);
         let longest = pauses.map(|pair| pair[1] - pair[0].max(since)).max();
         longest.context("nothing was acknowledged")
     }
 
-    /// Stops, and looks whether all members have the same history, with everything in it that was acknowledged; how much
-    /// that is.
+    /// Stops, and checks that all members have the same history, with every acknowledged write. Returns
+    /// the number of those writes.
     pub fn finish(mut self, asked: &[usize]) -> Result<usize> {
         self.stop.store(true, Ordering::Relaxed);
         self.members.runtime().block_on(async {
@@ -170,7 +170,7 @@ impl<'a> Writers<'a> {
         let histories = eventually("the same history at all members", || {
             let histories: Result<Vec<_>> = asked.iter().map(|number| self.history(*number)).collect();
             let histories = histories?;
-            // A write that nobody waits for any more may happen between two looks.
+            // An abandoned write may commit between two reads.
             ensure!(
                 histories.windows(2).all(|pair| pair[0] == pair[1]),
                 "{histories:?}"
@@ -191,7 +191,7 @@ impl<'a> Writers<'a> {
         Ok(acknowledged.len())
     }
 
-    /// Which revision made what, as a member has it.
+    /// Returns the revision of each write, as a member has it.
     fn history(&self, number: usize) -> Result<BTreeMap<String, u64>> {
         let api: Api<ConfigMap> = Api::namespaced(self.members.client(number)?, "default");
         let runtime = self.members.runtime();
@@ -210,7 +210,7 @@ fn revision(map: &ConfigMap) -> Option<u64> {
     map.metadata.resource_version.as_ref()?.parse().ok()
 }
 
-/// A write that began after another one was answered has the later revision.
+/// Checks that a write that began after another was acknowledged has the later revision.
 fn in_order(acknowledged: &[Write]) -> Result<()> {
     let by = |time: fn(&Write) -> Instant| {
         let mut writes: Vec<&Write> = acknowledged.iter().collect();
@@ -256,7 +256,7 @@ async fn write(
         let Ok(object) = map(&name) else { return };
         let parameters = PostParams::default();
         let begun = Instant::now();
-        let attempt = tokio::time::timeout(PATIENCE, api.create(&parameters, &object));
+        let attempt = tokio::time::timeout(WRITE_TIMEOUT, api.create(&parameters, &object));
         match attempt.await {
             Ok(Ok(made)) => locked(&acknowledged).push(Write {
                 name,

@@ -1,4 +1,4 @@
-//! What the network promises a pod, kept by another node than its own.
+//! Pod networking guarantees across nodes.
 
 use std::time::Instant;
 
@@ -18,8 +18,8 @@ skiff_tests::cases! {
 /// How long a policy may take on a busy machine, in seconds. Usually it is a hundredth of that.
 const POLICY_DEADLINE: f64 = 5.0;
 
-/// On the far node: a pod behind the port of its host's address, and one on the host's network. On either node: a member of the services
-/// `both` and `spread`. On the near node: a client with settings of its own.
+/// On the far node: a pod with a host port on its host's address, and one on the host network. On both nodes: a backend of the Services
+/// `both` and `spread`. On the near node: a client with its own settings.
 fn names_ports_and_settings_hold_across_nodes(user: User) -> Result<()> {
     let pair = Pair::start(user, user)?;
     let (server, far) = (&pair.server, &pair.far);
@@ -78,7 +78,7 @@ fn names_ports_and_settings_hold_across_nodes(user: User) -> Result<()> {
     has(&range, &["20000\t30000"])
 }
 
-/// By their service, by the headless service and by their own names, from both nodes.
+/// Finds the backends by their Service, by the headless Service and by their own names, from both nodes.
 fn members_are_found(ns: &Namespace<'_>, near: &str, away: &str) -> Result<()> {
     let many = "for i in 1 2 3 4 5 6 7 8 9 10; do wget -q -O - http://both/ || echo failed; done";
     for pod in ["client", "ported"] {
@@ -92,7 +92,7 @@ fn members_are_found(ns: &Namespace<'_>, near: &str, away: &str) -> Result<()> {
             has(&inside(ns, pod, &format!("nslookup {name}"))?, &[near, away])
         })?;
     }
-    // By a search path of its own, and to the pod itself.
+    // Through its own search path, and directly to the pod.
     has(
         &inside(ns, "client", "wget -q -O - http://away:8080/")?,
         &["Hello from away"],
@@ -117,7 +117,7 @@ fn ports_of_the_host_answer(pair: &Pair, ns: &Namespace<'_>) -> Result<()> {
         get(far.link().netns(), "127.0.0.1:8088").is_err(),
         "the port is open on an address that was not asked for"
     );
-    // On the host's network: its address is the node's, and the server is one of the host's own.
+    // On the host network: its address is the node's, and its server listens on the host itself.
     let on_host = ns.wait_ready("on-host")?.status.context("a status")?;
     let address = far.address().to_string();
     ensure!(on_host.pod_ip.as_ref() == Some(&address), "{:?}", on_host.pod_ip);
@@ -151,7 +151,7 @@ fn lost_packets_and_new_policies_on_the_way_between_nodes(user: User) -> Result<
 
     the_backend_sees_its_client(&ns, &ways)?;
 
-    // Seven megabytes that are the same everywhere, while the link loses packets both ways.
+    // Seven megabytes of reproducible data, while the link loses packets in both directions.
     const NUMBERS: &str = "seq 1 1000000";
     inside(&ns, "there", &format!("{NUMBERS} >/tmp/www/numbers"))?;
     let expected = inside(&ns, "here", &format!("{NUMBERS} | busybox md5sum"))?;
@@ -190,14 +190,14 @@ fn the_backend_sees_its_client(ns: &Namespace<'_>, ways: &[String]) -> Result<()
     Ok(())
 }
 
-/// The far pod is closed by a policy while the near one asks again and again. The near host's own programs are nobody special to it.
+/// A policy isolates the far pod while the near one keeps sending requests. The near host's own programs get no exemption.
 fn policies_reach_another_node_soon(
     ns: &Namespace<'_>,
     ways: &[String],
     ask_from_host: impl Fn() -> Result<String>,
 ) -> Result<()> {
     for (number, url) in ways.iter().enumerate() {
-        // When the first question without an answer was asked, by a clock that is everybody's.
+        // The time of the first unanswered request, by a clock that all hosts share.
         let script = format!(
             "while read now rest </proc/uptime && timeout 1 wget -q -O /dev/null {url}; do echo answered; done; echo $now"
         );
@@ -228,7 +228,7 @@ fn policies_reach_another_node_soon(
     Ok(())
 }
 
-/// Seconds since the machine was started.
+/// Returns the seconds since boot.
 fn uptime() -> Result<f64> {
     let text = std::fs::read_to_string("/proc/uptime")?;
     let first = text.split(' ').next().context("a number")?;

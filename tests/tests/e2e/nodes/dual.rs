@@ -1,4 +1,4 @@
-//! A cluster of two address families.
+//! A dual-stack cluster.
 
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -13,7 +13,7 @@ skiff_tests::cases! {
         pods_and_services_have_addresses_of_both_families;
 }
 
-/// A node of an ordinary user with a pod `here`, and one of root's with a pod `there`, which is what the services lead to.
+/// A rootless node with the pod `here`, and a root node with the pod `there`, which is the Services' backend.
 fn pods_and_services_have_addresses_of_both_families(user: User) -> Result<()> {
     let ranges = "--cluster-cidr 10.200.0.0/16,fd00:200::/56 --service-cidr 10.201.0.0/16,fd00:201::/112";
     let pair = Pair::start_with(user, User::Root, ranges)?;
@@ -74,7 +74,8 @@ fn addresses_of(ns: &Namespace<'_>, name: &str) -> Result<Vec<String>> {
     Ok(addresses)
 }
 
-/// From node to node, small ones and a stream of large ones; and what is nobody's is refused, not waited for.
+/// Checks small packets and a stream of large ones between nodes, and that an unassigned address is
+/// refused instead of timing out.
 fn packets_pass(ns: &Namespace<'_>, here: &str, there: &str) -> Result<()> {
     for (pod, to) in [("here", there), ("there", here)] {
         eventually("an answer to ping", || {
@@ -135,7 +136,7 @@ fn services_answer(ns: &Namespace<'_>, there: &[String]) -> Result<()> {
     has(&slices, &["IPv4", "IPv6", &there[0], &there[1]])
 }
 
-/// For packets and for services.
+/// Checks policies for direct traffic and for Services.
 fn policies_hold(ns: &Namespace<'_>, there: &str) -> Result<()> {
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"}, "spec": {
         "podSelector": {"matchLabels": {"app": "there"}}, "policyTypes": ["Ingress"],

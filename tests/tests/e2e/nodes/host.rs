@@ -1,4 +1,4 @@
-//! What a node makes of its host: the networks it is in, the ports it may use, and the file system of the data directory.
+//! A node's handling of its host: the host's networks, the ports it may use, and the file system of the data directory.
 
 use std::{fs, process::Command};
 
@@ -138,7 +138,7 @@ fn a_pod_on_the_hosts_network_finds_the_api_and_names(host: &Host, ns: &Namespac
         "nslookup -type=a kubernetes.default.svc.cluster.local",
     )?;
     has(&asked, &["10.96.0.1"])?;
-    // By the C library, and of a service that is newer than the pod.
+    // Resolved by the C library, for a Service that is newer than the pod.
     ns.apply(&[balancer("late", 8002)])?;
     let address = ns.cluster_address("late")?;
     eventually("the name", || {

@@ -1,4 +1,4 @@
-//! Clusters of several nodes, on hosts of a network of their own.
+//! Multi-node clusters, on hosts in an isolated network.
 
 mod across;
 mod dual;
@@ -26,7 +26,7 @@ skiff_tests::cases! {
         partitions_new_addresses_and_dead_nodes_heal;
 }
 
-/// Two agents join one server with nothing but its address and a token; what can't be is refused with the reason.
+/// Two agents join a server with only its address and a token; conflicts are refused with the reason.
 fn agents_join_by_token_and_clashes_are_refused(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, one, two) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
@@ -34,7 +34,7 @@ fn agents_join_by_token_and_clashes_are_refused(user: User) -> Result<()> {
     one.join(&server, "")?;
     two.join(&server, "")?;
     server.wait_nodes_ready(&[&one, &two])?;
-    // One that can't start does not hide the one that runs.
+    // A server that fails to start does not hide the running one.
     has(
         &server.skiff("server").fails(1)?,
         &["is another server running there?"],
@@ -68,7 +68,7 @@ fn agents_join_by_token_and_clashes_are_refused(user: User) -> Result<()> {
         vec!["10.200.0.0/24".to_owned(), "10.200.1.0/24".to_owned()],
     )?;
 
-    // Again with the same key, as after a reboot; then others in its place.
+    // Rejoin with the same key, as after a reboot; then other machines try to take its place.
     one.end("agent", Signal::TERM)?;
     one.join(&server, "")?;
     server.wait_nodes_ready(&[&one])?;
@@ -107,14 +107,14 @@ impl Pair {
         Self::start_with(near, far, "")
     }
 
-    /// The same, with further options of `skiff up`.
+    /// As `start`, with further options of `skiff up`.
     fn start_with(near: User, far: User, options: &str) -> Result<Self> {
         let lan = Lan::new()?;
         let (server, far) = (lan.host(near)?, lan.host(far)?);
         Self::start_on(lan, server, far, options)
     }
 
-    /// The same on hosts that are there.
+    /// As `start_with`, on existing hosts.
     fn start_on(lan: Lan, server: Host, far: Host, options: &str) -> Result<Self> {
         let mut words = server.node_options();
         words.extend(options.split_whitespace().map(str::to_owned));
@@ -130,7 +130,7 @@ impl Pair {
     }
 }
 
-/// A pod of the web server on a node, which says "Hello from NAME" on port 8080.
+/// Returns a web server pod on a node, which serves "Hello from NAME" on port 8080.
 pub(crate) fn web(server: &Host, name: &str, host: &Host) -> Result<Value> {
     Ok(pod(
         name,
@@ -150,13 +150,13 @@ pub(crate) fn address_of(ns: &Namespace<'_>, name: &str) -> Result<String> {
         .context("an address")
 }
 
-/// What a command says inside a pod.
+/// Runs a script inside a pod and returns its output.
 pub(crate) fn inside(ns: &Namespace<'_>, pod: &str, script: &str) -> Result<String> {
     ns.kubectl(["exec", pod, "--", "sh", "-c", script]).ok()
 }
 
 fn pods_of_two_nodes_reach_each_other_as_far_as_policies_allow(user: User) -> Result<()> {
-    // Each kind of node with the other.
+    // Pair a root node with a rootless one.
     let other = if user == User::Root {
         User::Ordinary
     } else {
@@ -184,7 +184,7 @@ fn pods_of_two_nodes_reach_each_other_as_far_as_policies_allow(user: User) -> Re
 
 fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -> Result<()> {
     let (server, far) = (&pair.server, &pair.far);
-    // By address: packets, with the sender's own address.
+    // By pod address: packets keep their source address.
     eventually("an answer to ping", || {
         has(
             &inside(ns, "here", &format!("ping -c 1 -W 1 {there}"))?,
@@ -199,13 +199,13 @@ fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -
         &inside(ns, "here", &format!("wget -q -O - http://{there}:8080/"))?,
         &["Hello from there"],
     )?;
-    // As large as pods may send, and a stream of them.
+    // Packets as large as pods may send, and a stream of them.
     has(
         &inside(ns, "there", &format!("ping -c 1 -W 2 -s 1400 {here}"))?,
         &["1 packets received"],
     )?;
 
-    // The world answers pings too, whoever carries them.
+    // External hosts answer pings too, in every egress mode.
     has(
         &inside(ns, "there", &format!("ping -c 1 -W 2 {}", Lan::GATEWAY))?,
         &["1 packets received"],
@@ -237,7 +237,7 @@ fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -
     let status = server.skiff("status").ok()?;
     has(&status, &["NodeTunnel: WireGuard tunnel to other nodes by"])?;
 
-    // Whoever comes while the agent is started again waits, also for a backend of the other node.
+    // A client that connects while the agent restarts waits, even for a backend on the other node.
     let agents = server.processes_with(Role::Agent);
     let agent = agents.first().context("the agent")?;
     agent.kill();
@@ -251,7 +251,7 @@ fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -
     )
 }
 
-/// What a web server says to somebody in a network.
+/// Returns a web server's response to a client in a network namespace.
 fn get(from: &Netns, address: &str) -> Result<String> {
     use std::io::{Read as _, Write as _};
     let address = address.parse()?;
@@ -267,10 +267,10 @@ fn get(from: &Netns, address: &str) -> Result<String> {
     })
 }
 
-/// Where agents take connections for backends of their node, if nobody else has the port.
+/// The port on which agents accept connections for their node's backends, unless it is taken.
 const RELAY_PORT: u16 = 51_820;
 
-/// For packets and for services, on both nodes.
+/// Checks policies for direct traffic and for Services, on both nodes.
 fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> Result<()> {
     let ways = [format!("http://{there}:8080/"), "http://far/".to_owned()];
     let fetch =
@@ -292,7 +292,7 @@ fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> 
         expect(pod, "refused")?;
     }
     expect("friend", "Hello from there")?;
-    // It is known whichever way its connections take.
+    // The client is identified whichever path its connections take.
     far.link().block_tcp(RELAY_PORT)?;
     expect("friend", "Hello from there")?;
     expect("here", "refused")?;
@@ -301,7 +301,7 @@ fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> 
         has(&server.skiff("status").ok()?, &[&reason])
     })?;
     far.link().rejoin()?;
-    // A label makes a friend, and the node's own probes were never in question.
+    // A label admits the pod, and the node's own probes are always allowed.
     ns.kubectl("label pod beside app=friend --overwrite").ok()?;
     expect("beside", "Hello from there")?;
     ensure!(
@@ -309,7 +309,7 @@ fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> 
         "the probe does not pass"
     );
 
-    // What a pod sends, to other nodes and to the world.
+    // Egress, to other nodes and to external hosts.
     let world = format!("http://{}/v2/", server.registry()?.address());
     let reach_world = || {
         inside(
@@ -330,11 +330,11 @@ fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> 
     eventually("the world", || has(&reach_world()?, &["reached"]))
 }
 
-/// Nobody can speak to the far node first, and what the other one sends is too large for the last part of the way.
+/// No peer can initiate traffic to the far node, and the other node's packets exceed the MTU of the last hop.
 fn a_node_behind_a_router_and_a_narrow_wire_stays_within_reach(user: User) -> Result<()> {
-    const NARROW: u32 = 1300;
+    const SMALL_MTU: u32 = 1300;
     let lan = Lan::new()?;
-    let (server, far) = (lan.host(user)?, lan.host_behind_router(user, NARROW)?);
+    let (server, far) = (lan.host(user)?, lan.host_behind_router(user, SMALL_MTU)?);
     let pair = Pair::start_on(lan, server, far, "")?;
     let (server, far) = (&pair.server, &pair.far);
     let ns = server.namespace()?;
@@ -345,17 +345,17 @@ fn a_node_behind_a_router_and_a_narrow_wire_stays_within_reach(user: User) -> Re
         has(&inside(&ns, pod, &script)?, &["1 packets received"])
     };
     for (pod, other, to) in [("here", "there", &there), ("there", "here", &here)] {
-        // The first one is lost where the way becomes narrow, and tells that.
+        // The first packet is dropped at the hop with the small MTU, which reports that.
         eventually("an answer to a large packet", || ping(pod, to))?;
         inside(&ns, other, "head -c 3000000 /dev/zero >/tmp/www/large")?;
         let fetch = format!("wget -q -O - http://{to}:8080/large | wc -c");
         has(&inside(&ns, pod, &fetch)?, &["3000000"])?;
     }
     let interface = inside(&ns, "there", "ip link show eth0")?;
-    has(&interface, &[&format!("mtu {} ", NARROW - 60)])?;
+    has(&interface, &[&format!("mtu {} ", SMALL_MTU - 60)])?;
 
-    // The router forgets who has been silent for so long.
-    std::thread::sleep(Lan::ROUTER_PATIENCE + Duration::from_secs(1));
+    // The router expires flows that are idle for this long.
+    std::thread::sleep(Lan::NAT_UDP_TIMEOUT + Duration::from_secs(1));
     ping("here", &there)?;
     let status = server.skiff("status").ok()?;
     ensure!(!status.contains("UDP does not get through"), "{status}");
@@ -436,8 +436,9 @@ fn partitions_new_addresses_and_dead_nodes_heal(user: User) -> Result<()> {
     server.link().rejoin()?;
     whole()?;
 
-    // Another lease: the far node is heard of at its new address, and says so itself. It takes some 4 s, more on a busy machine.
-    const HEALING: Duration = Duration::from_secs(20);
+    // A new DHCP lease: the far node is seen at its new address, and reports it too. That takes about 4
+    // s, more on a busy machine.
+    const RECOVERY_DEADLINE: Duration = Duration::from_secs(20);
     let begun = Instant::now();
     far.link()
         .change_address(std::net::Ipv4Addr::new(192, 168, 50, 99))?;
@@ -455,9 +456,9 @@ fn partitions_new_addresses_and_dead_nodes_heal(user: User) -> Result<()> {
     })?;
     let known = begun.elapsed();
     println!("a new address: packets and services again after {took:?}, its Node says so after {known:?}");
-    ensure!(known < HEALING, "{known:?}");
+    ensure!(known < RECOVERY_DEADLINE, "{known:?}");
 
-    // The agent dies and comes back; its pods were there all the while.
+    // The agent is killed and restarts; its pods keep running throughout.
     far.end("agent", Signal::KILL)?;
     far.join(server, "")?;
     whole()

@@ -17,7 +17,7 @@ skiff_tests::cases! {
         an_address_that_is_led_to_a_node_is_answered_there;
 }
 
-/// In the network of the hosts: the only two addresses there are.
+/// The pool's only two addresses, in the hosts' network.
 const FIRST: &str = "192.168.50.200";
 const SECOND: &str = "192.168.50.201";
 const POOL: &str = "--load-balancer-pool=192.168.50.200-192.168.50.201";
@@ -85,7 +85,7 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
     ns.apply(&[balancer("any", "")])?;
     same(given(&ns, "any")?, FIRST.to_owned())?;
 
-    // From a machine that is no node, which learns by ARP where an address is.
+    // From a machine that is not a node, and resolves the address by ARP.
     let answers = |address: &str| {
         let from = lan.switch();
         eventually(&format!("an answer of {address}"), || {
@@ -97,7 +97,7 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
     let node = holder(&hosts, FIRST)?;
     told(&ns, "any", &format!("node {} announces {FIRST}", node.name()))?;
 
-    // Without a word, as when the power fails: its address goes from there by itself.
+    // Without notice, as in a power failure: the address disappears from that host by itself.
     node.end("agent", Signal::KILL)?;
     let begun = std::time::Instant::now();
     let others: Vec<&Host> = hosts
@@ -115,7 +115,7 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
         same(holder(&hosts, FIRST)?.name(), next.name())
     })?;
 
-    // One that ends says so: no need to wait. And an address that is free goes to who waits for it.
+    // An agent that stops announces that, so there is no wait. A freed address goes to the Service that waits for one.
     next.end("agent", Signal::TERM)?;
     let left = holder(&[next], FIRST);
     ensure!(left.is_err(), "{} still has {FIRST}", next.name());
@@ -134,7 +134,7 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
     same(given(&ns, "late")?, FIRST.to_owned())
 }
 
-/// Ordinary users can't give addresses to interfaces: the operator leads them to a node.
+/// Ordinary users cannot add addresses to interfaces, so the operator routes them to a node.
 fn an_address_that_is_led_to_a_node_is_answered_there(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, far) = (lan.host(user)?, lan.host(user)?);
@@ -145,7 +145,7 @@ fn an_address_that_is_led_to_a_node_is_answered_there(user: User) -> Result<()> 
     server.wait_nodes_ready(&[&server, &far])?;
     let pair = Pair { server, far, lan };
     let (server, far) = (&pair.server, &pair.far);
-    // What services of type LoadBalancer are told apart by is the address; the port may be one for everybody.
+    // LoadBalancer Services differ by address, so they may all use the same port.
     far.link()
         .netns()
         .inside(|| std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "80"))?;

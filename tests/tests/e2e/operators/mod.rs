@@ -9,14 +9,14 @@ mod traefik;
 use std::{ffi::OsString, path::Path};
 
 use anyhow::{Context, Result};
-use skiff_tests::{ImageArchive, Namespace, Unmet};
+use skiff_tests::{ImageArchive, Namespace, UnmetNeed};
 
 const KOPF: &str = "kopf==1.45.2";
 
 /// Builds an image of Python with one pip package, whose entrypoint is `kopf run ARGUMENTS`.
 fn kopf_image(requirement: &str, arguments: &[&str]) -> Result<ImageArchive> {
     if !Path::new("/usr/lib/python3/dist-packages/pip").exists() {
-        return Err(Unmet("the package python3-pip is not installed".into()).into());
+        return Err(UnmetNeed("the package python3-pip is not installed".into()).into());
     }
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/lib/python-image.sh");
     ImageArchive::build(

@@ -1,4 +1,4 @@
-//! What a pod is given: environment, volumes, tokens.
+//! A pod's inputs: environment, volumes, tokens.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -171,7 +171,7 @@ fn a_pod_has_a_token_and_reaches_the_api(cluster: &Cluster) -> Result<()> {
     ns.apply(&[shell_pod("p", &cluster.image("v1")?, script)])?;
     let text = ns.wait_succeeded("p")?;
     has(&text, &[&format!("{}\n1\n", ns.name()), "reached"])?;
-    // The same token, used from here: it is this pod's and ends with it.
+    // The same token, used from outside: it is bound to this pod and expires with it.
     ns.apply(&[shell_pod(
         "q",
         &cluster.image("v1")?,

@@ -1,4 +1,4 @@
-//! Lifecycle hooks: what runs after the start and before the end.
+//! Lifecycle hooks: postStart and preStop.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
@@ -31,9 +31,9 @@ fn a_container_runs_for_others_when_its_post_start_hook_is_through(cluster: &Clu
     object["spec"]["containers"][0]["lifecycle"] = json!({"postStart": {"exec": {"command":
         ["sh", "-c", "until [ -f /tmp/go ]; do sleep 0.05; done"]}}});
     ns.apply(&[object])?;
-    // The process is there, and so is exec.
+    // The process runs, and exec works.
     eventually("the process", || ns.kubectl("exec p -- true").ok())?;
-    // Which the status may say a little later.
+    // The status may report that a little later.
     eventually("it to wait", || {
         let pod: Pod = ns.get("p")?;
         let status = pod.status.as_ref().context("status")?;

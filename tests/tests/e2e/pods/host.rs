@@ -1,4 +1,4 @@
-//! What pods of the tests use of this machine.
+//! Host files that test pods use.
 
 use std::{fs, path::Path};
 

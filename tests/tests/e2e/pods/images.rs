@@ -1,4 +1,4 @@
-//! Images: where they come from and what is said when they don't.
+//! Image sources, and the messages when a pull fails.
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
@@ -149,7 +149,7 @@ fn a_private_registry_wants_the_pull_secrets_of_pod_or_account(cluster: &Cluster
             ],
         )
     })?;
-    // The account's secrets are those of every pod that names none.
+    // The ServiceAccount's pull secrets apply to every pod that names none.
     let patch = r#"{"imagePullSecrets": [{"name": "good"}]}"#;
     ns.kubectl(["patch", "serviceaccount", "default", "-p", patch])
         .ok()?;

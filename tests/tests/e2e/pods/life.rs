@@ -1,4 +1,4 @@
-//! Starting, probing, restarting and ending.
+//! Starting, probing, restarting and terminating containers.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
@@ -137,7 +137,7 @@ fn exit_codes_make_the_phase(cluster: &Cluster) -> Result<()> {
     same(code.as_str(), "5")?;
     let table = ns.kubectl("get pods").ok()?;
     has(&table, &["Completed", "Error"])?;
-    // Also of those that had ended before anybody asked how they started, and where they were can still be seen.
+    // Also for containers that exited before their start was observed, and their location is still visible.
     for name in ["good", "bad", "killed"] {
         eventually("the events", || {
             let reasons = "-o jsonpath={.items[*].reason}";

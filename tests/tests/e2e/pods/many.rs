@@ -1,4 +1,4 @@
-//! Many pods, one after the other and all at once: nothing of them stays.
+//! Many pods, in sequence and at once, leave nothing behind.
 
 use std::{collections::BTreeSet, fs};
 
@@ -12,7 +12,7 @@ skiff_tests::cases! {
     own: a_hundred_pods_leave_nothing_behind;
 }
 
-/// What there is of pods on the machine; a line each.
+/// Lists the pods' resources on the machine, one line each.
 fn traces(cluster: &Cluster) -> Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
     for process in cluster.processes() {
@@ -85,7 +85,7 @@ fn traces(cluster: &Cluster) -> Result<BTreeSet<String>> {
 
 fn a_hundred_pods_leave_nothing_behind(user: User) -> Result<()> {
     const AT_ONCE: usize = 100;
-    // By hand as many as asked for.
+    // A manual run may ask for any number.
     let in_a_row: usize = std::env::var("SKIFF_TEST_PODS")
         .ok()
         .and_then(|text| text.parse().ok())
@@ -107,7 +107,7 @@ fn a_hundred_pods_leave_nothing_behind(user: User) -> Result<()> {
         cluster.block_on(pods.create(&PostParams::default(), &object(name)?))?;
         Ok(())
     };
-    // The first one may leave what is made once and kept.
+    // The first pod may leave resources that are created once and kept.
     create("first")?;
     ns.wait_ready("first")?;
     ns.kubectl("delete pod first").ok()?;
@@ -145,7 +145,7 @@ fn a_hundred_pods_leave_nothing_behind(user: User) -> Result<()> {
         ensure!(left.is_empty(), "{}", left.join("\n"));
         Ok(())
     })?;
-    // The addresses can be had again.
+    // The addresses can be reused.
     create("last")?;
     let last = ns.wait_ready("last")?;
     let address = last.status.and_then(|status| status.pod_ip).context("address")?;

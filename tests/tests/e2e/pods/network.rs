@@ -1,4 +1,4 @@
-//! Services and names, seen from a pod and from the host.
+//! Services and DNS, seen from a pod and from the host.
 
 use std::{
     net::TcpStream,
@@ -72,7 +72,7 @@ fn names_resolve_as_the_specification_says(cluster: &Cluster) -> Result<()> {
             || missing.stdout.contains("can't find"),
         "{missing}"
     );
-    // By its short names, as programs ask.
+    // By its short names, as programs resolve it.
     for name in [
         "normal".to_owned(),
         format!("normal.{}", ns.name()),
@@ -134,7 +134,7 @@ fn a_service_answers_inside_and_outside(cluster: &Cluster) -> Result<()> {
 
 fn a_local_service_tells_balancers_whether_this_node_has_endpoints(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    // Ports of this machine that nobody else has.
+    // Unused ports of this machine.
     let free = || web_service("any")["spec"]["ports"][0]["nodePort"].clone();
     let mut service = web_service("web");
     let spec = &mut service["spec"];
@@ -186,7 +186,7 @@ fn a_service_without_endpoints_refuses_at_once(cluster: &Cluster) -> Result<()> 
     Ok(())
 }
 
-/// From the condition that decides about a pod's readiness, through its status and the EndpointSlice, to the listener.
+/// Measures from the condition that decides a pod's readiness, through its status and the EndpointSlice, to the listener.
 fn listeners_follow_readiness_within_a_tenth_of_a_second(cluster: &Cluster) -> Result<()> {
     const GATE: &str = "example.test/open";
     let ns = cluster.namespace()?;
@@ -209,7 +209,7 @@ fn listeners_follow_readiness_within_a_tenth_of_a_second(cluster: &Cluster) -> R
         Ok(begun.elapsed())
     };
     for open in [true, false] {
-        // Others use this machine at the same time; a delay of our own making would be there every time.
+        // The machine is shared; a delay that skiff causes would show in every attempt.
         let delay = eventually("a listener that follows at once", || {
             follows(!open)?;
             let delay = follows(open)?;
@@ -243,7 +243,7 @@ fn what_services_carry_is_shown(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Of the service `web`, with a connection that stays, and of `closed`, whose backends refuse. Each has two.
+/// Checks the rows of the Service `web`, with an open connection, and of `closed`, whose backends refuse. Each has two backends.
 fn shows_traffic(table: &str) -> Result<()> {
     has_columns(
         table,
@@ -276,7 +276,7 @@ fn shows_traffic(table: &str) -> Result<()> {
 fn a_node_port_that_was_taken_is_listened_on_when_it_is_free(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
     let image = cluster.image("v1")?;
-    // Somebody else has the port; which one is free is the API's to say.
+    // Another process holds the port; only the API can say which port is free.
     ns.apply(&[web_service("first")])?;
     let port = ns.node_address("first")?.port();
     let holder = eventually("the port", || Ok(std::net::TcpListener::bind(("0.0.0.0", port))?))?;

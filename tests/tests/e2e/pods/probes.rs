@@ -22,7 +22,7 @@ fn server(cluster: &Cluster, name: &str, probes: Value) -> Result<Value> {
     fs::create_dir_all(&dir)?;
     let program = dir.join("skiff-test-server");
     if !program.exists() {
-        // The build's own place may be closed to the cluster's user. Renamed into place: other tests copy too.
+        // The cluster's user may not be able to read the build directory. Renamed into place, because other tests copy it too.
         let copy = tempfile::NamedTempFile::new_in(&dir)?;
         fs::copy(env!("CARGO_BIN_EXE_skiff-test-server"), copy.path())?;
         fs::set_permissions(copy.path(), fs::Permissions::from_mode(0o755))?;
@@ -80,7 +80,7 @@ fn an_https_server_is_asked_whatever_its_certificate(cluster: &Cluster) -> Resul
         }),
     )?])?;
     ns.wait_ready("p")?;
-    // The file goes with the container.
+    // The file disappears with the container.
     ns.kubectl("exec p -- touch /tmp/sick").ok()?;
     ns.wait_pod("p", "to be restarted", |pod| {
         container_status(pod, "main").is_some_and(|status| status.restart_count > 0)

@@ -1,4 +1,4 @@
-//! Other amounts for containers that run.
+//! In-place resizing of running containers.
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -17,7 +17,7 @@ skiff_tests::cases! {
     own: a_resize_waits_for_room_and_for_memory_across_an_agent_restart;
 }
 
-/// Asks for other amounts of the only container.
+/// Requests new resources for the only container.
 fn resize(ns: &Namespace<'_>, cpu: &str, memory: &str) -> Result<()> {
     patch(ns, json!({"containers": [guaranteed("main", cpu, memory)]}))
 }
@@ -37,14 +37,14 @@ fn patch(ns: &Namespace<'_>, spec: Value) -> Result<()> {
     Ok(())
 }
 
-/// The condition of a kind that is there while a resize is not done: its reason.
+/// Returns the reason of a condition that is present during a resize.
 fn condition(pod: &Pod, kind: &str) -> Option<String> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let found = conditions.iter().find(|condition| condition.type_ == kind)?;
     Some(found.reason.clone().unwrap_or_default())
 }
 
-/// Waits until the container has these limits, and for what its restarts are then.
+/// Waits until the container has these limits, and returns its restart count.
 fn given(ns: &Namespace<'_>, cpu: &str, memory: &str) -> Result<i32> {
     let wanted = json!({"cpu": cpu, "memory": memory});
     let has_it = |pod: &Pod| {
@@ -62,7 +62,7 @@ fn given(ns: &Namespace<'_>, cpu: &str, memory: &str) -> Result<i32> {
     Ok(status.restart_count)
 }
 
-/// What the kernel says, where limits are enforced: of the CPU in microseconds of 100 milliseconds, and bytes.
+/// Checks the kernel's limits, where they are enforced: the CPU quota in microseconds per 100 ms, and memory in bytes.
 fn enforced(ns: &Namespace<'_>, quota: u32, bytes: u32) -> Result<()> {
     if ns.cluster().user() != User::Root {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What a container may do.
+//! Container privileges.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -78,7 +78,7 @@ fn capabilities_are_dropped_and_added(cluster: &Cluster) -> Result<()> {
     )
 }
 
-/// A node for any device can be made by whoever has CAP_MKNOD, which containers have by default: to open it is another matter.
+/// Any process with CAP_MKNOD, which containers have by default, can create a node for any device; opening it is another matter.
 fn devices_of_the_host_are_for_the_privileged(cluster: &Cluster) -> Result<()> {
     let script = "busybox mknod /tmp/kmsg c 1 11 && (: </tmp/kmsg) && echo opened || echo refused; \
                   test -c /dev/kmsg && echo there || echo none";

@@ -1,4 +1,4 @@
-//! Containers beside the main ones: sidecars and those added for debugging; and pods that are told to end.
+//! Sidecars, ephemeral containers, and pod termination.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
@@ -129,13 +129,13 @@ fn a_debugging_container_sees_the_one_it_targets(cluster: &Cluster) -> Result<()
     let image_word = format!("--image={image}");
     words.extend([image_word.as_str(), "--", "sh", "-c", script]);
     let mut attached = ns.kubectl_in_background(words.as_slice())?;
-    // What it says before somebody is attached is in its log only.
+    // Output from before the attach is only in its log.
     attached.line(|line| line.contains("waits"))?;
     ns.kubectl("exec p -c with -- touch /tmp/go").ok()?;
     let (code, text) = attached.end()?;
     same(code, 0)?;
     has(&text, &["sleep 4321", "secret"])?;
-    // Without a target it has processes of its own only.
+    // Without a target it sees only its own processes.
     debug("without", &[], "sleep 0.5; ps -o pid,args").ok();
     let text = eventually("its log", || {
         let text = ns.kubectl("logs p -c without").ok()?;
@@ -174,7 +174,7 @@ fn containers_that_share_their_processes_see_each_other(cluster: &Cluster) -> Re
     let pod = ns.wait_pod("p", "to end", phase_is("Failed"))?;
     let ended = container_status(&pod, "one").and_then(|status| status.state.as_ref()?.terminated.as_ref());
     same(ended.context("it ended")?.exit_code, 143)?;
-    // Process 1 is the pod's, not a container's.
+    // PID 1 is the pod's, not a container's.
     let log = ns.kubectl("logs p -c two").ok()?;
     ensure!(log.starts_with("pid ") && log.trim() != "pid 1", "{log}");
     Ok(())

@@ -1,4 +1,4 @@
-//! Volumes in detail: sub-paths, sizes, owners; and what a container says when it ends.
+//! Volumes in detail: sub-paths, sizes, owners; and termination messages.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
@@ -46,7 +46,7 @@ fn sub_paths_are_made_and_can_not_lead_out(cluster: &Cluster) -> Result<()> {
         ],
     )?;
 
-    // The volume's own container makes a link; the next one asks for what is behind it.
+    // One container creates a symlink in the volume; the next one mounts it as a sub-path.
     let mount = |sub: &str| json!([{"name": "v", "mountPath": "/v", "subPath": sub}]);
     let link = json!({"name": "link", "image": image, "command": ["sh", "-c", "ln -s /etc /v/out"],
         "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
@@ -77,7 +77,7 @@ fn sub_paths_are_made_and_can_not_lead_out(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Below the agent's folder of pods are mounts, that of this pod's own volume in memory for one.
+/// The agent's pod directory has mounts below it, such as this pod's own memory volume.
 fn what_is_mounted_below_a_volume_is_read_only_if_that_is_asked(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
     let image = cluster.image("v1")?;

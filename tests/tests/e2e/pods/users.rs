@@ -1,4 +1,4 @@
-//! Pods that don't want to have the host's users.
+//! Pods with `hostUsers: false`.
 
 use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _};
 
@@ -60,7 +60,7 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
     ns.kubectl_in_background("attach p -c user")?
         .line(|line| line == "tick")?;
 
-    // Outside its files are root's, and its processes nobody's.
+    // On the host its files belong to root, and its processes to no real user.
     same(fs::metadata(host.join("file"))?.uid(), 0)?;
     let owners = host_uids(&cluster)?;
     ensure!(owners.len() >= 3, "a container has no process: {owners:?}");
@@ -69,7 +69,7 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
     let start = |name: &str| -> Result<u32> {
         let mut other = shell_pod(name, &image, "sleep 1000");
         other["spec"]["hostUsers"] = json!(false);
-        // Which it is in there only.
+        // It is privileged only inside its user namespace.
         other["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
         ns.apply(&[other])?;
         ns.wait_ready(name)?;
@@ -122,7 +122,7 @@ fn host_uids(cluster: &Cluster) -> Result<Vec<(u32, String)>> {
     Ok(found)
 }
 
-/// Who the pod's root is on the host.
+/// Returns the host UID of the pod's root.
 fn first_id(ns: &Namespace<'_>, pod: &str) -> Result<u32> {
     let map = ns.kubectl(format!("exec {pod} -- cat /proc/self/uid_map")).ok()?;
     let numbers: Vec<u32> = map.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;

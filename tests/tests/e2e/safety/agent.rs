@@ -146,7 +146,7 @@ fn check_node_works(ns: &Namespace<'_>, pod: &str) -> Result<()> {
 
 fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
     if !Path::new("/dev/fuse").exists() {
-        return Err(skiff_tests::Unmet("FUSE".into()).into());
+        return Err(skiff_tests::UnmetNeed("FUSE".into()).into());
     }
     let cluster = Cluster::start(user)?;
     let ns = cluster.namespace()?;
@@ -223,7 +223,7 @@ impl Drop for Finally {
 
 fn a_frozen_data_disk_stops_neither_the_lease_nor_probes(user: User) -> Result<()> {
     if !Path::new("/dev/loop-control").exists() {
-        return Err(skiff_tests::Unmet("loop devices".into()).into());
+        return Err(skiff_tests::UnmetNeed("loop devices".into()).into());
     }
     need("fsfreeze")?;
     let cluster = Cluster::start(user)?;

@@ -387,13 +387,13 @@ fn a_retain_that_the_agent_has_not_seen_survives_a_later_purge(user: User) -> Re
 }
 
 fn a_run_directory_of_a_stranger_is_refused(user: User) -> Result<()> {
-    const STRANGER: u32 = 47_999;
+    const OTHER_UID: u32 = 47_999;
     skiff_tests::need_root()?;
     let cluster = Cluster::new(user)?;
     let (own, planted) = (cluster.home().join("own"), cluster.home().join("planted"));
     let script = "mkdir $0 $1 && touch $0/file $1/server.foreground.json && ln -s $0 $1/agent";
     run(user.command("sh")?.args(["-c", script]).args([&own, &planted]))?.ok()?;
-    std::os::unix::fs::chown(&planted, Some(STRANGER), None)?;
+    std::os::unix::fs::chown(&planted, Some(OTHER_UID), None)?;
     let down = format!("--run-dir {} down", planted.display());
     has(&cluster.skiff(down).fails(1)?, &["belongs to user 47999"])?;
     ensure!(own.join("file").exists());

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use kube::ResourceExt;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use skiff_tests::{Host, ImageArchive, Lan, Namespace, Role, Unmet, User, eventually, need, pod, run};
+use skiff_tests::{Host, ImageArchive, Lan, Namespace, Role, UnmetNeed, User, eventually, need, pod, run};
 
 use crate::{has, same};
 
@@ -92,7 +92,7 @@ fn ensure_survived(ns: &Namespace<'_>, what: &str) -> Result<BTreeSet<u64>> {
 fn committed_rows_survive_every_restart_and_reach_the_backup(user: User) -> Result<()> {
     need("helm")?;
     let lan = Lan::new()?;
-    need("pg_ctlcluster").map_err(|_| Unmet("the package postgresql is not installed".into()))?;
+    need("pg_ctlcluster").map_err(|_| UnmetNeed("the package postgresql is not installed".into()))?;
     let archive = ImageArchive::build(&Path::new(CHART).join("build-image.sh"), &[])?;
     let (server, agent) = (lan.host(user)?, lan.host(user)?);
     start(&server, &agent)?;
