@@ -31,7 +31,7 @@ use tokio::{
 use crate::{client::Client, credentials::Authority, node::Node, stats::Stats};
 
 /// Nodes that register, or list what they watch, at the same time.
-const JOINING: usize = 16;
+const JOIN_CONCURRENCY: usize = 16;
 
 /// Simulated nodes that make the agent's API traffic
 #[derive(Parser)]
@@ -103,10 +103,10 @@ async fn main() -> Result<()> {
 /// Registers all nodes before any of them watches, so that no registration is sent to thousands of watchers.
 async fn join(nodes: Vec<Arc<Node>>, options: Arc<Options>) {
     futures::stream::iter(&nodes)
-        .for_each_concurrent(JOINING, |node| node.register())
+        .for_each_concurrent(JOIN_CONCURRENCY, |node| node.register())
         .await;
     futures::stream::iter(&nodes)
-        .for_each_concurrent(JOINING, |node| async {
+        .for_each_concurrent(JOIN_CONCURRENCY, |node| async {
             if !options.leases_only {
                 node.start_watches(&options.without).await;
             }
