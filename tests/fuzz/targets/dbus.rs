@@ -1,4 +1,4 @@
-//! D-Bus: the input as what systemd sends, and as a string in a well-formed reply.
+//! D-Bus: the input as systemd's messages, and as a string in a well-formed reply.
 #![no_main]
 
 #[path = "../../../runtime/src/cgroup/bus.rs"]

@@ -36,7 +36,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     }
 });
 
-/// Two managers apply. The second one, having forced its way, meets no conflict and changes nothing when it applies again.
+/// Applies as two managers. The second one forces its apply, and then repeats it without a conflict or a change.
 fn check_apply(first: &Value, second: &Value, pod: Type) {
     let writer = |manager| Writer {
         manager,
