@@ -30,6 +30,7 @@ use nix::sys::{
     signalfd::{SfdFlags, SignalFd},
 };
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use skiff_backoff::Backoff;
 
 use crate::{
     cli::{NodeArgs, ServerArgs, UpArgs},
@@ -48,6 +49,7 @@ const MAX_LOG_BYTES: u64 = 10 << 20;
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A child that ran for this long is restarted without delay.
 const STABLE_UPTIME: Duration = Duration::from_secs(10);
+const FIRST_RESTART_DELAY: Duration = Duration::from_millis(100);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
 /// The names of half this many file descriptors fit into one environment variable.
 const MAX_FD_LIMIT: u64 = 16384;
@@ -59,7 +61,7 @@ struct Child {
     running: Option<(Process, OwnedFd)>,
     started: Instant,
     start_at: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 /// Runs until SIGTERM.
@@ -146,7 +148,7 @@ impl Child {
             running,
             started: Instant::now(),
             start_at,
-            pause: Duration::ZERO,
+            backoff: Backoff::new(FIRST_RESTART_DELAY, MAX_RESTART_DELAY),
         }
     }
 
@@ -217,7 +219,7 @@ impl Child {
         }
         self.running = None;
         if self.started.elapsed() > STABLE_UPTIME {
-            self.pause = Duration::ZERO;
+            self.backoff.reset();
             self.start_at = Some(Instant::now());
         } else {
             self.back_off();
@@ -232,8 +234,7 @@ impl Child {
     }
 
     fn back_off(&mut self) {
-        self.pause = (self.pause * 2).clamp(Duration::from_millis(100), MAX_RESTART_DELAY);
-        self.start_at = Some(Instant::now() + self.pause);
+        self.start_at = Some(Instant::now() + self.backoff.next_delay());
     }
 }
 

@@ -18,6 +18,7 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::ClientConfig;
 use serde_json::Value;
+use skiff_backoff::Backoff;
 use tokio::{net::TcpStream, sync::Mutex};
 use tokio_rustls::TlsConnector;
 
@@ -26,25 +27,8 @@ use crate::stats::Stats;
 const JSON: &str = "application/json";
 /// Bounds what thousands of connections buffer when this process falls behind.
 const STREAM_WINDOW: u32 = 256 << 10;
-const FIRST_RETRY: Duration = Duration::from_millis(100);
-const LONGEST_RETRY: Duration = Duration::from_secs(3);
-
-/// Exponential backoff with jitter.
-pub struct Backoff(Duration);
-
-impl Default for Backoff {
-    fn default() -> Self {
-        Self(FIRST_RETRY)
-    }
-}
-
-impl Backoff {
-    /// Sleeps, and doubles the next pause.
-    pub async fn wait(&mut self) {
-        tokio::time::sleep(self.0.mul_f64(rand::random_range(0.5..1.0))).await;
-        self.0 = (self.0 * 2).min(LONGEST_RETRY);
-    }
-}
+/// The delays between retries, before jitter.
+pub const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 
 /// An API client. Its calls retry until they succeed, or return `None` because of the state of the object or its namespace.
 pub struct Client {
@@ -114,7 +98,7 @@ impl Client {
         let body = body.map_or_else(Bytes::new, |body| {
             serde_json::to_vec(&body).unwrap_or_default().into()
         });
-        let (started, mut backoff) = (Instant::now(), Backoff::default());
+        let (started, mut backoff) = (Instant::now(), RETRY_BACKOFF);
         loop {
             let attempt = async {
                 match self
@@ -133,7 +117,7 @@ impl Client {
                 }
                 Err(error) => self.stats.error(path, &error),
             }
-            backoff.wait().await;
+            tokio::time::sleep(backoff.next_jittered()).await;
         }
     }
 

@@ -10,7 +10,7 @@ use memchr::memmem::{self, FinderRev};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use crate::{client::Backoff, node::Node};
+use crate::{client::RETRY_BACKOFF, node::Node};
 
 /// A watched collection.
 #[derive(Clone, Copy)]
@@ -117,7 +117,7 @@ struct Watcher<C> {
 impl<C: Consumer> Watcher<C> {
     /// Completes one list or one watch.
     async fn step(&mut self) {
-        let mut backoff = Backoff::default();
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let outcome = match self.version {
                 None => self.list().await,
@@ -125,7 +125,7 @@ impl<C: Consumer> Watcher<C> {
             };
             let Err(error) = outcome else { return };
             self.node.fleet.stats.error(&self.url, &error);
-            backoff.wait().await;
+            tokio::time::sleep(backoff.next_jittered()).await;
         }
     }
 
