@@ -134,7 +134,7 @@ pub fn save<T>(target: &Path, write: impl FnOnce(&mut NamedTempFile) -> Result<T
     let mut unfinished = NamedTempFile::new_in(dir.unwrap_or(Path::new("."))).with_context(failed)?;
     let result = write(&mut unfinished)?;
     unfinished.as_file().sync_all().with_context(failed)?;
-    skiff_control::snapshot::put_in_place(unfinished.path(), target).with_context(failed)?;
+    skiff_atomic_file::rename_synced(unfinished.path(), target).with_context(failed)?;
     Ok(result)
 }
 

@@ -12,7 +12,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use skiff_control::{members::identity::Identity, snapshot::put_in_place};
+use skiff_atomic_file::rename_synced;
+use skiff_control::members::identity::Identity;
 
 use super::install::{systemd, units};
 use crate::{
@@ -76,7 +77,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         let (from, to) = (data.join(name), unfinished.join(name));
         // If both exist, this is the `member.json` of an interrupted reset.
         if from.symlink_metadata().is_ok() && to.symlink_metadata().is_err() {
-            put_in_place(&from, &to).with_context(|| format!("move {from:?} to {to:?}"))?;
+            rename_synced(&from, &to).with_context(|| format!("move {from:?} to {to:?}"))?;
         }
     }
     let waiting = Identity {
@@ -88,7 +89,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
     create_dir(&data.join(FINISHED))?;
     let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ").to_string();
     let old = data.join(FINISHED).join(time);
-    put_in_place(&unfinished, &old).with_context(|| format!("move {unfinished:?} to {old:?}"))?;
+    rename_synced(&unfinished, &old).with_context(|| format!("move {unfinished:?} to {old:?}"))?;
     File::open(data)
         .and_then(|dir| dir.sync_all())
         .with_context(|| format!("sync {data:?}"))?;

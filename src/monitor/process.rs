@@ -16,6 +16,7 @@ use nix::{
     sys::signal::Signal,
 };
 use serde::{Deserialize, Serialize};
+use skiff_atomic_file::AtomicFile;
 use skiff_control::versioned::{Format, FormatError};
 
 const FORMAT: Format = Format {
@@ -128,16 +129,12 @@ impl Process {
 
     /// Records the process in a file.
     pub fn save(self, path: &Path) -> Result<()> {
-        // A monitor and its child may write the same record at once.
-        let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
         let text = FORMAT.encode(&self);
-        if let Err(error) = std::fs::write(&temporary, &text) {
-            let _ = std::fs::remove_file(&temporary);
-            return overwrite(path, &text)
-                .map_err(|_| error)
-                .with_context(|| format!("write {temporary:?}"));
-        }
-        std::fs::rename(&temporary, path).with_context(|| format!("write {path:?}"))
+        // A monitor and its child may write the same record at once.
+        let file = AtomicFile::new(path).unsynced().shared();
+        file.write(&text)
+            .or_else(|error| overwrite(path, &text).map_err(|_| error))
+            .with_context(|| format!("write {path:?}"))
     }
 
     /// Loads the recorded process, if it is still alive.

@@ -233,7 +233,8 @@ fn remove_empty(dir: &Path) -> io::Result<()> {
     if is_link { fs::remove_file(dir) } else { Ok(()) }
 }
 
-/// Whether a file is one of these that was being written when its writer was killed: `STEM.PID.tmp`, `STEM.tmp` or `STEM.new`.
+/// Whether a file is the temporary file of one of `names`, left by a killed writer: `NAME.tmp` or `NAME.PID.tmp` from
+/// `skiff_atomic_file`, or `STEM.PID.tmp`, `STEM.tmp` or `STEM.new` from earlier releases.
 fn is_unfinished(found: &str, names: &[&str]) -> bool {
     let stem = |name: &str| name.split('.').next().unwrap_or_default().to_owned();
     (found.ends_with(".tmp") || found.ends_with(".new")) && names.iter().any(|name| stem(name) == stem(found))
@@ -284,6 +285,21 @@ mod tests {
             &["agent/volumes/pvc-1/volume.json", "agent/images/lost+found/1"],
         );
         check_usable(dir.path(), IN_DATA).unwrap();
+    }
+
+    #[test]
+    fn temporary_files_are_recognized_by_current_and_earlier_names() {
+        for name in [IN_DATA, IN_RUN].concat() {
+            for found in [format!("{name}.tmp"), format!("{name}.77.tmp")] {
+                assert!(is_unfinished(&found, &[name]), "{found}");
+            }
+        }
+        for found in ["cluster.tmp", "cluster.77.tmp", "cluster.new"] {
+            assert!(is_unfinished(found, IN_DATA), "{found}");
+        }
+        for found in ["thesis.tex.tmp", "thesis.tex.77.tmp", "cluster.json.bak"] {
+            assert!(!is_unfinished(found, IN_DATA), "{found}");
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use skiff_atomic_file::AtomicFile;
 
 use crate::UnmetNeed;
 
@@ -71,9 +72,9 @@ impl Clock {
     /// If the file cannot be written.
     pub fn set(&self, days: u32) -> Result<()> {
         // Replaced atomically, because it may be read at any moment.
-        let new = self.offset.with_extension("new");
-        fs::write(&new, format!("+{days}d\n"))
-            .and_then(|()| fs::rename(&new, &self.offset))
+        AtomicFile::new(&self.offset)
+            .unsynced()
+            .write(format!("+{days}d\n"))
             .context("set a clock")
     }
 

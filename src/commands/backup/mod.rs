@@ -121,7 +121,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     manifest.cluster.record(&paths.data)?;
     if !has_keys {
         skiff_sys::tree::remove(paths.pki())?;
-        snapshot::put_in_place(&keys, &paths.pki()).context("store the keys")?;
+        skiff_atomic_file::rename_synced(&keys, &paths.pki()).context("store the keys")?;
     }
     snapshots::print(&snapshot::restore(&snapshot, &store, identity.id)?);
     say!("{}", snapshots::RETAINED);
