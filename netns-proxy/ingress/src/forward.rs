@@ -96,7 +96,7 @@ fn prepare(client: &Client, head: &mut Parts, body: &RequestBody) -> Result<Plan
         .rewrite(&mut head.headers, &authority, &proxy.config.trusted_proxies);
     headers::count_hop(&mut head.headers)?;
 
-    // The framing is stated anew from what hyper parsed, so that the backend cannot read it differently.
+    // The framing is rebuilt from what hyper parsed, so that the backend cannot read it differently.
     match length {
         Some(length) if had_length => drop(head.headers.insert(CONTENT_LENGTH, length.into())),
         None if !http2 => drop(
