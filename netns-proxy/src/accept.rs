@@ -1,4 +1,4 @@
-//! Accepts connections for ever, also when descriptors run out.
+//! An accept loop that survives file descriptor exhaustion.
 
 use std::{
     fs::File,
@@ -14,8 +14,8 @@ use rustix::net::{SocketAddrAny, SocketFlags};
 use tokio::net::{TcpListener, TcpStream};
 use tracing::debug;
 
-/// A descriptor kept in hand, so that with none left a waiting connection can be accepted and closed instead of being
-/// left to hang (and the listener, still readable, to spin).
+/// A spare file descriptor. With none left, it lets a pending connection be accepted and closed; otherwise the client
+/// would hang and the loop would spin on the still readable listener.
 #[derive(Debug)]
 pub struct Reserve(Mutex<Option<File>>);
 
@@ -26,8 +26,8 @@ impl Default for Reserve {
 }
 
 impl Reserve {
-    /// Accepts one connection with the reserved descriptor, and resets it unless there is another descriptor by now:
-    /// accept(2) says that there is none before it looks whether anybody waits.
+    /// Accepts one connection with the spare descriptor, and resets it unless another descriptor has become free:
+    /// accept(2) reports exhaustion before it checks for a pending connection.
     pub(crate) fn accept(&self, listener: &impl AsFd) -> LastResort {
         let mut reserve = self.0.lock();
         drop(reserve.take());
@@ -47,9 +47,9 @@ impl Reserve {
     }
 }
 
-/// What the reserved descriptor was good for.
+/// The outcome of accepting with the spare descriptor.
 pub(crate) enum LastResort {
-    /// Nobody waits, or another thread took the descriptor.
+    /// No connection is pending, or another thread took the descriptor.
     Nobody,
     /// A connection was reset.
     Reset,
@@ -66,7 +66,7 @@ pub struct Shed {
 }
 
 impl Shed {
-    /// None so far. `name` and `help` are those of the metric.
+    /// Starts at zero. `name` and `help` are those of the metric.
     pub const fn new(name: &'static str, help: &'static str) -> Self {
         Self {
             name,
@@ -75,7 +75,7 @@ impl Shed {
         }
     }
 
-    /// One more.
+    /// Counts one connection.
     pub fn add(&self) {
         self.count.fetch_add(1, Relaxed);
     }
@@ -88,7 +88,7 @@ impl Shed {
     }
 }
 
-/// What socket(2) and accept(2) say when the process or the machine has no descriptor or memory left.
+/// Whether socket(2) or accept(2) failed because the process or the machine is out of descriptors or memory.
 pub fn is_exhaustion(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
@@ -101,7 +101,7 @@ pub fn is_local_failure(error: &io::Error) -> bool {
     is_exhaustion(error) || matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EADDRINUSE))
 }
 
-/// Accepts for ever and hands each connection to `serve`; calls `shed` for each one that had to be reset for want of
+/// Accepts forever and hands each connection to `serve`; calls `shed` for each one that had to be reset for lack of
 /// descriptors. Cancelled by dropping; connections handed out live on.
 pub async fn accept_all(
     listener: TcpListener,
@@ -121,7 +121,7 @@ pub async fn accept_all(
                             serve(stream, from);
                         }
                     }
-                    // Looked at again when some may have been freed.
+                    // Retry when descriptors may have been freed.
                     LastResort::Nobody => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
             }

@@ -1,5 +1,5 @@
-//! Which backend gets a connection: power of two choices on connections in flight, client affinity, a pause for
-//! backends that just failed. Pure: time and randomness come in as arguments.
+//! Backend selection: power of two choices on connections in flight, client affinity, and a pause for backends that just failed. No
+//! I/O: time and randomness are arguments.
 
 use std::{
     collections::HashMap,
@@ -16,35 +16,35 @@ use rand::{Rng, RngExt};
 
 use crate::{Backend, Protocol, kernel::Turns};
 
-/// How long a backend is passed over after its first failure in a row; doubles up to [`MAX_PAUSE`].
+/// How long a backend is skipped after its first consecutive failure; doubles up to [`MAX_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// Connections in a row that a backend resets before it has answered anything, after which it is passed over too. Fewer are
-/// what a server does that refuses one client, or that is being restarted.
+/// Consecutive connections that a backend resets without answering before it is paused too. A server that refuses one client, or that
+/// is restarting, resets fewer.
 const MOST_RESETS: u32 = 3;
 
 /// Affinity entries are swept when their number has doubled since the last sweep, beginning here.
 const FIRST_SWEEP: usize = 1024;
 
-/// Guesses at two backends of the best class before all are looked at: enough when few are paused or leaving.
+/// Random draws of two backends of the best class before a full scan: enough when few are paused or terminating.
 const GUESSES: u32 = 4;
 
-/// What the connections of one backend count, without a lock.
+/// The lock-free connection counters of one backend.
 #[derive(Debug)]
 pub(crate) struct Load {
     pub address: SocketAddr,
-    /// Connections (or UDP flows) now.
+    /// Open connections (or UDP flows).
     pub in_flight: AtomicU32,
-    /// Connections ever given: breaks ties, so that quick exchanges spread evenly too.
+    /// Total connections assigned. Breaks ties, so that short exchanges spread evenly too.
     given: AtomicU64,
-    /// Connections ever given since it became a backend.
+    /// Connections assigned since it became a backend.
     pub connections: AtomicU64,
-    /// Failures in a row.
+    /// Consecutive failures.
     failures: AtomicU32,
-    /// Connections in a row that it took and reset without an answer.
+    /// Consecutive connections that it accepted and reset without an answer.
     resets: AtomicU32,
-    /// Of those that the kernel gave it: how many there were at the last such reset.
+    /// The number of connections that the kernel had assigned to it at the last such reset.
     given_at_reset: AtomicU64,
 }
 
@@ -53,12 +53,12 @@ struct Candidate {
     load: Arc<Load>,
     terminating: bool,
     paused_until: Option<Instant>,
-    /// Gets its share of the connections to cluster addresses by turns.
+    /// Whether it gets its share of the connections to cluster addresses from the kernel's round robin.
     has_turns: bool,
 }
 
 impl Candidate {
-    /// Whether it is passed over now, if there is another one.
+    /// Whether it is skipped at `now`, provided that there is another backend.
     fn pauses(&self, now: Instant) -> bool {
         self.paused_until.is_some_and(|until| until > now)
     }
@@ -70,19 +70,19 @@ struct Preference {
     until: Instant,
 }
 
-/// Who wants a backend.
+/// The client that a backend is picked for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asking {
     /// Address of the client.
     pub client: IpAddr,
-    /// At a cluster address, where backends with turns get connections without being picked.
+    /// Whether it connects to a cluster address, where backends with turns get connections without being picked.
     pub inside: bool,
 }
 
 /// The backends of one port.
 #[derive(Debug, Default)]
 pub(crate) struct Balancer {
-    /// Who may have one; none: anybody.
+    /// The allowed client ranges; `None` allows all.
     pub clients: Option<Vec<RangeInclusive<IpAddr>>>,
     candidates: Vec<Candidate>,
     affinity: Option<Duration>,
@@ -91,8 +91,8 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    /// Replaces the backends; those that stay keep their counts. A new one starts with the fewest connections given
-    /// of any, so that it isn't flooded to catch up.
+    /// Replaces the backends; those that stay keep their counts. A new one starts with the lowest assigned count of any backend, so
+    /// that it isn't flooded to catch up.
     pub fn set(&mut self, backends: &[Backend], affinity: Option<Duration>) {
         let given = |candidate: &Candidate| candidate.load.given.load(Relaxed);
         let start = self.candidates.iter().map(given).min().unwrap_or(0);
@@ -144,12 +144,13 @@ impl Balancer {
         self.candidates.iter().map(|candidate| &candidate.load)
     }
 
-    /// Whom the kernel may give connections in turns: ready backends that it reaches and that have not failed since
-    /// they took a connection last, the more turns the fewer connections they have (`carried`: those that the kernel
-    /// carries). And when to ask again, if a pause will end. Nobody with client affinity.
+    /// Returns the backends for the kernel's round robin: ready ones that it reaches and that have not failed since their last
+    /// successful connection. Those with fewer connections get more turns (`carried`: the connections that the kernel forwards). Also
+    /// returns when to call again, if a pause will end. With client affinity no backend gets turns.
     ///
-    /// For datagrams the proxy can't stand in: a policy of another node knows their client, not the proxy. So a backend has its turns
-    /// again after its pause, or at once if all pause, and is sound when it has not failed for [`MAX_PAUSE`] since.
+    /// For UDP the proxy cannot substitute for the kernel: another node's policy knows the client's address, not the proxy's. So a
+    /// backend regains its turns after its pause, or at once if all are paused, and is healthy after a further [`MAX_PAUSE`] without
+    /// a failure.
     pub fn turns(
         &mut self,
         protocol: Protocol,
@@ -209,8 +210,8 @@ impl Balancer {
         (turns, until)
     }
 
-    /// Picks a backend for `asking` that is not among `tried`, and counts the connection on it. None: all tried, or none for this
-    /// client.
+    /// Picks a backend for `asking` that is not among `tried`, and counts the connection on it. Returns `None` if all were tried, or
+    /// none is available to this client.
     pub fn pick(
         &mut self,
         asking: Asking,
@@ -252,8 +253,8 @@ impl Balancer {
             .position(|known| known.load.address == preference.backend)
     }
 
-    /// The best class of backends that is not empty (ready, then those with turns, pausing, terminating), and of two random
-    /// members of it the less busy one. Turns only count for who asks at a cluster address, `inside`.
+    /// Takes the best non-empty class of backends (ready, then those with turns, paused, terminating), and returns the less busy of
+    /// two random members. Turns only matter for clients of a cluster address (`inside`).
     fn choose(
         &self,
         inside: bool,
@@ -274,7 +275,7 @@ impl Balancer {
             (load.in_flight.load(Relaxed), load.given.load(Relaxed))
         };
         let less_busy = |one: usize, other: usize| if busy(other) < busy(one) { other } else { one };
-        // With a thousand backends looking at each of them would cost more than the connection.
+        // With a thousand backends, a full scan would cost more than the connection.
         let all = self.candidates.len();
         if all > 2 {
             for _ in 0..GUESSES {
@@ -312,7 +313,7 @@ impl Balancer {
         }
     }
 
-    /// The backend took the connection. Need not be told when it [has no failures](Load::has_failed).
+    /// Records that the backend accepted the connection. May be skipped if it [has no failures](Load::has_failed).
     pub fn succeeded(&mut self, backend: &Load) {
         backend.failures.store(0, Relaxed);
         if let Some(candidate) = self.candidate(backend.address) {
@@ -320,7 +321,7 @@ impl Balancer {
         }
     }
 
-    /// The backend did not take a connection: it is passed over for a while. ([`Load::finished`] uncounts it.)
+    /// Records that the backend did not accept a connection, and pauses it. [`Load::finished`] decrements its in-flight count.
     pub fn failed(&mut self, backend: SocketAddr, now: Instant) {
         if let Some(candidate) = self.candidate(backend) {
             let failures = candidate.load.failures.fetch_add(1, Relaxed);
@@ -329,8 +330,8 @@ impl Balancer {
         self.forget_preferences(backend);
     }
 
-    /// The backend took a connection and reset it before it had answered anything. The last of several such in a row has
-    /// it passed over for a while; connects that it takes say nothing about that, an [answer](Load::answered) ends it.
+    /// Records that the backend accepted a connection and reset it without answering. Several consecutive resets pause it. A
+    /// successful connect does not end the streak; an [answer](Load::answered) does.
     pub fn reset(&mut self, backend: SocketAddr, now: Instant) {
         let Some(candidate) = self.candidate(backend) else {
             return;
@@ -354,10 +355,10 @@ impl Balancer {
     }
 }
 
-/// Turns for backends with so many connections each: one for all alike, up to four times as many for who has fewer than
-/// the mean. `others` have the mean share each.
+/// Computes turns from the backends' in-flight counts: one each if the counts are alike, up to four times as many for a backend below
+/// the mean. Each of `others` gets the mean share.
 fn shares(in_flight: &[u64], others: &mut u32) -> Vec<usize> {
-    /// Differences between fewer connections than this say nothing.
+    /// Differences between counts below this are noise.
     const FEW: u64 = 8;
     let counted: Vec<u64> = in_flight.iter().map(|count| (*count).max(FEW)).collect();
     let mean = counted.iter().sum::<u64>() / (counted.len() as u64).max(1);
@@ -371,7 +372,7 @@ fn shares(in_flight: &[u64], others: &mut u32) -> Vec<usize> {
     shares.into_iter().map(|share| share as usize).collect()
 }
 
-/// How long to pass over a backend that has failed this often before.
+/// Returns the pause of a backend with this many earlier failures.
 fn pause(failures: u32) -> Duration {
     FIRST_PAUSE.saturating_mul(1 << failures.min(10)).min(MAX_PAUSE)
 }
@@ -382,21 +383,21 @@ impl Load {
         self.failures.load(Relaxed) > 0
     }
 
-    /// Whether it resets what it takes.
+    /// Whether it resets the connections that it accepts.
     pub fn resets(&self) -> bool {
         self.resets.load(Relaxed) >= MOST_RESETS
     }
 
-    /// It has sent something on a connection.
+    /// Records that it sent data on a connection.
     pub fn answered(&self) {
-        // Mostly read: the line stays shared between the threads.
+        // Usually only a read, so the cache line stays shared between threads.
         if self.resets.load(Relaxed) > 0 {
             self.resets.store(0, Relaxed);
         }
     }
 
-    /// It has reset a connection when the kernel had given it so many. If more than `between` came since the last such reset,
-    /// it has answered some.
+    /// Records a reset at a point when the kernel had assigned it `given` connections. If more than `between` were assigned since the
+    /// last reset, it has answered some.
     pub fn reset_after(&self, given: u64, between: u64) {
         let before = self.given_at_reset.swap(given, Relaxed);
         if given.saturating_sub(before) > between {
@@ -404,7 +405,7 @@ impl Load {
         }
     }
 
-    /// A connection counted by [`Balancer::pick`] has ended.
+    /// Records the end of a connection counted by [`Balancer::pick`].
     pub fn finished(&self) {
         self.in_flight.fetch_sub(1, Relaxed);
     }
@@ -430,7 +431,7 @@ mod tests {
         }
     }
 
-    /// The address of what the first client gets.
+    /// Returns the address of the backend picked for the first client.
     fn picked(balancer: &mut Balancer, now: Instant, random: &mut StdRng) -> Option<SocketAddr> {
         Some(balancer.pick(client(1), &[], now, random)?.address)
     }
@@ -594,7 +595,7 @@ mod tests {
         };
         let all = [1, 2, 3].map(address).to_vec();
         assert_eq!(in_turns(&mut balancer, now), (all.clone(), 1, None));
-        // Who comes to the proxy at a cluster address has the turn of the one that is left.
+        // A client that reaches the proxy at a cluster address gets the remaining backend's turn.
         for _ in 0..20 {
             assert_eq!(picked(&mut balancer, now, &mut random), Some(address(4)));
         }

@@ -1,4 +1,4 @@
-//! The check that keeps listeners off host ports that belong to someone else, even while nobody has bound them.
+//! The check that keeps listeners off host ports that have another owner, even while they are unbound.
 
 use std::{io, net::SocketAddr};
 
@@ -15,7 +15,7 @@ pub enum Claimant<'a> {
     Server,
 }
 
-/// A port that belongs to someone else.
+/// A port that has another owner.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the port is reserved for {owner}")]
 pub struct Reserved {
@@ -29,11 +29,11 @@ impl From<Reserved> for io::Error {
     }
 }
 
-/// Decides who may listen where in the host namespace.
+/// Decides which listeners are allowed in the host namespace.
 pub trait PortGuard: Send + Sync + 'static {
     /// Checks one listener. An unspecified address stands for all.
     ///
     /// # Errors
-    /// The listener would take a port of someone else.
+    /// The listener would take another owner's port.
     fn check(&self, claimant: Claimant<'_>, protocol: Protocol, address: SocketAddr) -> Result<(), Reserved>;
 }

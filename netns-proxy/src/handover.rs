@@ -1,8 +1,8 @@
-//! Listening sockets outlive the proxy: whoever starts it again keeps them meanwhile, by the protocol of sd_notify(3), and hands them to the next
-//! one. Clients that come between the two wait in the backlog.
+//! Listening sockets outlive the proxy: the service manager that restarts it (the keeper) stores them by the protocol of sd_notify(3), and
+//! passes them to the next one. Clients that arrive in between wait in the backlog.
 //!
-//! A socket that its keeper has too is not closed by close(2): it is shut down first, as a [`worker`](crate::worker) does. The keeper
-//! sees that and lets go of it, so nobody has to tell.
+//! close(2) does not close a socket that the keeper also holds, so it is shut down first, as a [`worker`](crate::worker) does. The keeper
+//! notices and drops it, without a message.
 
 use std::{
     collections::HashMap,
@@ -26,20 +26,20 @@ use tracing::info;
 
 use crate::netns::Namespace;
 
-/// How long after the services are known a socket that nobody wants is kept: ports of pods may come a little later.
+/// How long an unclaimed socket is kept after the services are known: pods' ports may be set a little later.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// What a proxy has from the one before, and who keeps sockets for the next one.
+/// The sockets inherited from the previous proxy, and the keeper that stores sockets for the next one.
 #[derive(Debug, Default)]
 pub struct Handover {
-    /// Listening sockets with the names they were kept by: the [ids](Namespace::id) of their namespaces.
+    /// Listening sockets with the names they were stored under: the [ids](Namespace::id) of their namespaces.
     pub found: Vec<(String, OwnedFd)>,
     /// A connected socket that takes messages of sd_notify(3).
     pub keeper: Option<UnixDatagram>,
 }
 
 impl Handover {
-    /// Closes the sockets of all namespaces but these: none shall live on for a socket's sake.
+    /// Closes the sockets of all other namespaces, so that no socket keeps a namespace alive.
     pub fn retain(&mut self, namespaces: &[u64]) {
         let is_known = |name: &str| name.parse().is_ok_and(|id| namespaces.contains(&id));
         self.found.retain(|(name, socket)| {
@@ -51,7 +51,7 @@ impl Handover {
         });
     }
 
-    /// Closes the sockets in `namespace` whose address `is_needed` by someone else.
+    /// Closes the sockets in `namespace` whose address `is_needed` elsewhere.
     pub fn release(&mut self, namespace: u64, is_needed: impl Fn(SocketAddr) -> bool) {
         self.found.retain(|(name, socket)| {
             let address = rustix::net::getsockname(socket).ok();
@@ -65,15 +65,15 @@ impl Handover {
     }
 }
 
-/// Ends the listening for all who have the socket; what waits in its backlog is reset.
+/// Stops listening for all holders of the socket. Connections in its backlog are reset.
 pub(crate) fn close(socket: impl AsFd) {
     let _ = rustix::net::shutdown(socket, Shutdown::Both);
 }
 
-/// The sockets nobody has asked for yet, by namespace and address.
+/// The unclaimed inherited sockets, by namespace and address.
 type Found = HashMap<(u64, SocketAddr), TcpListener>;
 
-/// Makes listening sockets, or finds them.
+/// Creates listening sockets, or reuses inherited ones.
 #[derive(Debug)]
 pub(crate) struct Listeners {
     found: Mutex<Found>,
@@ -86,7 +86,7 @@ impl Listeners {
         let mut found = Found::new();
         for (name, socket) in handover.found {
             let socket = TcpListener::from(socket);
-            // One that was shut down at the very end still has its address, which may be another's by now.
+            // A socket that was shut down just before the exit still reports its address, which another socket may have taken since.
             let listens = rustix::net::sockopt::socket_acceptconn(&socket).unwrap_or(false);
             if let (true, Ok(namespace), Ok(address)) = (listens, name.parse(), socket.local_addr()) {
                 found.insert((namespace, address), socket);
@@ -104,7 +104,7 @@ impl Listeners {
         })
     }
 
-    /// As [`Namespace::listener`], and it outlives this process if somebody keeps it.
+    /// Like [`Namespace::listener`], but the socket outlives this process if there is a keeper.
     pub async fn listener(
         &self,
         namespace: &Namespace,
@@ -140,7 +140,7 @@ impl Listeners {
             })
     }
 
-    /// Closes what nobody has asked for, after a while.
+    /// Closes the unclaimed sockets after a grace period.
     pub async fn close_unwanted(&self) {
         if !self.found.lock().is_empty() {
             tokio::time::sleep(GRACE).await;
@@ -149,13 +149,13 @@ impl Listeners {
     }
 }
 
-/// The socket with this address, or none, and then no other one is in the way of it.
+/// Takes the socket with this address. If there is none, closes those that would conflict with it.
 fn take(found: &mut Found, namespace: u64, address: SocketAddr) -> Option<TcpListener> {
     let taken = found.remove(&(namespace, address));
     if taken.is_none() {
         found.retain(|(other, at), socket| {
             let overlaps = at.ip().is_unspecified() || address.ip().is_unspecified();
-            // Where there is no IPv6 this one is asked for next.
+            // Without IPv6, this one is requested next.
             let may_be_next = address.is_ipv6() && at.is_ipv4() && at.ip().is_unspecified();
             let is_in_the_way =
                 *other == namespace && at.port() == address.port() && overlaps && !may_be_next;
@@ -168,7 +168,7 @@ fn take(found: &mut Found, namespace: u64, address: SocketAddr) -> Option<TcpLis
     taken
 }
 
-/// Gives sockets to the keeper, as long as it takes them.
+/// Sends sockets to the keeper for as long as it accepts them.
 async fn store(keeper: tokio::net::UnixDatagram, mut sockets: UnboundedReceiver<(u64, TcpListener)>) {
     while let Some((namespace, socket)) = sockets.recv().await {
         let message = format!("FDSTORE=1\nFDNAME={namespace}");

@@ -1,15 +1,15 @@
-//! Connections that the kernel carries by itself: for pods of this node it translates a service's address to a backend's,
-//! and neither the connection's bytes nor its end concern the proxy.
+//! Connections that the kernel forwards by itself: for pods of this node it translates a service's address to a backend's, and the
+//! proxy sees neither the connection's bytes nor its end.
 //!
 //! ```text
 //! client ─► service address ─┬─ in turns ─► a sound backend that it reaches      the kernel, by a [`Translator`]
 //!                            └─ all others ─► the proxy's listener ─► any backend
 //! ```
 //!
-//! The proxy keeps deciding: [`Carrier`] tells the kernel whom to give turns, which are the backends it reaches that have
-//! not failed lately. One that refuses, keeps silent or resets is reported back, loses its turns at once, and the
-//! connection is tried again; it gets turns again when the proxy has connected to it, or, of UDP, after a pause. What
-//! needs a decision for each connection (client affinity) is not carried.
+//! The proxy still decides: [`Carrier`] gives turns (slots in the kernel's round robin) to the backends that the kernel reaches
+//! and that have not failed lately. A backend that refuses, stays silent or resets is reported back and loses its turns at once,
+//! and the connection is retried. It regains them once the proxy has connected to it, or for UDP after a pause. Services that need
+//! a decision per connection (client affinity) stay with the proxy.
 
 use std::{
     collections::HashMap,
@@ -29,7 +29,7 @@ use tracing::{debug, warn};
 
 use crate::{Protocol, metrics::add, port::Shared};
 
-/// Connections that may have come between two that a backend has reset, for these to be in a row.
+/// Connections allowed between two resets by a backend for the resets to count as consecutive.
 const BETWEEN_RESETS: u64 = 3;
 
 /// A service address that the kernel may translate.
@@ -44,110 +44,110 @@ pub struct Front {
 /// How a backend failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// Nobody listens there.
+    /// Nothing listens there.
     Refused,
     /// It has not answered for a second.
     Silent,
-    /// It took the connection and reset it without an answer.
+    /// It accepted the connection and reset it without an answer.
     Reset,
 }
 
-/// A connection that a backend did not take.
+/// A connection that a backend did not accept.
 #[derive(Debug)]
 pub struct Failure {
-    /// The address the client asked.
+    /// The address that the client connected to.
     pub front: Front,
     /// The backend whose turn it was.
     pub backend: SocketAddrV4,
-    /// What happened.
+    /// The kind of failure.
     pub trouble: Trouble,
-    /// The client has not been told, and waits for another backend.
+    /// Whether the client has not seen the failure, and waits for another backend.
     pub waits: bool,
-    /// The packet that told of it, from its IP header on.
+    /// The packet that revealed the failure, from its IP header on.
     pub packet: Box<[u8]>,
 }
 
-/// Who gets new connections in turns.
+/// The round-robin schedule for new connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Turns {
-    /// A turn each; who is here twice has two.
+    /// One entry per turn; a backend that is listed twice has two.
     pub backends: Vec<SocketAddrV4>,
     /// Turns of the proxy.
     pub others: u32,
-    /// There is nobody else, not even one that has failed: what the only backend refuses is refused.
+    /// Whether there is no other backend, not even a failed one. The only backend's refusal reaches the client.
     pub is_alone: bool,
 }
 
-/// What the kernel has counted of a front.
+/// The kernel's counters for a front.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Bytes from clients.
     pub received: u64,
     /// Bytes to clients.
     pub sent: u64,
-    /// Connections (or UDP flows) ever.
+    /// Total connections (or UDP flows).
     pub connections: u64,
-    /// UDP flows that were not begun: their client had too many.
+    /// UDP flows that were dropped because their client had too many.
     pub failures: u64,
-    /// Of the backends that have turns now: connections ever.
+    /// Total connections of each backend that currently has turns.
     pub given: HashMap<SocketAddrV4, u64>,
-    /// Of all backends that have any: connections now.
+    /// Open connections of each backend that has any.
     pub in_flight: HashMap<SocketAddrV4, u64>,
 }
 
-/// Has the kernel translate addresses.
+/// Programs the kernel's address translation.
 #[async_trait]
 pub trait Translator: Send + Sync + 'static {
     /// Whether it can send packets to a backend.
     fn reaches(&self, protocol: Protocol, backend: IpAddr) -> bool;
 
-    /// Gives new connections to `front` to backends in turns. Without backends nothing is translated any more. TCP connections
-    /// that are there go on.
+    /// Distributes new connections to `front` over backends in turns. Without backends, translation stops. Established TCP
+    /// connections continue.
     ///
     /// # Errors
-    /// What the kernel refused; what was set before is in force then.
+    /// The kernel refused the change; the previous setting stays in force.
     async fn set(&self, front: Front, turns: &Turns) -> io::Result<()>;
 
     /// Waits for the next failure.
     ///
     /// # Errors
-    /// When none will come any more.
+    /// No further failures will be reported.
     async fn failure(&self) -> io::Result<Failure>;
 
-    /// Begins the connection of a failure anew, with whoever has turns now.
+    /// Retries the failed connection with the current turns.
     async fn again(&self, failure: Failure);
 
-    /// What was counted so far.
+    /// Returns the counters.
     ///
     /// # Errors
-    /// What the kernel refused.
+    /// The kernel refused the request.
     async fn counts(&self) -> io::Result<HashMap<Front, Counts>>;
 
-    /// How long it took until a backend had taken a TCP connection: a sample of those since the last call, and of the last minute.
+    /// Returns TCP connect times: a sample of the connections since the last call, from the last minute at most.
     ///
     /// # Errors
-    /// What the kernel refused.
+    /// The kernel refused the request.
     async fn connect_times(&self) -> io::Result<Vec<(Front, Duration)>>;
 }
 
-/// What the kernel was told of a front.
+/// The state of a front as programmed into the kernel.
 struct Carried {
     port: Arc<Shared>,
     turns: Turns,
-    /// What was seen of it last.
+    /// The connection count at the last check.
     connections: u64,
     in_flight: HashMap<SocketAddrV4, u64>,
 }
 
-/// How often connections are looked at, to give more turns to who has fewer: after this time while new ones come, else ever more
-/// rarely.
+/// Interval between rebalancing checks, which give more turns to backends with fewer connections. It grows while no new
+/// connections arrive.
 const LOOK: Duration = Duration::from_secs(1);
 const LOOK_AT_LEAST: Duration = Duration::from_secs(16);
 
-/// Keeps the kernel's turns as the balancers have it.
+/// Keeps the kernel's turns in sync with the balancers.
 pub(crate) struct Carrier {
     translator: Arc<dyn Translator>,
-    /// Held while the kernel is told, so that what it was told last is the newest.
+    /// Held during kernel updates, so that the last update is the newest.
     fronts: Mutex<HashMap<Front, Carried>>,
     changed: UnboundedSender<Arc<Shared>>,
 }
@@ -165,12 +165,12 @@ impl Carrier {
         (carrier, AbortOnDropHandle::new(task))
     }
 
-    /// Where to tell of ports whose balancer has changed its mind.
+    /// Returns the channel for ports whose balancer state has changed.
     pub fn changed(&self) -> UnboundedSender<Arc<Shared>> {
         self.changed.clone()
     }
 
-    /// Has the kernel carry a port on these fronts, and on no others.
+    /// Has the kernel forward a port on exactly these fronts.
     pub async fn carry(&self, port: &Arc<Shared>, wanted: Vec<Front>) {
         let mut fronts = self.fronts.lock().await;
         let before = std::mem::replace(&mut *port.fronts.lock(), wanted.clone());
@@ -205,7 +205,7 @@ impl Carrier {
                 carried.turns = turns;
             }
         }
-        // In place of the timer before.
+        // Replaces the previous timer.
         *port.pause.lock() = ends.map(|until| {
             let (changed, port) = (self.changed.clone(), Arc::downgrade(port));
             AbortOnDropHandle::new(tokio::spawn(async move {
@@ -217,7 +217,7 @@ impl Carrier {
         });
     }
 
-    /// Whether the kernel has it so now.
+    /// Updates the kernel, and returns whether it has these turns.
     async fn tell(&self, front: Front, known: &Turns, turns: &Turns) -> bool {
         if known == turns {
             return true;
@@ -229,7 +229,7 @@ impl Carrier {
         told.is_ok()
     }
 
-    /// Looks at the connections of services with several backends that have turns. Whether there were new ones.
+    /// Rebalances the services that have several backends with turns. Returns whether there were new connections.
     async fn level(&self) -> bool {
         let has_choice = |carried: &Carried| carried.turns.backends.len() > 1;
         if !self.fronts.lock().await.values().any(has_choice) {
@@ -254,7 +254,7 @@ impl Carrier {
         !changed.is_empty()
     }
 
-    /// Three loops, none of which is cut off by another: a failure that was taken must be settled.
+    /// Runs three loops, none of which cancels another: a received failure must be handled to its end.
     async fn follow(self: Arc<Self>, mut changes: UnboundedReceiver<Arc<Shared>>) {
         let changes = async {
             while let Some(port) = changes.recv().await {
@@ -287,7 +287,7 @@ impl Carrier {
                 };
             }
         };
-        // The last one does not end: the proxy's end ends all.
+        // The last loop never returns; all end with the proxy.
         tokio::join!(changes, failures, levelling);
     }
 
@@ -327,7 +327,7 @@ impl Carrier {
         }
     }
 
-    /// Counts a reset; those with answered connections between them are not in a row.
+    /// Counts a reset; those with answered connections between them are not consecutive.
     async fn reset(&self, port: &Shared, failure: &Failure) {
         let counts = self.counts().await;
         let given = counts
@@ -341,7 +341,7 @@ impl Carrier {
         balancer.reset(backend, Instant::now());
     }
 
-    /// Adds what the kernel has timed to the ports' own times.
+    /// Adds the kernel's connect times to the ports' histograms.
     pub async fn observe(&self) {
         if self.fronts.lock().await.is_empty() {
             return;
@@ -359,7 +359,7 @@ impl Carrier {
         }
     }
 
-    /// What the kernel has counted.
+    /// Returns the kernel's counters.
     pub async fn counts(&self) -> HashMap<Front, Counts> {
         match self.translator.counts().await {
             Ok(counts) => counts,
@@ -381,7 +381,7 @@ mod tests {
     use super::*;
     use crate::{Backend, Dialer, netns::Namespace};
 
-    /// A kernel that carries everything and has nothing to tell.
+    /// A translator that accepts everything and reports nothing.
     struct Quiet;
 
     #[async_trait]
@@ -451,7 +451,7 @@ mod tests {
             };
             carrier.failed(failure).await;
         }
-        // Those that were ended go when it is their turn.
+        // Aborted tasks are dropped when they are next scheduled.
         tokio::task::yield_now().await;
         assert_eq!(tasks(), before + 1);
     }

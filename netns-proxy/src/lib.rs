@@ -1,12 +1,12 @@
-//! Services: one set of listeners per service inside a network namespace, balancing over ready backends, TCP and UDP
-//! data path, cluster DNS. Knows services and endpoints as plain values and nothing of Kubernetes objects.
+//! The Service proxy: one set of listeners per service inside a network namespace, balancing over ready backends, the TCP and UDP data
+//! path, and cluster DNS. It takes services and endpoints as plain values and knows no Kubernetes objects.
 //!
-//! A socket keeps the namespace it was made in: [`netns::Namespace`] is a thread that entered a namespace once and
-//! hands out sockets made there; epoll and splice then work on them from any thread.
+//! A socket keeps the namespace it was created in: [`netns::Namespace`] is a thread that entered a namespace once and hands out sockets
+//! created there; epoll and splice then work on them from any thread.
 //!
-//! The way of a connection: `port` keeps the listeners that should be there, a `worker` accepts, asks `balance` for a
-//! backend until one takes it, and moves the bytes with `pump`. `udp` does the same for datagrams. What the kernel can carry
-//! by itself never comes here: `kernel`. For pods, the backend is dialled before the listener accepts: `predial`.
+//! The main path starts at [`Proxy::set`] in `lib.rs`: `port` opens the listeners, a `worker` accepts, asks `balance` for backends until
+//! one accepts, and moves the bytes with `pump`. `udp` does the same for datagrams. Connections that the kernel can forward by itself
+//! bypass the proxy (`kernel`). For pods, the backend is dialled before the listener accepts (`predial`).
 
 pub mod accept;
 mod balance;
@@ -100,7 +100,7 @@ pub struct Service {
     /// Addresses from outside the cluster (of a load balancer, external IPs) that the host listens on, with the service's
     /// ports. They need not be the host's yet.
     pub external: Vec<IpAddr>,
-    /// Ranges of addresses, both ends included, that clients must be from; none: anybody may connect.
+    /// Inclusive address ranges that clients must be in; `None` allows all.
     pub clients: Option<Vec<RangeInclusive<IpAddr>>>,
 }
 
@@ -110,7 +110,7 @@ pub trait Dialer: Send + Sync + 'static {
     /// The namespace to connect from.
     fn namespace(&self, backend: IpAddr) -> Arc<netns::Namespace>;
 
-    /// Who opens streams to a backend of another node; none: connect from [`Dialer::namespace`]. For TCP only.
+    /// Returns the opener of streams to a backend on another node; `None` to connect from [`Dialer::namespace`]. For TCP only.
     fn remote(&self, _backend: IpAddr) -> Option<Arc<dyn remote::Opener>> {
         None
     }
@@ -120,7 +120,7 @@ pub trait Dialer: Send + Sync + 'static {
         self.namespace(backend)
     }
 
-    /// Whether `client` may speak to `backend` at all. A connection that may not be is reset, a datagram dropped.
+    /// Whether `client` may reach `backend`. A denied connection is reset, a denied datagram dropped.
     fn allows(&self, _protocol: Protocol, _client: SocketAddr, _backend: SocketAddr) -> bool {
         true
     }
@@ -131,17 +131,17 @@ pub trait Dialer: Send + Sync + 'static {
     }
 }
 
-/// How to run the proxy.
+/// Proxy settings.
 pub struct Config {
-    /// Where cluster addresses are local: the node namespace.
+    /// The node namespace, where cluster addresses are local.
     pub node: Arc<netns::Namespace>,
-    /// Where node ports are listened on: the host namespace.
+    /// The host namespace, where node ports listen.
     pub host: Arc<netns::Namespace>,
-    /// Where to dial backends from.
+    /// Selects the namespace to dial each backend from.
     pub dialer: Arc<dyn Dialer>,
-    /// Has the kernel carry what it can; none: the proxy carries everything.
+    /// Offloads connections to the kernel where possible; with `None` the proxy forwards everything.
     pub translator: Option<Arc<dyn Translator>>,
-    /// Listening sockets of the proxy before, and who keeps those of this one.
+    /// The previous proxy's listening sockets, and the keeper for this one's.
     pub handover: Handover,
 }
 
@@ -152,7 +152,7 @@ pub struct Proxy {
     environment: Arc<Environment>,
     /// Held while listeners change, so that changes of one service never mix.
     services: tokio::sync::Mutex<HashMap<String, HashMap<PortKey, RunningPort>>>,
-    /// What reports are made of, by service.
+    /// The ports to report on, by service.
     ports: RwLock<BTreeMap<String, Vec<Arc<Shared>>>>,
     /// Ends with the proxy.
     _carrier: Option<AbortOnDropHandle<()>>,
@@ -209,7 +209,7 @@ impl Proxy {
     /// backends). Established connections stay unless their backend is gone from the list and the protocol is UDP.
     ///
     /// # Errors
-    /// Names the port that could not be listened on; the other ports work. Setting the service again tries again.
+    /// Names the port that could not be listened on; the other ports work. Setting the service again retries.
     pub async fn set(&self, service: Service) -> Result<(), PortError> {
         let mut services = self.services.lock().await;
         let running = services.entry(service.name.clone()).or_default();
@@ -225,7 +225,7 @@ impl Proxy {
                 port.close(&self.environment).await;
             }
         }
-        // What goes is closed before anything is opened: a port may move from one name or address to another.
+        // Obsolete listeners are closed before any is opened: a port may move from one name or address to another.
         for port in &service.ports {
             let entry = running
                 .entry(key(port))
@@ -299,13 +299,13 @@ impl Proxy {
         }
     }
 
-    /// Closes listeners of the proxy before that no service has taken over. To be called when all services are set; ports of pods have some
-    /// time left until this returns.
+    /// Closes the previous proxy's listeners that no service has taken over. Call it once all services are set; pods' ports can still be
+    /// claimed until it returns.
     pub async fn close_unwanted(&self) {
         self.environment.listeners.close_unwanted().await;
     }
 
-    /// What every port has done so far, in the order of services.
+    /// Returns the counters of every port, ordered by service.
     pub async fn report(&self) -> Vec<PortReport> {
         let carried = match &self.environment.carrier {
             Some(carrier) => {
@@ -333,7 +333,7 @@ pub struct PortError {
     pub service: String,
     /// Address.
     pub address: SocketAddr,
-    /// Why.
+    /// The cause.
     #[source]
     pub source: io::Error,
 }

@@ -1,5 +1,4 @@
-//! What the proxy counts per service and port: plain atomics that connections add to while they live, read as a report or
-//! as Prometheus text.
+//! Counters per service and port: plain atomics that live connections add to, read as a report or as Prometheus text.
 
 use std::{
     fmt::Write as _,
@@ -8,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-/// Upper bounds of the connect times counted together, from a connect on this node (some 20 µs) to a few deadlines.
+/// Upper bounds of the connect time buckets, from a connect on this node (some 20 µs) to a few timeouts.
 const BOUNDS: [f64; 16] = [
     0.000_02, 0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0,
     3.0,
@@ -17,7 +16,7 @@ const BOUNDS: [f64; 16] = [
 /// A histogram of connect times.
 #[derive(Debug, Default)]
 pub(crate) struct Histogram {
-    /// One per bound, and one for what is beyond.
+    /// One per bound, and one for slower connects.
     counts: [AtomicU64; BOUNDS.len() + 1],
     total_micros: AtomicU64,
 }
@@ -32,7 +31,7 @@ impl Histogram {
             .fetch_add(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
     }
 
-    /// The time that this share of the connects took at most, as far as the buckets tell; none without connects.
+    /// Returns the `share` quantile of connect times, at bucket resolution; `None` without connects.
     fn quantile(&self, share: f64) -> Option<Duration> {
         let counts: Vec<u64> = self.counts.iter().map(|count| count.load(Relaxed)).collect();
         let all: u64 = counts.iter().sum();
@@ -59,9 +58,9 @@ impl Histogram {
 pub(crate) struct PortMetrics {
     /// Connections accepted, or UDP flows begun.
     pub connections: AtomicU64,
-    /// Of these, now.
+    /// Those that are still open.
     pub in_flight: AtomicI64,
-    /// Connections no backend took.
+    /// Connections that no backend accepted.
     pub failures: AtomicU64,
     /// Attempts on a backend that failed and went on to another one.
     pub retries: AtomicU64,
@@ -80,7 +79,7 @@ pub(crate) fn add(counter: &AtomicU64, count: u64) {
     }
 }
 
-/// What a port has done so far.
+/// The traffic of one port.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PortReport {
     /// `namespace/name`.
@@ -91,9 +90,9 @@ pub struct PortReport {
     pub protocol: &'static str,
     /// Connections accepted and UDP flows begun.
     pub connections: u64,
-    /// Of these, now.
+    /// Those that are still open.
     pub in_flight: u64,
-    /// Connections no backend took.
+    /// Connections that no backend accepted.
     pub failures: u64,
     /// Failed attempts that went on to another backend.
     pub retries: u64,
@@ -103,7 +102,7 @@ pub struct PortReport {
     pub sent: u64,
     /// Median time to a connected backend; none before the first connection.
     pub connect_p50: Option<Duration>,
-    /// The time that 99 of 100 connects took at most.
+    /// The 99th percentile of the same.
     pub connect_p99: Option<Duration>,
     /// Its backends.
     pub backends: Vec<BackendReport>,
@@ -111,16 +110,16 @@ pub struct PortReport {
     pub histogram: (Vec<(f64, u64)>, f64),
 }
 
-/// What a backend was given.
+/// The traffic of one backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackendReport {
     /// Address and port.
     pub address: SocketAddr,
-    /// Connections and UDP flows given to it since it became a backend.
+    /// Connections and UDP flows assigned to it since it became a backend.
     pub connections: u64,
-    /// Of these, now.
+    /// Those that are still open.
     pub in_flight: u64,
-    /// Its last connection failed.
+    /// Whether its last connection failed.
     pub failing: bool,
 }
 
@@ -184,7 +183,7 @@ const COLUMNS: [Column; 6] = [
     ("sent_bytes_total", "counter", "To clients", |report| report.sent),
 ];
 
-/// Prometheus text of these ports and of the connections closed unserved for want of descriptors.
+/// Prometheus text of these ports and of the connections closed unserved for lack of descriptors.
 pub(crate) fn text(ports: &[PortReport], shed: u64) -> String {
     let mut text = String::new();
     // Writing to a String cannot fail.

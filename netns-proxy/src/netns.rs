@@ -1,10 +1,10 @@
-//! Threads that live in a network namespace and make sockets there.
+//! Threads that live in a network namespace and create sockets there.
 //!
-//! A socket belongs for ever to the namespace its maker was in, so all a namespace needs is one thread to call
-//! `socket(2)`; connect, epoll and splice work from anywhere. Two kinds of thread:
+//! A socket belongs permanently to the namespace that it was created in, so all a namespace needs is one thread to call `socket(2)`;
+//! connect, epoll and splice work from anywhere. Two kinds of thread:
 //! - a **dedicated** thread, for the node's and the host's namespace, which are used all the time;
-//! - a [`Hopper`]: one thread for all pods, which enters (setns, about a microsecond) the namespace of each job and goes
-//!   home when it has nothing to do, so that it keeps no namespace of a dead pod alive. 250 pods cost one thread.
+//! - a [`Hopper`]: one thread for all pods, which enters (setns, about a microsecond) the namespace of each job and returns to its home
+//!   namespace when idle, so that it keeps no namespace of a dead pod alive. 250 pods cost one thread.
 
 use std::{
     any::Any,
@@ -27,26 +27,26 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::source::{keep_client, kept};
 
-/// Jobs make sockets, talk netlink and write sysctls; nothing of it needs a deep stack.
+/// Jobs create sockets, use netlink and write sysctls; none of that needs a deep stack.
 const STACK_BYTES: usize = 128 * 1024;
 
 /// Connections that wait to be accepted; the kernel caps it at net.core.somaxconn.
 const BACKLOG: i32 = 4096;
 
-/// Mark of connections to a pod that seem to come from their client's address, not the pod's own. The namespaces of pods
-/// must send what has it by loopback, and have `tcp_fwmark_accept` and `fwmark_reflect` set: sockets that accept such a connection mark
-/// their answers, and the kernel its refusals.
+/// Packet mark of connections to a pod that keep their client's source address instead of the pod's own. Pod namespaces must route marked
+/// packets through loopback, and set `tcp_fwmark_accept` and `fwmark_reflect`: accepted sockets then mark their replies, and the kernel
+/// marks its refusals.
 pub const KEPT_CLIENT: u32 = 0x5c1e;
 
-/// What a namespace's thread is asked to do.
+/// Work for a namespace's thread.
 struct Job {
-    /// Where; none on a dedicated thread.
+    /// The namespace to enter; `None` on a dedicated thread.
     netns: Option<Arc<OwnedFd>>,
-    /// What; told whether the namespace could be entered.
+    /// Called with the result of entering the namespace.
     work: Box<dyn FnOnce(io::Result<()>) + Send>,
 }
 
-/// A network namespace with a thread in it that makes sockets on request. A dedicated thread ends with the last handle.
+/// A network namespace with a thread in it that creates sockets on request. A dedicated thread ends with the last handle.
 pub struct Namespace {
     name: String,
     netns: Arc<OwnedFd>,
@@ -62,12 +62,12 @@ impl std::fmt::Debug for Namespace {
     }
 }
 
-/// The namespace of the calling thread, to be entered by another one.
+/// Opens the calling thread's namespace, for another thread to enter.
 fn own_netns() -> io::Result<OwnedFd> {
     Ok(File::open("/proc/thread-self/ns/net")?.into())
 }
 
-/// Starts a thread that does `jobs` until nobody can send any; `enter` runs first and decides whether it starts.
+/// Starts a thread that runs `jobs` until all senders are dropped. `enter` runs first and decides whether it starts.
 fn start_thread(
     name: &str,
     enter: impl FnOnce() -> io::Result<OwnedFd> + Send + 'static,
@@ -98,7 +98,7 @@ fn start_thread(
     Ok(jobs)
 }
 
-/// The thread's life: takes jobs in order, entering their namespace where they name one, and goes home when idle.
+/// The thread's main loop: runs jobs in order, each in its namespace if it names one, and returns home when idle.
 fn serve(queue: &Receiver<Job>, home: &OwnedFd) {
     let away = Cell::new(false);
     loop {
@@ -130,9 +130,8 @@ pub struct Hopper {
 }
 
 impl Hopper {
-    /// Starts the thread, at home in a namespace that it may enter again: of an ordinary user that is not the host's, and
-    /// a thread that can't go home would keep the last pod's namespace alive. It ends with the last handle and the
-    /// last namespace.
+    /// Starts the thread in a home namespace that it is allowed to re-enter, which the host's is not for an unprivileged user. A thread
+    /// that cannot return home would keep the last pod's namespace alive. It ends with the last handle and the last namespace.
     ///
     /// # Errors
     /// As [`Namespace::enter`].
@@ -213,12 +212,12 @@ impl Namespace {
         }))
     }
 
-    /// What logs call this namespace.
+    /// Returns the name used in logs.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The namespace itself.
+    /// Returns the namespace's file descriptor.
     pub(crate) fn descriptor(&self) -> &Arc<OwnedFd> {
         &self.netns
     }
@@ -228,7 +227,7 @@ impl Namespace {
         self.hops
     }
 
-    /// Runs `work` on the namespace's thread and gives `reply`, there, what it returns.
+    /// Runs `work` on the namespace's thread, and calls `reply` there with its result.
     pub(crate) fn send<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -244,12 +243,12 @@ impl Namespace {
                 reply(outcome);
             }),
         };
-        // Refused only when the thread is gone; the reply is dropped then and the asker sees that.
+        // Fails only if the thread is gone; the reply is then dropped, which the caller sees.
         let _ = self.jobs.send(job);
     }
 
-    /// Runs `work` on the namespace's thread and returns what it returns (for rtnetlink, sysctls, odd sockets). Others
-    /// wait meanwhile: `work` must not.
+    /// Runs `work` on the namespace's thread and returns its result (for rtnetlink, sysctls, special sockets). Other jobs wait meanwhile,
+    /// so `work` must not block.
     ///
     /// # Errors
     /// When the namespace cannot be entered, or `work` panicked.
@@ -259,7 +258,7 @@ impl Namespace {
         outcome.await.unwrap_or_else(|_| Err(gone(&self.name)))
     }
 
-    /// The same for callers outside of async code.
+    /// Like [`Namespace::run`], for callers outside of async code.
     ///
     /// # Errors
     /// As [`Namespace::run`].
@@ -272,7 +271,7 @@ impl Namespace {
         outcome.recv().unwrap_or_else(|_| Err(gone(&self.name)))
     }
 
-    /// What tells it from all others for as long as it lives, which is as long as there is a socket in it.
+    /// Returns an ID that is unique while the namespace exists, which it does as long as it has a socket.
     ///
     /// # Errors
     /// As fstat(2).
@@ -288,7 +287,7 @@ impl Namespace {
         self.listener(address, false).await
     }
 
-    /// The same, on an address that need not be one of this namespace yet if it is `foreign`.
+    /// Like [`Self::tcp_listener`]. A `foreign` address need not be assigned in this namespace yet.
     pub(crate) async fn listener(&self, address: SocketAddr, foreign: bool) -> io::Result<TcpListener> {
         self.run(move || {
             let socket = Socket::new(
@@ -378,7 +377,7 @@ impl Namespace {
         self.udp(bind, false).await
     }
 
-    /// The same, on an address that need not be one of this namespace yet if it is `foreign`.
+    /// Like [`Self::udp_socket`]. A `foreign` address need not be assigned in this namespace yet.
     pub(crate) async fn udp(&self, bind: SocketAddr, foreign: bool) -> io::Result<UdpSocket> {
         self.run(move || {
             let socket = Socket::new(
@@ -401,13 +400,13 @@ impl Namespace {
 }
 
 impl AsFd for Namespace {
-    /// The namespace itself, for `IFLA_NET_NS_FD` and the like.
+    /// The namespace's file descriptor, for `IFLA_NET_NS_FD` and the like.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.netns.as_fd()
     }
 }
 
-/// Lets a socket be bound to an address that comes later (a floating one).
+/// Allows binding to an address that is not assigned yet (a floating one).
 fn set_free_bind(socket: &Socket, address: SocketAddr) -> io::Result<()> {
     if address.is_ipv4() {
         socket.set_freebind_v4(true)
@@ -416,8 +415,9 @@ fn set_free_bind(socket: &Socket, address: SocketAddr) -> io::Result<()> {
     }
 }
 
-/// What both sockets of a carried connection are set to: no delay, and a keepalive. That notices a peer whose interface vanished within about
-/// two minutes, and stands for those of client and server, which end here: address translation on the way forgets idle connections.
+/// Sets TCP_NODELAY and keepalive, as both sockets of a proxied connection need. The keepalive detects a peer whose interface vanished
+/// within about two minutes. It also replaces the client's and the server's keepalives, which end here: NAT on the path forgets idle
+/// connections.
 pub(crate) fn settle(socket: &Socket) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(
@@ -428,7 +428,7 @@ pub(crate) fn settle(socket: &Socket) -> io::Result<()> {
     )
 }
 
-/// Binds and listens. What is accepted has no delay and a keepalive, as the sockets of [`Namespace::tcp_connect`] have.
+/// Binds and listens. Accepted sockets have TCP_NODELAY and keepalive, like those of [`Namespace::tcp_connect`].
 ///
 /// # Errors
 /// As bind(2) and listen(2).

@@ -1,4 +1,4 @@
-//! One port of one service: its balancer, and the listeners that should be there.
+//! One port of one service: its balancer and its listeners.
 
 use std::{
     collections::HashMap,
@@ -26,7 +26,7 @@ use crate::{
     worker::{Dialled, Listening, Workers},
 };
 
-/// What the connections of a port share.
+/// The state that the connections of a port share.
 pub(crate) struct Shared {
     pub service: String,
     pub port: u16,
@@ -34,11 +34,11 @@ pub(crate) struct Shared {
     pub balancer: Mutex<Balancer>,
     pub dialer: Arc<dyn Dialer>,
     pub metrics: PortMetrics,
-    /// What the kernel carries of it.
+    /// The addresses that the kernel translates for it.
     pub fronts: Mutex<Vec<Front>>,
-    /// Told when the balancer has changed its mind about a backend; none: the kernel carries nothing.
+    /// Notified when the balancer's view of a backend changes; `None` if the kernel translates nothing.
     pub changed: Option<UnboundedSender<Arc<Self>>>,
-    /// Tells it too, when the next pause of a backend ends.
+    /// The timer that notifies `changed` when the next backend pause ends.
     pub pause: Mutex<Option<AbortOnDropHandle<()>>>,
     pub listened: Arc<Listened>,
     /// Backend connections whose clients have not been accepted yet.
@@ -47,18 +47,19 @@ pub(crate) struct Shared {
 
 type ListenerKey = (Protocol, Place, SocketAddr);
 
-/// Where the proxy listens, for all services. No backend is there: a connection to it would come back, and go round for ever.
+/// The proxy's listen addresses, for all services. None of them may be a backend: a connection to it would loop forever.
 #[derive(Debug, Default)]
 pub(crate) struct Listened(RwLock<HashMap<ListenerKey, Weak<Shared>>>);
 
 impl Listened {
-    /// Whether who connects to `to`, from anywhere but a pod, meets the proxy. `is_own`: whether that is an address of the namespace
-    /// from which it is done.
+    /// Whether a connection to `to` from outside a pod reaches the proxy. `is_own`: whether `to` is an address of the connecting
+    /// namespace.
     pub fn leads_back(&self, protocol: Protocol, to: SocketAddr, is_own: impl FnOnce() -> bool) -> bool {
         let listened = self.0.read();
         let is_listened =
             |place, ip| listened.contains_key(&(protocol, place, SocketAddr::new(ip, to.port())));
-        // A cluster address leads here from everywhere, one of a host only there: each host listens on the external ones of all.
+        // A cluster address leads here from everywhere, a host address only on that host: every host listens on all external
+        // addresses.
         let of_host = [
             (Place::External, to.ip()),
             (Place::Host, to.ip()),
@@ -86,7 +87,7 @@ impl Listened {
 }
 
 impl Shared {
-    /// What the port has done so far, the kernel's part included.
+    /// Returns the port's counters, including the kernel's.
     pub fn report(&self, carried: &HashMap<Front, Counts>) -> PortReport {
         let carried: Vec<&Counts> = self
             .fronts
@@ -130,25 +131,25 @@ impl Shared {
         }
     }
 
-    /// A backend did not take a connection.
+    /// Records that a backend did not accept a connection.
     pub fn failed(self: &Arc<Self>, backend: SocketAddr) {
         self.balancer.lock().failed(backend, Instant::now());
         self.tell();
     }
 
-    /// A backend that had failed took a connection.
+    /// Records that a failed backend accepted a connection.
     pub fn succeeded(self: &Arc<Self>, backend: &Load) {
         self.balancer.lock().succeeded(backend);
         self.tell();
     }
 
-    /// A backend has reset a connection that it had taken.
+    /// Records that a backend reset a connection that it had accepted.
     pub fn reset(self: &Arc<Self>, backend: SocketAddr) {
         self.balancer.lock().reset(backend, Instant::now());
         self.tell();
     }
 
-    /// A backend has sent something on a connection.
+    /// Records that a backend sent data on a connection.
     pub fn answered(self: &Arc<Self>, backend: &Load) {
         let had_reset = backend.resets();
         backend.answered();
@@ -191,7 +192,7 @@ impl Drop for Held {
     }
 }
 
-/// Where a listener is.
+/// The namespace and kind of address of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Place {
     /// The node namespace.
@@ -202,14 +203,14 @@ pub(crate) enum Place {
     External,
 }
 
-/// What every port needs.
+/// The dependencies of every port.
 pub(crate) struct Environment {
     pub node: Arc<Namespace>,
     pub host: Arc<Namespace>,
     pub dialer: Arc<dyn Dialer>,
     pub workers: Workers,
     pub listened: Arc<Listened>,
-    /// Tells the kernel what to carry; none: nothing.
+    /// Programs the kernel's translation, if there is any.
     pub carrier: Option<Arc<Carrier>>,
     pub listeners: Listeners,
     pub guard: RwLock<Option<Arc<dyn PortGuard>>>,
@@ -259,7 +260,7 @@ impl Listener {
     }
 }
 
-/// A port as it runs.
+/// A port with its open listeners.
 pub(crate) struct RunningPort {
     shared: Arc<Shared>,
     listeners: HashMap<(Place, SocketAddr), (Listener, Permit)>,
@@ -286,7 +287,7 @@ impl RunningPort {
         }
     }
 
-    /// Takes the new backends and closes the listeners that should not be there any more.
+    /// Applies the new backends and closes obsolete listeners.
     pub async fn retain(&mut self, environment: &Environment, service: &Service, port: &Port) {
         self.set_backends(&port.backends, service);
         if let Some(carrier) = &environment.carrier {
@@ -429,7 +430,7 @@ impl RunningPort {
         }
     }
 
-    /// What its connections share.
+    /// Returns the state that its connections share.
     pub fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.shared)
     }
@@ -445,7 +446,7 @@ impl RunningPort {
     }
 }
 
-/// An error of a machine without IPv6 for an address that stands for "all".
+/// Whether binding a wildcard address failed because the machine has no IPv6.
 pub(crate) fn no_ipv6(error: &io::Error, address: SocketAddr) -> bool {
     address.is_ipv6()
         && address.ip().is_unspecified()
@@ -488,7 +489,7 @@ fn wanted_listeners(service: &Service, port: &Port) -> Vec<(Place, SocketAddr)> 
             let all = match port.protocol {
                 // IPv4 too.
                 Protocol::Tcp => SocketAddr::from(([0_u16; 8], node_port)),
-                // A family has sockets of its own: each tells in its way which address was asked.
+                // One socket per family: each reports the destination address differently.
                 Protocol::Udp if is_v6 => SocketAddr::from(([0_u16; 8], node_port)),
                 Protocol::Udp => SocketAddr::from(([0_u8; 4], node_port)),
             };
@@ -497,7 +498,7 @@ fn wanted_listeners(service: &Service, port: &Port) -> Vec<(Place, SocketAddr)> 
         let each = service.host_addresses.iter();
         wanted.extend(each.map(|&ip| (Place::Host, SocketAddr::new(ip, node_port))));
     }
-    // Pods on the hosts' network may have the port there themselves, and the next one may come to any node.
+    // Host-network pods may bind the port themselves, and the next one may be scheduled on any node.
     let is_host = |backend: &Backend| {
         backend.address.port() == port.port && service.external.contains(&backend.address.ip())
     };

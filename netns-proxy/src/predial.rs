@@ -87,7 +87,7 @@ impl Predialer {
 
 async fn predial(environment: &Environment, client: SocketAddr, to: SocketAddr, inside: bool) -> Predial {
     let place = if inside { Place::Node } else { Place::Host };
-    // Asked first: a listener moves from the inherited ones to the known ones.
+    // Checked first: a listener moves from the inherited ones to the registered ones.
     let is_inherited = environment
         .listeners
         .is_unclaimed(environment.namespace(place), to);

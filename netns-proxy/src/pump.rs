@@ -1,5 +1,5 @@
-//! One direction of a relay as a state machine over two descriptors and what is known of their readiness. Knows nothing
-//! of who waits for events: the proxy's workers and tokio tasks drive the same machine.
+//! One direction of a relay, as a state machine over two descriptors and their known readiness. It is independent of the event
+//! loop: the proxy's workers and tokio tasks drive the same machine.
 //!
 //! ```text
 //!            readable            two full buffers             pipe empty, source has nothing
@@ -27,15 +27,15 @@ use skiff_sys::net::is_at_urgent_mark;
 
 use crate::budget::{DESCRIPTORS, Holder, Permit, Pool};
 
-/// What one read may bring; also what is read before splicing is considered.
+/// Size of one read, and the amount read before splicing is considered.
 const SCRATCH_BYTES: usize = 64 * 1024;
-/// Wanted size of the first pipes, which ordinary users are not given more than, and of further ones. A large segment fits into the
-/// first in one go. The kernel counts the size of pipes, also while they are empty, against what a user may have of all programs
-/// (`pipe-user-pages-soft`, 64 MiB by default), and then makes very small ones: the first are at most a quarter of that.
+/// Requested sizes of the first pipes (the limit for unprivileged users) and of further ones. A large segment fits into the former
+/// at once. The kernel counts pipes, even empty ones, against a per-user limit (`pipe-user-pages-soft`, 64 MiB by default), beyond
+/// which it creates very small ones. The first pipes use at most a quarter of that limit.
 const LARGE_PIPE_BYTES: usize = 1024 * 1024;
 const LARGE_PIPES: usize = 16;
 const PIPE_BYTES: usize = 256 * 1024;
-/// Asked of one splice: a pipe's slots may hold more than a page each.
+/// Length passed to one splice: a pipe's slots may hold more than a page each.
 const SPLICE_BYTES: usize = 1024 * 1024;
 /// Idle pipes kept, of both sizes: no memory while empty.
 const POOLED_PIPES: usize = 64;
@@ -58,14 +58,14 @@ struct Pipe {
     _permit: Permit,
 }
 
-/// Pipes nobody uses now, large ones last, so that they are taken first.
+/// Idle pipes, large ones last, so that they are taken first.
 static POOL: Mutex<VecDeque<Pipe>> = Mutex::new(VecDeque::new());
 
-/// Large pipes there are, in use or not.
+/// The number of large pipes, in use or not.
 static LARGE: AtomicUsize = AtomicUsize::new(0);
 
 impl Pipe {
-    /// None when descriptors or pipe memory have run out: the caller goes on copying.
+    /// Returns `None` when descriptors or pipe memory have run out: the caller keeps copying.
     fn take() -> Option<Self> {
         if let Some(pipe) = POOL.lock().pop_back() {
             return Some(pipe);
@@ -106,18 +106,18 @@ impl Drop for Pipe {
     }
 }
 
-/// What is known of a stream. Wrongly true costs a system call; wrongly false stalls.
+/// The known readiness of a stream. A wrong `true` costs a system call; a wrong `false` stalls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Readiness {
     /// There may be something to read.
     pub readable: bool,
     /// There may be room.
     pub writable: bool,
-    /// A read that brings less than asked for does not mean that nothing is left: the end of the stream was announced
-    /// (its event has been had, and there will be no other), or there is an urgent byte, before which every read stops.
+    /// Whether data may remain after a short read: the end of the stream was signalled (its event is consumed, and no other will
+    /// come), or there is an urgent byte, before which every read stops.
     pub ending: bool,
-    /// There has been an urgent byte: before every read it is asked whether the next one is reached, since reading goes on
-    /// behind it and loses it.
+    /// Whether an urgent byte was seen. If so, each read first checks for the next urgent mark, because reading past it loses the
+    /// byte.
     pub urgent: bool,
 }
 
@@ -127,12 +127,12 @@ pub(crate) struct End<'a> {
     pub ready: &'a mut Readiness,
 }
 
-/// Where a direction stands.
+/// The result of pumping one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// Waits for one of the streams.
     Blocked,
-    /// Could go on, but others shall have their turn.
+    /// Could continue, but yields to other connections.
     Again,
     /// End of file was passed on.
     Closed,
@@ -171,13 +171,13 @@ fn unless_blocked<T>(outcome: rustix::io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Takes the urgent byte out of the source, which has been read up to it, and sends it as what it is. False: it is
-/// announced but not here yet; its arrival is another event.
+/// Reads the urgent byte from the source, which is at its mark, and sends it as urgent data. Returns false if it is announced but
+/// has not arrived; its arrival is another event.
 fn carry_urgent(from: &mut End<'_>, to: &mut End<'_>) -> io::Result<bool> {
     let mut byte = [0; 1];
     match recv(from.stream, &mut byte, RecvFlags::OOB) {
         Err(rustix::io::Errno::AGAIN) => return Ok(false),
-        // Taken already.
+        // Already read.
         Err(_) => {}
         // Without room even for one byte it is lost, as urgent bytes are when the next one comes too soon.
         Ok(_) => drop(unless_blocked(send(
@@ -190,14 +190,14 @@ fn carry_urgent(from: &mut End<'_>, to: &mut End<'_>) -> io::Result<bool> {
 }
 
 impl Direction {
-    /// Moves what can be moved and adds it to `moved`.
+    /// Moves as many bytes as possible and adds their count to `moved`.
     pub fn pump(&mut self, from: &mut End<'_>, to: &mut End<'_>, moved: &mut u64) -> io::Result<Progress> {
         for _ in 0..TURNS {
             let waits = match &self.state {
                 State::Closed => return Ok(Progress::Closed),
                 State::Held { .. } => !to.ready.writable,
                 State::Splicing { inside, .. } if *inside > 0 => !to.ready.writable,
-                // A full destination keeps what is read next from going anywhere.
+                // A full destination could not take the next read.
                 State::Splicing { .. } => false,
                 State::Copying { .. } => !from.ready.readable || !to.ready.writable,
             };

@@ -1,5 +1,5 @@
-//! Moves bytes both ways between two TCP streams of tokio, with no buffer for an idle connection. The machine is `pump`'s;
-//! here its events come from the runtime. A reset is passed on as a reset.
+//! Moves bytes both ways between two tokio TCP streams, with no buffer for an idle connection. It drives the state machine
+//! of `pump` with the runtime's events. A reset is passed on as a reset.
 
 use std::{
     future::poll_fn,
@@ -19,7 +19,7 @@ use tokio::{io::Interest, net::TcpStream};
 pub use crate::pump::with_scratch;
 use crate::pump::{Direction, End, Progress, Readiness};
 
-/// How long whoever a connection is for may take to accept it, if nobody can stand in: TCP asks five times meanwhile.
+/// The connect timeout when there is no other destination to try. TCP sends five SYNs in that time.
 pub const LONGEST_CONNECT: Duration = Duration::from_secs(20);
 
 /// Bytes moved so far, readable while the relay runs.
@@ -41,7 +41,7 @@ pub(crate) fn has_hung_up(stream: &impl AsFd) -> bool {
     now(stream, PollFlags::empty()).contains(PollFlags::HUP)
 }
 
-/// What of `asked` a stream is ready for at this moment.
+/// Polls which of the `asked` events a stream is ready for.
 fn now(stream: &impl AsFd, asked: PollFlags) -> PollFlags {
     let mut socket = [PollFd::new(stream, asked)];
     match poll(&mut socket, Some(&Timespec::default())) {
@@ -50,7 +50,7 @@ fn now(stream: &impl AsFd, asked: PollFlags) -> PollFlags {
     }
 }
 
-/// A stream, with what of its readiness has not been used up.
+/// A stream with its unconsumed readiness.
 struct Watched {
     stream: TcpStream,
     ready: Readiness,
@@ -64,7 +64,7 @@ impl Watched {
         }
     }
 
-    /// To be asked of the runtime.
+    /// Returns the readiness that forces a poll of the runtime.
     fn unknown() -> Readiness {
         Readiness {
             readable: false,
@@ -74,7 +74,7 @@ impl Watched {
         }
     }
 
-    /// Takes what the runtime knows and asks to be woken by the rest; true when there is something new.
+    /// Takes the runtime's readiness and registers a waker for the rest. Returns whether anything is newly ready.
     fn refresh(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         let mut news = false;
         if !self.ready.readable && self.stream.poll_read_ready(cx)?.is_ready() {
@@ -86,11 +86,11 @@ impl Watched {
         Ok(news)
     }
 
-    /// Tells the runtime what has been used up since it was `before`.
+    /// Clears in the runtime the readiness that was consumed since `before`.
     fn use_up(&self, before: Readiness) {
         let forget = |interest, flags| {
             let _ = self.stream.try_io(interest, || {
-                // What came since then may be known to the runtime already, and would not be told again.
+                // The runtime may already have seen a later event, and would not report it again.
                 match now(&self.stream, flags).contains(flags) {
                     true => Ok(()),
                     false => Err(io::ErrorKind::WouldBlock.into()),
@@ -106,7 +106,7 @@ impl Watched {
     }
 }
 
-/// Moves what can be moved one way.
+/// Moves as many bytes as possible in one direction.
 fn pump(
     direction: &mut Direction,
     from: &mut Watched,
@@ -146,7 +146,7 @@ pub async fn relay(first: TcpStream, second: TcpStream, moved: &Moved) -> io::Re
                 return Poll::Ready(Ok(()));
             }
             if one == Progress::Again || other == Progress::Again {
-                // Nothing new may come of what is ready already.
+                // Readiness that is already set may bring no new event.
                 first.ready = Watched::unknown();
                 second.ready = Watched::unknown();
                 cx.waker().wake_by_ref();

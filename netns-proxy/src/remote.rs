@@ -1,4 +1,4 @@
-//! Backends on other nodes: the stream to one is opened by whoever knows the way, and the bytes are moved here.
+//! Backends on other nodes: an [`Opener`] opens the stream to one, and this module moves the bytes.
 //!
 //! ```text
 //! client ─socket─► this node ═ RemoteStream (encrypted, of some kind) ═► the backend's node ─socket─► backend
@@ -28,7 +28,7 @@ use crate::relay::{Moved, abort, with_scratch};
 /// A stream to a backend on another node. Shutting it down is a half-close; dropping it before both directions have
 /// ended is a reset, and an end that was no half-close of the other side must be read as an error. Once read, an end is read again.
 pub trait RemoteStream: AsyncRead + AsyncWrite + Send + Unpin {
-    /// Says that the one byte that is written next is urgent. Without this it goes as an ordinary one.
+    /// Marks the next byte written as urgent. By default it is sent as ordinary data.
     fn mark_urgent(&mut self) {}
 
     /// Whether the last byte that was read is urgent.
@@ -37,14 +37,14 @@ pub trait RemoteStream: AsyncRead + AsyncWrite + Send + Unpin {
     }
 }
 
-/// A way that needs no encryption.
+/// A path that needs no encryption.
 impl RemoteStream for TcpStream {}
 
 /// A connection to a backend.
 pub enum Connection {
-    /// A socket: the kernel knows the way.
+    /// A socket, routed by the kernel.
     Socket(TcpStream),
-    /// A stream that another node carries on.
+    /// A stream that another node relays.
     Stream(Box<dyn RemoteStream>),
 }
 
@@ -86,7 +86,7 @@ enum Direction {
     Closed,
 }
 
-/// Read from the socket at once: a little less than 64 KiB, so that a stream that puts a header before it sends no crumbs behind it.
+/// Size of one socket read: a little under 64 KiB, so that a stream that prepends a header sends no tiny remainder.
 const READ_BYTES: usize = 64 * 1024 - 64;
 
 /// Steps of one direction before other tasks of the thread get their turn.
@@ -193,7 +193,7 @@ fn finish(near: &TcpStream) -> io::Result<()> {
     }
 }
 
-/// Sends what there is room for. An urgent byte at the end goes by itself, when the others are out.
+/// Sends as much as fits. A trailing urgent byte is sent separately, after the others.
 fn write_near(near: &TcpStream, bytes: &[u8], is_urgent: bool) -> io::Result<usize> {
     let (bytes, flags) = match bytes {
         [_] if is_urgent => (bytes, SendFlags::OOB),
@@ -207,8 +207,8 @@ fn write_near(near: &TcpStream, bytes: &[u8], is_urgent: bool) -> io::Result<usi
     }
 }
 
-/// Reads what is there, as far as there is room or to an urgent byte: a stream tells it in pieces, and each would be a write of its own.
-/// Ready with nothing is the end; a failure behind bytes comes with them.
+/// Reads until the buffer is full or an urgent byte is reached: a stream delivers data in pieces, and each would otherwise be a separate
+/// write. Ready without bytes means end of file; an error that follows bytes is returned with them.
 fn fill(
     cx: &mut Context<'_>,
     far: &mut Box<dyn RemoteStream>,
@@ -220,7 +220,7 @@ fn fill(
             Poll::Pending if before == 0 => return Poll::Pending,
             Poll::Ready(Err(error)) if before == 0 => return Poll::Ready(Err(error)),
             Poll::Ready(Err(error)) => return Poll::Ready(Ok(Some(error))),
-            // An end is found again by whoever asks next.
+            // The next read sees an end of file again.
             Poll::Pending => break,
             Poll::Ready(Ok(())) if buffer.filled().len() == before || far.is_urgent() => break,
             Poll::Ready(Ok(())) => {}

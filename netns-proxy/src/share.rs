@@ -1,4 +1,4 @@
-//! Shares in what there is only so much of: a flood from one client leaves room for others.
+//! Per-client limits on a bounded resource, so that a flood from one client leaves room for others.
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -6,25 +6,25 @@ use parking_lot::Mutex;
 
 use crate::budget::{DESCRIPTORS, Holder, Permit, Pool};
 
-/// So many places, of which each address may have a part.
+/// A fixed number of slots, with a limit per address.
 #[derive(Debug)]
 pub struct Shares {
     most: usize,
     most_of_one: usize,
-    /// The pool and the number of descriptors that a place draws from the budget.
+    /// The pool and the number of descriptors that a slot draws from the budget.
     cost: Option<(Pool, usize)>,
     taken: Mutex<Taken>,
 }
 
-/// Places that are taken.
+/// The slots in use.
 #[derive(Debug, Default)]
 struct Taken {
     all: usize,
-    /// By each address that has any.
+    /// Per holder that has any.
     by: HashMap<Holder, usize>,
 }
 
-/// A place; free again when dropped.
+/// A slot, released on drop.
 #[derive(Debug)]
 pub struct Share {
     shares: Arc<Shares>,
@@ -33,12 +33,12 @@ pub struct Share {
 }
 
 impl Shares {
-    /// `most` places, `most_of_one` for one address.
+    /// Creates `most` slots, with a limit of `most_of_one` per address.
     pub fn new(most: usize, most_of_one: usize) -> Arc<Self> {
         Self::with_cost(most, most_of_one, None)
     }
 
-    /// The same, of places that each also draw `descriptors` from a pool of the process's budget.
+    /// Like [`Self::new`], but each slot also draws `descriptors` from a pool of the process's budget.
     pub fn budgeted(most: usize, most_of_one: usize, pool: Pool, descriptors: usize) -> Arc<Self> {
         Self::with_cost(most, most_of_one, Some((pool, descriptors)))
     }
@@ -52,12 +52,12 @@ impl Shares {
         })
     }
 
-    /// A place for the pod or node `whose`; none if all are taken, or as many as one may have.
+    /// Takes a slot for the pod or node `whose`. Returns `None` if the total or the per-address limit is reached.
     pub fn take(self: &Arc<Self>, whose: IpAddr) -> Option<Share> {
         self.take_for(Holder::pod(whose))
     }
 
-    /// The same for any holder.
+    /// Like [`Self::take`], for any holder.
     pub fn take_for(self: &Arc<Self>, whose: Holder) -> Option<Share> {
         let mut taken = self.taken.lock();
         let own = taken.by.get(&whose).copied().unwrap_or(0);

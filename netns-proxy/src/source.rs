@@ -11,7 +11,7 @@ use tracing::debug;
 
 use crate::netns::KEPT_CLIENT;
 
-/// The address a pod's connection from `client` shall seem to come from: the client's own, unless it means something else
+/// Returns the source address for a connection from `client` to a pod: the client's own, unless it means something else
 /// in the pod.
 pub(crate) fn kept(client: SocketAddr, backend: SocketAddr) -> Option<SocketAddr> {
     let ip = client.ip().to_canonical();
@@ -20,8 +20,8 @@ pub(crate) fn kept(client: SocketAddr, backend: SocketAddr) -> Option<SocketAddr
     (means_the_client && ip.is_ipv4() == backend.is_ipv4()).then(|| (ip, 0).into())
 }
 
-/// Gives a socket in a pod's namespace the client's address, with a port of its own. Answers find their way back by the
-/// mark, which the server's socket takes over from the connection (see [`KEPT_CLIENT`]).
+/// Binds a socket in a pod's namespace to the client's address, with its own port. Replies are routed back by the mark,
+/// which the server's socket inherits from the connection (see [`KEPT_CLIENT`]).
 pub(crate) fn keep_client(socket: &Socket, from: SocketAddr) {
     if let Err(error) = bind_foreign(socket, from) {
         debug!(%error, "a client's address was not kept");
@@ -35,7 +35,7 @@ fn bind_foreign(socket: &Socket, from: SocketAddr) -> io::Result<()> {
         socket.set_ip_transparent_v6(true)?;
     }
     socket.set_mark(KEPT_CLIENT)?;
-    // The port is chosen when it is known where to: one client may have 28 000 connections to each backend.
+    // The port is chosen once the destination is known: one client may have 28 000 connections to each backend.
     setsockopt(socket, sockopt::IpBindAddressNoPort, &true)?;
     socket.bind(&from.into())
 }

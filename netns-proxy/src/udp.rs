@@ -1,7 +1,7 @@
 //! UDP: a flow per client, each with a socket connected to its backend.
 //!
-//! Flows end after `IDLE` without a datagram in either direction, earlier if others need their place, when their backend leaves the service, or when the
-//! backend's host says that nobody listens there; the client's next datagram then begins a new one.
+//! Flows end after `IDLE` without a datagram in either direction, earlier if others need their slot, when their backend leaves the service,
+//! or when the backend's host reports the port unreachable; the client's next datagram then begins a new one.
 
 use std::{
     collections::HashMap,
@@ -43,27 +43,27 @@ pub(crate) const IDLE: Duration = Duration::from_secs(60);
 /// Flows per listener: each costs a descriptor.
 const MOST_FLOWS: usize = 8192;
 
-/// Of these, for one client address: a flood from many ports of one pod leaves room for the others.
+/// Flows per client address: a flood from many ports of one pod leaves room for the others.
 const MOST_FLOWS_OF_A_CLIENT: usize = 2048;
 
-/// A client with this many flows makes room among its own only.
+/// A client with this many flows evicts only its own.
 const HEAVY_CLIENT: usize = 64;
 
-/// Where there is no place left, flows that have been silent for this long make room: resolvers begin one for each question.
+/// When no slot is free, flows that have been idle this long are evicted: resolvers start one per query.
 const LEAST_IDLE: Duration = Duration::from_secs(1);
 
-/// Pause between two looks for such flows, so that a flood does not have all flows looked at for each of its datagrams.
+/// Interval between eviction scans, so that a flood does not cause a scan of all flows per datagram.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
 
 /// Datagrams taken in one go before other tasks of the thread get their turn.
 const TURNS: usize = 64;
 
-/// A listening UDP socket that answers from the address it was asked on.
+/// A listening UDP socket that replies from the address that the client sent to.
 pub(crate) struct ServiceSocket {
     socket: UdpSocket,
-    /// Bound to all addresses: the address asked comes with each datagram.
+    /// Whether it is bound to all addresses; each datagram then carries its destination address.
     wildcard: bool,
-    /// At a cluster address.
+    /// Whether it is at a cluster address.
     pub inside: bool,
 }
 
@@ -87,7 +87,7 @@ pub(crate) async fn listen(
     })
 }
 
-/// Who asked, and on which address if the socket has several.
+/// A flow's client, and its destination address if the socket has several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Key {
     client: SocketAddr,
@@ -175,7 +175,7 @@ fn plain(address: &SockaddrStorage) -> Option<SocketAddr> {
 /// tokio's `readable` sleeps through ICMP errors, which come as EPOLLERR alone.
 ///
 /// # Errors
-/// `ConnectionRefused` and the like: what ICMP said about an earlier datagram.
+/// `ConnectionRefused` and the like: an ICMP error about an earlier datagram.
 pub async fn readable(socket: &UdpSocket) -> io::Result<()> {
     loop {
         let ready = socket.ready(Interest::READABLE | Interest::ERROR).await?;
@@ -211,7 +211,7 @@ pub(crate) struct Flows {
     table: Mutex<HashMap<Key, Flow>>,
     shares: Arc<Shares>,
     holder: fn(IpAddr) -> Holder,
-    /// When silent ones were looked for last.
+    /// The time of the last eviction scan.
     looked: Mutex<Option<Instant>>,
 }
 
@@ -232,7 +232,7 @@ impl Flows {
         self.table.lock().retain(|_, flow| keep(flow.backend));
     }
 
-    /// A place for another flow of `client`.
+    /// Takes a slot for another flow of `client`.
     fn place(&self, table: &mut HashMap<Key, Flow>, client: IpAddr) -> Option<Share> {
         let client = (self.holder)(client);
         self.shares.take_for(client).or_else(|| {
@@ -241,7 +241,7 @@ impl Flows {
         })
     }
 
-    /// Ends the longest silent flows, an eighth at most: the client's own if it has many.
+    /// Evicts the longest idle flows, an eighth at most: the client's own if it has many.
     fn make_room(&self, table: &mut HashMap<Key, Flow>, client: Holder) {
         let now = Instant::now();
         let mut looked = self.looked.lock();
@@ -273,15 +273,15 @@ impl Flows {
 }
 
 enum Received {
-    /// Given to its flow, or lost.
+    /// Forwarded on its flow, or dropped.
     Done,
-    /// The first of its flow, which may begin.
+    /// The first datagram of a new flow that is admitted.
     First(Key, Share, Box<[u8]>),
     /// No more for now.
     Nothing,
 }
 
-/// Serves a listener for ever.
+/// Serves a listener forever.
 pub(crate) async fn serve(port: Arc<Shared>, socket: ServiceSocket, flows: Arc<Flows>) {
     let socket = Arc::new(socket);
     loop {
@@ -350,7 +350,7 @@ async fn begin(
         .pick(asking, &[], Clock::now(), &mut rand::rng());
     let Some(load) = picked else { return };
     let backend = load.address;
-    // Owns the count from here on, also of a flow that may not be.
+    // Owns the count from here on, even if the flow is denied.
     let held = Held::new(port, load);
     if !port.dialer.allows(crate::Protocol::Udp, key.client, backend) {
         return;
@@ -409,7 +409,7 @@ async fn connect(port: &Shared, client: IpAddr, backend: SocketAddr) -> io::Resu
     UdpSocket::from_std(socket)
 }
 
-/// Carries the backend's datagrams to the client until the flow ends; then takes the flow out of the table.
+/// Forwards the backend's datagrams to the client until the flow ends; then removes the flow from the table.
 async fn answers(
     socket: Arc<ServiceSocket>,
     from_backend: Arc<UdpSocket>,
@@ -423,7 +423,7 @@ async fn answers(
         let deadline = *used.lock() + IDLE;
         match timeout_at(deadline, readable(&from_backend)).await {
             Ok(Ok(())) => {}
-            // Nobody listens there (ICMP).
+            // Nothing listens there (ICMP).
             Ok(Err(error)) => {
                 debug!(service = %port.service, backend = %held.load.address, %error, "UDP backend refused");
                 port.failed(held.load.address);
@@ -444,7 +444,7 @@ async fn answers(
         match received {
             Ok(()) => *used.lock() = Instant::now(),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            // Looked at by `readable`.
+            // Handled by `readable`.
             Err(_) => {}
         }
         tokio::task::consume_budget().await;

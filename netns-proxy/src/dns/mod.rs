@@ -1,7 +1,7 @@
 //! Cluster DNS: answers for the cluster domain from records given as plain values, forwards the rest.
 //!
-//! `zone` is the pure part (names to records, after the Kubernetes DNS specification), `server` the sockets, `upstream`
-//! what leaves the node.
+//! `zone` maps names to records without I/O, following the Kubernetes DNS specification. `server` owns the sockets, and `upstream`
+//! forwards queries that leave the node.
 
 mod server;
 mod upstream;
@@ -29,7 +29,7 @@ pub struct ServiceRecord {
     pub addresses: Vec<IpAddr>,
     /// `ExternalName` target.
     pub external_name: Option<String>,
-    /// Headless: ready endpoints, none twice.
+    /// The ready endpoints of a headless service, without duplicates.
     pub endpoints: Vec<Endpoint>,
     /// Ports of the cluster addresses.
     pub ports: Vec<NamedPort>,
@@ -50,19 +50,19 @@ pub struct Endpoint {
 }
 
 impl ServiceRecord {
-    /// All there are, some of them several times.
+    /// Returns all ports, possibly with duplicates.
     fn all_ports(&self) -> impl Iterator<Item = &NamedPort> {
         let of_endpoints = self.endpoints.iter().flat_map(|endpoint| &endpoint.ports);
         self.ports.iter().chain(of_endpoints)
     }
 
-    /// Whether its name leads anywhere.
+    /// Whether its name resolves.
     fn has_name(&self) -> bool {
         self.external_name.is_some() || !self.addresses.is_empty() || !self.endpoints.is_empty()
     }
 }
 
-/// How to serve.
+/// DNS server settings.
 pub struct Config {
     /// Cluster domain, e.g. `cluster.local`.
     pub domain: String,
@@ -76,8 +76,8 @@ pub struct Config {
     pub resolv_conf: std::path::PathBuf,
 }
 
-/// The DNS server. Stops when dropped. Until it is told of services for the first time, questions about the cluster domain fail, so that
-/// clients ask again; a name that is not there would be remembered.
+/// The DNS server. Stops when dropped. Until services are first set, queries for the cluster domain fail so that clients retry; an
+/// NXDOMAIN would be cached.
 pub struct Dns {
     zone: Arc<RwLock<zone::Zone>>,
     listen: SocketAddr,
@@ -89,7 +89,7 @@ impl Dns {
     /// Starts serving.
     ///
     /// # Errors
-    /// `InvalidInput` for a domain that is no name; what listening says.
+    /// `InvalidInput` for an invalid domain name; the errors of listening.
     pub async fn start(config: Config) -> io::Result<Self> {
         let zone = zone::Zone::new(&config.domain)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
@@ -128,7 +128,7 @@ impl Dns {
         self.tasks.lock().extend(tasks.map(AbortOnDropHandle::new));
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.listen
     }
@@ -149,7 +149,7 @@ async fn bind(
     address: SocketAddr,
 ) -> io::Result<(SocketAddr, UdpSocket, TcpListener)> {
     let udp = UdpSocket::from_std(namespace.udp_socket(address).await?)?;
-    // The same port for TCP, also where the kernel chose it.
+    // TCP uses the same port, even if the kernel chose it.
     let address = udp.local_addr()?;
     let tcp = TcpListener::from_std(namespace.tcp_listener(address).await?)?;
     Ok((address, udp, tcp))

@@ -1,4 +1,4 @@
-//! The sockets of the cluster DNS: questions in, answers out, over UDP and TCP.
+//! The UDP and TCP sockets of the cluster DNS.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -25,18 +25,18 @@ use super::{
 };
 use crate::{budget::Pool, share::Shares};
 
-/// A datagram without EDNS carries no more (RFC 1035), one with EDNS no more than fits into a packet on any path.
+/// Payload limits: without EDNS that of RFC 1035, with EDNS the size that fits into a packet on any path.
 const PLAIN_PAYLOAD: u16 = 512;
 const LARGEST_PAYLOAD: u16 = 1232;
 
 /// Longest chain of aliases inside the cluster.
 const MOST_ALIASES: usize = 8;
 
-/// Questions that wait for upstream servers at once, and of these those of one client; more get a server failure at once.
+/// Limits on concurrent upstream queries, in total and per client. Further ones get SERVFAIL at once.
 const MOST_WAITING: usize = 1024;
 const MOST_WAITING_OF_A_CLIENT: usize = 256;
 
-/// The same of TCP connections, of which more are closed at once, and how long one may be idle.
+/// Limits on TCP connections, in total and per client, and their idle timeout. Further ones are closed at once.
 const MOST_CONNECTIONS: usize = 256;
 const MOST_CONNECTIONS_OF_A_CLIENT: usize = 64;
 const IDLE: Duration = Duration::from_secs(10);
@@ -47,11 +47,11 @@ pub(crate) struct Server {
     waiting: Arc<Shares>,
 }
 
-/// A question as understood.
+/// The result of a zone lookup.
 enum Asked {
-    /// Answer that is ready.
+    /// A complete answer.
     Ready(Message),
-    /// Needs upstream servers; the answer so far (an alias, perhaps) and the name that is missing.
+    /// Needs upstream servers: the partial answer (perhaps an alias) and the query for the rest.
     Upstream(Box<(Message, Query)>),
 }
 
@@ -138,7 +138,7 @@ impl Server {
         }
     }
 
-    /// Answers from the zone as far as it goes.
+    /// Answers from the zone as far as possible.
     fn look_up(&self, question: Result<Message, Message>) -> Asked {
         let question = match question {
             Ok(question) => question,
@@ -208,7 +208,7 @@ impl Server {
         Asked::Ready(answer)
     }
 
-    /// Adds what upstream servers say about `query`.
+    /// Adds the upstream servers' answer to `query`.
     async fn complete(&self, client: IpAddr, mut answer: Message, query: &Query) -> Message {
         let found = match self.waiting.take(client) {
             Some(_share) => self.upstream.resolve(query, wants_proof(&answer)).await,
@@ -229,12 +229,13 @@ impl Server {
     }
 }
 
-/// The question in `bytes`, or the answer saying that it is malformed; none for what must not be answered.
+/// Parses the query in `bytes`, or builds the response to a malformed one. Returns `None` for a message that must not be
+/// answered.
 fn parse(bytes: &[u8]) -> Option<Result<Message, Message>> {
     match Message::from_vec(bytes) {
         Ok(message) if message.metadata.message_type == MessageType::Query => Some(Ok(message)),
         Ok(_) => None,
-        // With the header at least, and not an answer: two such servers would talk for ever.
+        // Needs a whole header, and must not be a response: two such servers would loop forever.
         Err(_) if bytes.len() >= 12 && bytes[2] & 0x80 == 0 => {
             let id = u16::from_be_bytes([bytes[0], bytes[1]]);
             Some(Err(Message::error_msg(id, OpCode::Query, ResponseCode::FormErr)))
@@ -264,7 +265,7 @@ fn wants_proof(answer: &Message) -> bool {
     edns.is_some_and(|edns| edns.flags().dnssec_ok)
 }
 
-/// What the client's datagram may hold.
+/// Returns the client's UDP payload limit.
 fn payload(question: Option<&Message>) -> u16 {
     let asked = question
         .and_then(|question| question.edns.as_ref())
@@ -274,8 +275,9 @@ fn payload(question: Option<&Message>) -> u16 {
         .clamp(PLAIN_PAYLOAD, LARGEST_PAYLOAD)
 }
 
-/// The answer in at most `limit` bytes: what only goes with it is left out first, then as many answers as have to be, which the
-/// answer tells (RFC 2181, section 9). It also tells that there is no proof, or nothing that a "no" could be remembered by.
+/// Encodes the answer in at most `limit` bytes. Additional records are dropped first, then as many answers as needed, which
+/// sets the truncation bit (RFC 2181, section 9). So does dropping DNSSEC proofs, or the records needed to cache a negative
+/// answer.
 fn encode(answer: &Message, limit: u16) -> Vec<u8> {
     let bytes = answer.to_vec().unwrap_or_else(|error| {
         debug!(%error, "DNS answer cannot be encoded");

@@ -1,5 +1,5 @@
-//! Questions the cluster can't answer: asked of the host's name servers from the host's namespace, and remembered for
-//! a short while.
+//! Forwards queries that the cluster cannot answer to the host's name servers, from the host's namespace, and caches the answers
+//! briefly.
 
 use std::{
     io,
@@ -28,16 +28,16 @@ use tracing::debug;
 
 use crate::netns::Namespace;
 
-/// One server's time to answer, and the time for all of them: clients give up after five seconds.
+/// The timeouts for one server and for all of them: clients give up after five seconds.
 const SERVER_DEADLINE: Duration = Duration::from_millis(1500);
 const DEADLINE: Duration = Duration::from_millis(4500);
 
-/// Answers kept; one is a few hundred bytes.
+/// Cache entries; each is a few hundred bytes.
 const CACHED: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
-/// However long the answer says it may be kept.
+/// Caps the time in the cache, whatever the answer's TTL.
 const LONGEST_KEPT: Duration = Duration::from_secs(30);
 
-/// What fits into one unfragmented datagram on any path (DNS flag day 2020).
+/// The payload that fits into one unfragmented datagram on any path (DNS flag day 2020).
 const PAYLOAD: u16 = 1232;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -55,7 +55,7 @@ struct Kept {
 
 #[derive(Default)]
 struct Servers {
-    /// Length and time of change of the file they were read from.
+    /// Length and mtime of the file that they were read from.
     version: Option<(u64, SystemTime)>,
     addresses: Arc<[SocketAddr]>,
 }
@@ -63,7 +63,7 @@ struct Servers {
 pub(crate) struct Upstream {
     host: Arc<Namespace>,
     resolv_conf: PathBuf,
-    /// Where this server listens: asking itself would go round for ever.
+    /// This server's own address: querying it would loop forever.
     own: SocketAddr,
     servers: Mutex<Servers>,
     /// The server that answered last is asked first.
@@ -83,8 +83,8 @@ impl Upstream {
         }
     }
 
-    /// The answer to `query`, from the cache or a server; none when no server gave a usable one in time. Its identifier
-    /// is arbitrary.
+    /// Resolves `query` from the cache or a server. Returns `None` if no server gave a usable answer in time. The answer's ID is
+    /// arbitrary.
     pub async fn resolve(&self, query: &Query, dnssec: bool) -> Option<Message> {
         let key = Key {
             name: query.name().to_lowercase(),
@@ -135,13 +135,13 @@ impl Upstream {
         );
     }
 
-    /// The servers of the file as it is now.
+    /// Returns the servers that the file currently lists.
     fn servers(&self) -> Arc<[SocketAddr]> {
         let version = std::fs::metadata(&self.resolv_conf)
             .and_then(|meta| Ok((meta.len(), meta.modified()?)))
             .ok();
         let mut servers = self.servers.lock();
-        // An interface that is made anew, as a VPN's is, keeps its name and gets another index.
+        // An interface that is recreated, as a VPN's is, keeps its name and gets another index.
         let has_zone =
             |server: &SocketAddr| matches!(server, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local());
         if servers.version != version || version.is_none() || servers.addresses.iter().any(has_zone) {
@@ -154,8 +154,8 @@ impl Upstream {
         Arc::clone(&servers.addresses)
     }
 
-    /// Asks one server after the other, and those that were silent again, for as long as the caller waits: a datagram may be lost, and
-    /// who has to look for an answer has it when it is asked for the second time.
+    /// Queries the servers in turn, and retries silent ones for as long as the caller waits: a datagram may be lost, and a server that
+    /// had to recurse has the answer by the second query.
     async fn ask_all(&self, servers: &[SocketAddr], query: &Query, dnssec: bool) -> Option<Message> {
         let first = self.first.load(Ordering::Relaxed);
         let mut left: Vec<usize> = (0..servers.len())
@@ -190,7 +190,7 @@ impl Upstream {
     }
 
     async fn ask(&self, server: SocketAddr, query: &Query, dnssec: bool) -> io::Result<Message> {
-        // A socket of its own, so a port of its own: the answer can't be forged by guessing the identifier alone.
+        // A separate socket has its own port, so an answer cannot be forged by guessing the ID alone.
         let any = match server.ip() {
             IpAddr::V4(_) => SocketAddr::from(([0_u8; 4], 0)),
             IpAddr::V6(_) => SocketAddr::from(([0_u16; 8], 0)),
@@ -211,7 +211,7 @@ impl Upstream {
             match Message::from_vec(&buffer[..length]) {
                 Ok(answer) if !answers(&answer, &question) => {}
                 Ok(answer) if !answer.metadata.truncation => return Ok(answer),
-                // Cut short, or too odd to parse because it was: the whole answer is to be had over TCP.
+                // Truncated, or unparsable because it was: fetch the whole answer over TCP.
                 _ => break,
             }
         }
@@ -253,7 +253,7 @@ fn answers(answer: &Message, question: &Message) -> bool {
         && answer.queries == question.queries
 }
 
-/// How long an answer may be kept: its shortest time to live, or what the SOA says about absence (RFC 2308).
+/// Returns how long an answer may be cached: its shortest TTL, or the SOA's negative TTL (RFC 2308).
 fn keep_for(message: &Message) -> Option<Duration> {
     let found = match message.metadata.response_code {
         ResponseCode::NoError => !message.answers.is_empty(),

@@ -103,7 +103,7 @@ impl Attempt {
         Some(Dialled { held, transport })
     }
 
-    /// The backend tried did not take it.
+    /// Records that the backend being tried did not accept.
     pub fn refused(&mut self, error: &io::Error) {
         let Some(held) = self.held.take() else { return };
         let backend = held.load.address;
@@ -115,8 +115,8 @@ impl Attempt {
         self.tried.push(backend);
     }
 
-    /// Whether the backend being tried, which has had its second, is to be given up. Where nobody is left to stand in for it,
-    /// the client would have nothing of a quick end.
+    /// Whether to give up on the backend being tried, whose second has passed. With no other backend left, failing early
+    /// would not help the client.
     pub fn is_late(&self) -> bool {
         let backend = self.held.as_ref().map(|held| held.load.address);
         let balancer = self.port.balancer.lock();

@@ -1,4 +1,4 @@
-//! Finding a backend that takes the connection.
+//! Finds a backend that accepts the connection.
 
 use std::{
     io,
@@ -25,11 +25,11 @@ use crate::{
     source::{keep_client, kept},
 };
 
-/// How long one backend may take to accept before the next one is tried. Where there is none, how often is looked whether the client
+/// How long one backend may take to accept before the next one is tried. If there is none, the interval for checking that the client
 /// still waits.
 pub(super) const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 
-/// A connect that did not end at once.
+/// A connect in progress.
 pub(super) struct Dialling {
     attempt: Box<Attempt>,
     socket: OwnedFd,
@@ -49,7 +49,7 @@ fn is_own(ip: IpAddr) -> bool {
     from.is_ok_and(|from| from.ip() == ip)
 }
 
-/// The same as [`make_socket`], where the proxy itself may be at the other end.
+/// Like [`make_socket`], for a destination that may be the proxy itself.
 fn make_outward_socket(port: &Shared, to: SocketAddr) -> io::Result<Socket> {
     if port.listened.leads_back(port.protocol, to, || is_own(to.ip())) {
         return Err(Errno::LOOP.into());
@@ -69,7 +69,7 @@ fn make_socket(to: SocketAddr) -> io::Result<Socket> {
 }
 
 impl Worker {
-    /// Tries backends until one takes the connection, is still thinking about it, or none is left.
+    /// Tries backends until one accepts, a connect is in progress, or none is left.
     pub(super) fn dial(&mut self, mut attempt: Box<Attempt>) {
         loop {
             let Some(backend) = attempt.next_backend() else {
@@ -97,7 +97,7 @@ impl Worker {
         }
     }
 
-    /// A socket in `namespace`; none if another thread has to make it.
+    /// Creates a socket in `namespace`; `None` if another thread has to.
     fn make_socket(
         &mut self,
         port: &Shared,
@@ -126,7 +126,7 @@ impl Worker {
         Some(socket)
     }
 
-    /// Goes on with a socket that another thread made.
+    /// Continues with a socket that another thread created.
     pub(super) fn connect_made(&mut self, attempt: Box<Attempt>, socket: io::Result<OwnedFd>) {
         if let Some(refused) = self.connect(attempt, socket) {
             self.dial(refused);
@@ -153,7 +153,7 @@ impl Worker {
                 return Some(attempt);
             }
         };
-        // On loopback the handshake is over when connect(2) comes back; asked again, it says so.
+        // On loopback the handshake is complete when connect(2) returns; a second call reports that.
         let outcome = match rustix::net::connect(&socket, &backend) {
             Err(Errno::INPROGRESS) => rustix::net::connect(&socket, &backend),
             other => other,
@@ -194,7 +194,7 @@ impl Worker {
         self.deadlines.insert((Instant::now() + CONNECT_DEADLINE, token));
     }
 
-    /// An event at a socket that is being connected.
+    /// Handles an event on a connecting socket.
     pub(super) fn connect_ended(&mut self, index: u32) {
         let Some((_, Entry::Dialling(dialling))) = self.entries.get(index as usize) else {
             return;
@@ -203,7 +203,7 @@ impl Worker {
             Ok(Ok(())) if rustix::net::getpeername(&dialling.socket).is_err() => {}
             Ok(Ok(())) => {
                 if let Some(Entry::Dialling(dialling)) = self.remove(index) {
-                    // Watched anew, in its new place.
+                    // It is registered again under its new token.
                     let _ = rustix::event::epoll::delete(&self.epoll, &dialling.socket);
                     let Dialling { attempt, socket } = *dialling;
                     self.connected(*attempt, socket);
@@ -223,7 +223,7 @@ impl Worker {
         }
     }
 
-    /// Passes over backends that have not answered in time, and forgets clients that have left meanwhile.
+    /// Skips backends whose connect has timed out, and drops clients that have left meanwhile.
     pub(super) fn give_up_late_connects(&mut self) {
         if self.deadlines.is_empty() {
             return;
@@ -251,7 +251,7 @@ impl Worker {
         }
     }
 
-    /// Goes on with a socket that the backend has accepted.
+    /// Continues with a socket that the backend has accepted.
     pub(super) fn connected(&mut self, mut attempt: Attempt, socket: OwnedFd) {
         if let Some(dialled) = attempt.taken(Transport::Socket(socket)) {
             self.join(attempt.client, dialled);

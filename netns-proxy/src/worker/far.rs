@@ -1,4 +1,4 @@
-//! Connections to backends of other nodes: whoever knows the way opens them, and a task of the runtime moves the bytes.
+//! Connections to backends on other nodes: an `Opener` opens them, and a tokio task moves the bytes.
 
 use std::{io, net::SocketAddr, os::fd::OwnedFd, sync::Arc, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -17,10 +17,10 @@ use crate::{
     remote::{self, Connection, Opener, RemoteStream},
 };
 
-/// How often the bytes of a connection that lasts are counted.
+/// How often the byte counters of a long-lived connection are updated.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 
-/// Asks another node for a connection to the backend being tried. A stream is carried to its end here; a socket, and an
+/// Asks another node for a connection to the backend being tried. A stream is relayed to its end here; a socket, and an
 /// attempt that failed, go back to the worker.
 pub(super) async fn carry(mut attempt: Box<Attempt>, opener: Arc<dyn Opener>, worker: Arc<Mailbox>) {
     let Some(backend) = attempt.held.as_ref().map(|held| held.load.address) else {
@@ -52,7 +52,7 @@ pub(super) async fn carry(mut attempt: Box<Attempt>, opener: Arc<dyn Opener>, wo
     worker.post(Command::Opened(attempt, socket));
 }
 
-/// Waits for the connection as long as the backend may take; none if the client has left meanwhile.
+/// Waits for the connection until the backend's timeout; `None` if the client has left meanwhile.
 async fn open(attempt: &Attempt, opener: &dyn Opener, backend: SocketAddr) -> Option<io::Result<Connection>> {
     let mut opening = opener.open(backend, attempt.from);
     loop {
@@ -65,7 +65,7 @@ async fn open(attempt: &Attempt, opener: &dyn Opener, backend: SocketAddr) -> Op
     }
 }
 
-/// Carries a connection to its end.
+/// Relays a connection to its end.
 pub(super) async fn move_bytes(client: OwnedFd, held: Held, stream: Box<dyn RemoteStream>) {
     let client = match TcpStream::from_std(client.into()) {
         Ok(client) => client,
@@ -94,7 +94,7 @@ pub(super) async fn move_bytes(client: OwnedFd, held: Held, stream: Box<dyn Remo
     };
     count();
     if let Err(error) = outcome {
-        // A client that is still there has not broken it.
+        // A client that is still connected did not cause the failure.
         if !answered && !has_hung_up(&client) {
             held.port.reset(held.load.address);
         }

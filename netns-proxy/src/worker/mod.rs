@@ -1,13 +1,13 @@
-//! The threads that carry TCP: each has an epoll of its own and takes a connection from accept(2) to close(2) without
-//! handing it on.
+//! The threads that proxy TCP: each has its own epoll and handles a connection from accept(2) to close(2) without handing
+//! it on.
 //!
 //! ```text
 //! listener ready ─► accept ─► pick a backend ─► socket(2) in its namespace ─► connect(2) ─► Pair: bytes both ways
 //!                               ▲      │ refused, or no answer in time                        (`pair`, `pump`)
 //!                               └──────┘                                       (`dial`)
 //! ```
-//! A connect within the machine is over when connect(2) returns, so the common way has no wait before the bytes do. A
-//! worker enters the namespaces of pods itself: it lives in the node's, which it may enter again.
+//! A connect within the machine is complete when connect(2) returns, so the common path does not wait before the first
+//! bytes. A worker enters pod namespaces itself: its home is the node namespace, which it may re-enter.
 //!
 //! A pre-dial (`crate::predial`) takes the same steps from "pick a backend" on, and ends with a connection to be parked.
 
@@ -58,16 +58,16 @@ const STACK_BYTES: usize = 256 * 1024;
 /// More threads than this gain nothing on pods of one node.
 const MOST_WORKERS: usize = 8;
 
-/// Connections accepted before what is ready gets its turn.
+/// Connections accepted before other ready events are handled.
 const ACCEPTS: usize = 16;
 
 /// Events taken at once.
 const EVENTS: usize = 128;
 
-/// By how many connections another worker must be ahead before it is relieved.
+/// The difference in connection counts at which a worker hands new connections to another.
 const IMBALANCE: usize = 8;
 
-/// What happens at a worker from outside.
+/// A message to a worker.
 enum Command {
     Listen {
         id: u32,
@@ -82,16 +82,16 @@ enum Command {
     Serve(Box<Attempt>, Option<Dialled>),
     /// The socket for an attempt, made in a namespace that workers don't enter.
     Made(Box<Attempt>, io::Result<OwnedFd>),
-    /// Another node was asked for a connection: a socket, or why not.
+    /// The result of asking another node for a connection.
     Opened(Box<Attempt>, io::Result<OwnedFd>),
     Stop,
 }
 
-/// Where a worker's commands are put.
+/// A worker's command queue.
 struct Mailbox {
     commands: Mutex<Vec<Command>>,
     wake: OwnedFd,
-    /// Connections it has now.
+    /// Its open connections.
     load: AtomicUsize,
 }
 
@@ -197,7 +197,7 @@ impl Workers {
         dialled
     }
 
-    /// Connections closed unserved for want of descriptors, or of a share of them.
+    /// Returns the number of connections closed unserved for lack of descriptors, or of a share of them.
     pub fn shed(&self) -> u64 {
         self.shed.load(Relaxed)
     }
@@ -211,12 +211,12 @@ impl Drop for Workers {
     }
 }
 
-/// What an event belongs to.
+/// The source of an epoll event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Token {
     Mailbox,
     Listener(u32),
-    /// A socket of a connection; the generation tells late events of an earlier one in its place.
+    /// A socket of a connection. The generation identifies stale events of an earlier connection in the same slot.
     Socket {
         index: u32,
         side: Side,
@@ -265,14 +265,14 @@ impl Token {
     }
 }
 
-/// A socket that is accepted from.
+/// A listening socket.
 struct Listener {
     socket: OwnedFd,
     port: Arc<Shared>,
     inside: bool,
 }
 
-/// A connection's place in a worker.
+/// A connection's slot in a worker.
 #[allow(
     clippy::large_enum_variant,
     reason = "nearly all entries are pairs, which a box would slow down"
@@ -293,13 +293,13 @@ struct Worker {
     deadlines: BTreeSet<(Instant, Token)>,
     /// Connections that used up their turn.
     again: Vec<u32>,
-    /// Where the thread may go back to; none when it may enter no namespace.
+    /// The namespace to return to; `None` if the thread may not enter namespaces.
     home: Option<Arc<OwnedFd>>,
-    /// Where it is, when not at home.
+    /// The current namespace, if it is not `home`.
     away: Option<Arc<OwnedFd>>,
     reserve: Arc<Reserve>,
     shed: Arc<AtomicU64>,
-    /// For connections that other nodes carry on.
+    /// For connections that other nodes relay.
     runtime: tokio::runtime::Handle,
 }
 
@@ -338,7 +338,7 @@ impl Worker {
         &self.mailboxes[self.number]
     }
 
-    /// The thread's life.
+    /// The thread's main loop.
     fn run(mut self, node: &Namespace) {
         match setns(node, CloneFlags::CLONE_NEWNET) {
             Ok(()) => self.home = Some(Arc::clone(node.descriptor())),
@@ -381,12 +381,12 @@ impl Worker {
         }
     }
 
-    /// How long to wait for events: not at all with work at hand, or until the next deadline.
+    /// Returns the epoll timeout: zero with work pending, else the time to the next deadline.
     fn patience(&mut self) -> Option<Timespec> {
         if !self.again.is_empty() {
             return Some(Timespec::default());
         }
-        // Of connects that are over; what is left are the few that really wait.
+        // Drop the deadlines of finished connects; only the few pending ones remain.
         while let Some((_, token)) = self.deadlines.first()
             && !self.is_dialling(*token)
         {
@@ -408,7 +408,7 @@ impl Worker {
         matches!(self.entries.get(index as usize), Some((known, Entry::Dialling(_))) if *known == generation)
     }
 
-    /// Carries out what was posted. False: to end.
+    /// Runs the queued commands. Returns false to stop the worker.
     fn obey(&mut self) -> bool {
         let _ = rustix::io::read(&self.mailbox().wake, &mut [0; 8]);
         let commands = std::mem::take(&mut *self.mailbox().commands.lock());
@@ -458,7 +458,7 @@ impl Worker {
                         continue;
                     }
                     LastResort::Nobody => {
-                        // Looked at again when some may have been freed.
+                        // Retry when descriptors may have been freed.
                         std::thread::sleep(Duration::from_millis(1));
                         return;
                     }
@@ -477,8 +477,8 @@ impl Worker {
         }
     }
 
-    /// Serves a new connection, here or where there is clearly less to do: whoever happens to be awake accepts, and
-    /// connections that stay would pile up there.
+    /// Serves a new connection here, or on a clearly less loaded worker: whichever worker is awake accepts, and long-lived
+    /// connections would pile up there.
     fn take(&mut self, mut attempt: Box<Attempt>) {
         add(&attempt.port.metrics.connections, 1);
         let Ok(parked) = attempt.admit() else {
@@ -527,12 +527,12 @@ impl Worker {
                     self.pump(index);
                 }
             },
-            // Of a connection that ended earlier in this round.
+            // A stale event of a connection that ended earlier in this round.
             _ => {}
         }
     }
 
-    /// Watches a socket of a connection; what is ready already is told at once.
+    /// Registers a socket of a connection with epoll, which reports existing readiness at once.
     fn watch(&self, socket: &impl AsFd, index: u32, side: Side, generation: u32) -> io::Result<()> {
         let token = Token::Socket {
             index,
@@ -555,7 +555,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Leaves the namespace of a pod, which would not end while the thread waited in it.
+    /// Leaves a pod's namespace, which the waiting thread would keep alive.
     fn go_home(&mut self) {
         if self.away.is_some()
             && let Some(home) = &self.home

@@ -16,7 +16,7 @@ use crate::{
     relay::{abort, has_hung_up},
 };
 
-/// Both sockets and what is on its way between them.
+/// Both sockets and the bytes in transit between them.
 pub(super) struct Pair {
     client: OwnedFd,
     backend: OwnedFd,
@@ -30,7 +30,7 @@ pub(super) struct Pair {
 
 impl Pair {
     pub fn new(client: OwnedFd, backend: OwnedFd, held: Held) -> Self {
-        // What clients send first is often there by now; what backends do comes as an event.
+        // A client's first bytes have often arrived already; a backend's arrive with an event.
         let ready = |readable| Readiness {
             readable,
             writable: true,
@@ -56,7 +56,7 @@ impl Pair {
         &self.backend
     }
 
-    /// Takes note of an event.
+    /// Records an event.
     pub fn note(&mut self, side: Side, flags: EventFlags) {
         let ready = &mut self.ready[side as usize];
         let urgent = flags.contains(EventFlags::PRI);
@@ -94,8 +94,8 @@ impl Pair {
         })
     }
 
-    /// Tells the balancer of a backend that takes connections and resets them. Its socket is asked which side broke: the
-    /// error may have come by either, and before any event.
+    /// Reports a backend that accepts connections and resets them to the balancer. Its socket is checked to find which
+    /// side failed: the error may have come from either, and before any event.
     fn blame(&self) {
         if !self.answered && has_hung_up(&self.backend) {
             self.held.port.reset(self.held.load.address);
@@ -104,7 +104,7 @@ impl Pair {
 }
 
 impl Worker {
-    /// Moves what can be moved on a connection; takes it out of the table when it has ended.
+    /// Moves as many bytes as possible on a connection, and removes it from the table when it has ended.
     pub(super) fn pump(&mut self, index: u32) {
         let Some((_, Entry::Pair(pair))) = self.entries.get_mut(index as usize) else {
             return;

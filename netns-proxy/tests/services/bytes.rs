@@ -1,4 +1,4 @@
-//! What passes between client and backend.
+//! Data transfer between client and backend.
 
 use super::*;
 
@@ -19,7 +19,7 @@ async fn resets_and_half_closes_pass_in_both_directions() -> Result<()> {
     reset(server)?;
     let error = timeout(SOON, client.read_u8()).await?.unwrap_err();
     ensure!(error.kind() == io::ErrorKind::ConnectionReset, "{error}");
-    // The server ends its side first, and still hears.
+    // The server half-closes first, and still receives.
     let (mut client, mut server) = connect().await?;
     server.write_all(b"bye").await?;
     server.shutdown().await?;
@@ -95,7 +95,7 @@ async fn a_slow_reader_holds_up_only_itself_and_gets_everything() -> Result<()> 
         server.write_all(&data).await?;
         server.shutdown().await
     });
-    // Far more than the buffers on the way hold is waiting when the others are served.
+    // Far more data than the path's buffers hold is pending while the others are served.
     for _ in 0..20 {
         let mut quick = TcpStream::connect(to).await?;
         let (mut server, _) = timeout(SOON, listener.accept()).await??;
@@ -166,14 +166,14 @@ async fn both_sockets_of_an_idle_connection_have_a_keepalive() -> Result<()> {
     for (own, peer) in [(to, client.local_addr()?), (from, backend)] {
         let ends = format!(" {} {} 01 ", in_proc(own), in_proc(peer));
         let deadline = Instant::now() + SOON;
-        // What has just been sent is waited for by another timer.
+        // Freshly sent data runs another timer.
         loop {
             let sockets = std::fs::read_to_string("/proc/self/net/tcp")?;
             let line = sockets
                 .lines()
                 .find(|line| line.contains(&ends))
                 .unwrap_or_default();
-            // The timer that runs is the one of the keepalive.
+            // The running timer is the keepalive timer.
             if line.contains(" 02:") {
                 break;
             }

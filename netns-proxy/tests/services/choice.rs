@@ -1,4 +1,4 @@
-//! Who gets a connection.
+//! Backend selection.
 
 use super::*;
 
@@ -54,7 +54,7 @@ async fn a_backend_that_refuses_or_hangs_is_not_noticed_by_clients() -> Result<(
     for _ in 0..50 {
         ensure!(ask(to).await? == 7);
     }
-    // One second at most for each time the hanging backend is tried; it is passed over after that.
+    // One second at most for each time the hanging backend is tried; it is skipped after that.
     ensure!(
         started.elapsed() < Duration::from_secs(8),
         "{:?}",
@@ -129,7 +129,7 @@ async fn who_resets_is_passed_over(proxy: Proxy) -> Result<()> {
     let bad = resetting.local_addr()?;
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = resetting.accept().await {
-            // The proxy is through with connecting when it sends; a reset before that would count as a refusal.
+            // The proxy has finished connecting when it sends; a reset before that would count as a refusal.
             let _ = stream.read_u8().await;
             let _ = socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO));
         }
@@ -153,7 +153,7 @@ async fn who_resets_is_passed_over(proxy: Proxy) -> Result<()> {
     for _ in 0..10 {
         answers.push(ask(to).await.ok());
     }
-    // On a machine that stands still for longer than the pause there is nothing to be seen.
+    // A machine that stalls for longer than the pause makes this unobservable.
     ensure!(
         begun.elapsed() > Duration::from_millis(100) || answers == [Some(1); 10],
         "{answers:?}"
@@ -168,14 +168,14 @@ async fn a_backend_that_nobody_can_stand_in_for_may_take_longer() -> Result<()> 
     let to = service_address();
     proxy.set(service(to, Protocol::Tcp, ready(&[hangs]))).await?;
     let mut client = TcpStream::connect(to).await?;
-    // The proxy has asked in vain: 02 is SYN_SENT.
+    // The proxy's SYN is unanswered: 02 is SYN_SENT.
     let asked = format!(" {} 02 ", in_proc(hangs));
     let deadline = Instant::now() + SOON;
     while !std::fs::read_to_string("/proc/self/net/tcp")?.contains(&asked) {
         ensure!(Instant::now() < deadline, "not asked");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    // Now there is room. TCP asks again after a second.
+    // Now there is room. TCP retransmits after a second.
     let _first = listener.accept().await?;
     client.write_u8(7).await?;
     let (mut server, _) = timeout(SOON, listener.accept()).await??;

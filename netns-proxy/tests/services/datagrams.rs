@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The address of a service whose only backend sends back what it gets.
+/// Returns the address of a service whose only backend echoes.
 async fn echo(proxy: &Proxy) -> Result<SocketAddr> {
     let to = service_address();
     let server = UdpSocket::bind((address(), 0)).await?;
@@ -39,7 +39,7 @@ async fn a_udp_client_keeps_its_backend_until_that_refuses_or_leaves() -> Result
     client.connect(to).await?;
     let ask = || async {
         let mut buffer = [0; 64];
-        // Until somebody answers: a datagram to a backend that is gone is lost.
+        // Retry until a backend answers: a datagram to one that is gone is lost.
         loop {
             client.send(b"?").await?;
             if let Ok(got) = timeout(Duration::from_millis(300), client.recv(&mut buffer)).await {
@@ -77,15 +77,15 @@ async fn a_flood_of_datagrams_from_one_client_leaves_room_for_others() -> Result
     let mut sockets = Vec::new();
     let report = async || proxy.report().await.remove(0);
     let deadline = Instant::now() + SOON;
-    // None of them is silent for long enough to make room.
+    // None of them is idle for long enough to be evicted.
     tokio::time::pause();
-    // Each socket is a flow, until the client has no more of them.
+    // Each socket is a flow, until the client reaches its limit.
     while report().await.failures == 0 {
         ensure!(sockets.len() < 3000, "no limit");
         let socket = UdpSocket::bind((flooder, 0)).await?;
         socket.send_to(b"flood", to).await?;
         sockets.push(socket);
-        // One at a time: what does not fit into the listener's buffer would be lost.
+        // One at a time: datagrams that overflow the listener's buffer would be lost.
         loop {
             let report = report().await;
             if report.connections + report.failures >= sockets.len() as u64 {
@@ -114,7 +114,7 @@ async fn a_client_with_a_socket_for_each_question_gets_all_answers() -> Result<(
     let proxy = proxy()?;
     let to = echo(&proxy).await?;
     let from = address();
-    // A thousand a second, for longer than there are places.
+    // A thousand a second, for longer than the slots last.
     for second in 0..4 {
         for port in 0..1000 {
             let client = UdpSocket::bind((from, 20_000 + second * 1000 + port)).await?;

@@ -74,7 +74,7 @@ async fn without_descriptors_connections_are_shed_and_service_resumes() -> Resul
     drop(hoard);
     let again = ask(to).await;
     ensure!(matches!(again, Ok(3)), "{again:?} {}", proxy.metrics().await);
-    // A client hears of it a moment before it is counted.
+    // A client sees the reset a moment before it is counted.
     let counted = async {
         while !proxy
             .metrics()
@@ -132,7 +132,7 @@ async fn connections_opened_and_dropped_at_any_moment_leave_no_descriptor() -> R
         }
     }
     let deadline = Instant::now() + SOON;
-    // What was dropped last may still be on its way.
+    // The last dropped connections may still be closing.
     while descriptors()? > before || proxy.report().await[0].in_flight > 0 {
         ensure!(
             Instant::now() < deadline,

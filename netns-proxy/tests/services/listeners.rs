@@ -1,4 +1,4 @@
-//! Where and when services are listened for.
+//! The addresses and lifetimes of services' listeners.
 
 use std::{mem::MaybeUninit, os::fd::OwnedFd};
 
@@ -72,7 +72,7 @@ async fn an_outside_address_may_come_after_the_service() -> Result<()> {
     let (backend, _) = backend(4).await?;
     let to = service_address();
     let mut web = service(to, Protocol::Tcp, ready(&[backend]));
-    // Of the documentation range: no host has it. The other one is here.
+    // From the documentation range, so no host has it. The other one is local.
     let here = address();
     web.external = vec!["192.0.2.33".parse()?, here.into()];
     proxy.set(web.clone()).await?;
@@ -104,7 +104,7 @@ async fn listeners_follow_readiness_within_a_tenth_of_a_second() -> Result<()> {
     Ok(())
 }
 
-/// What a keeper is sent: the text and the descriptor.
+/// Receives a message as the keeper: the text and the descriptor.
 async fn kept(keeper: &UnixDatagram) -> Result<(String, OwnedFd)> {
     let receive = || {
         let mut text = [0; 256];
@@ -156,7 +156,7 @@ async fn listeners_are_handed_over_with_who_waits_and_closed_for_all_who_have_th
     ensure!(ask(wanted).await.unwrap_err().kind() == io::ErrorKind::ConnectionRefused);
     drop(copies);
 
-    // One that is new is kept, until it is closed: its keeper sees that.
+    // A new socket is stored until it is closed, which its keeper sees.
     proxy
         .set(service(wanted, Protocol::Tcp, ready(&[backend])))
         .await?;
@@ -172,7 +172,7 @@ async fn listeners_are_handed_over_with_who_waits_and_closed_for_all_who_have_th
     proxy.remove("default/web").await;
     ensure!(hung_up()?);
     ensure!(ask(wanted).await.unwrap_err().kind() == io::ErrorKind::ConnectionRefused);
-    // Its address is free for the next one, whoever still has it.
+    // Its address is free for the next listener, even while others hold the socket.
     proxy
         .set(service(wanted, Protocol::Tcp, ready(&[backend])))
         .await?;

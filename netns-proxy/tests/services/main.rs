@@ -1,5 +1,5 @@
-//! Services over real sockets in the test's own network namespace: every address is one of 127.0.0.0/8, so nothing has to
-//! be set up and nobody has to be root.
+//! Services over real sockets in the test's own network namespace: every address is one of 127.0.0.0/8, so the tests need
+//! neither setup nor root.
 
 mod bytes;
 mod choice;
@@ -36,7 +36,7 @@ use tokio::{
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// An address of this process's own, so that tests of several processes don't meet.
+/// Returns an address unique to this process, so that tests in several processes do not collide.
 fn address() -> Ipv4Addr {
     static NEXT: AtomicU16 = AtomicU16::new(1);
     let [high, low] = (std::process::id() as u16).to_be_bytes();
@@ -169,7 +169,7 @@ async fn ask(to: SocketAddr) -> io::Result<u8> {
     .await?
 }
 
-/// A port nobody listens on.
+/// Returns a port without a listener.
 async fn nobody() -> Result<SocketAddr> {
     Ok(TcpListener::bind((address(), 0)).await?.local_addr()?)
 }
@@ -192,7 +192,7 @@ async fn served() -> Result<(Proxy, TcpListener, SocketAddr)> {
     Ok((proxy, listener, to))
 }
 
-/// An address as /proc/self/net/tcp has it.
+/// Formats an address as in /proc/self/net/tcp.
 fn in_proc(address: SocketAddr) -> String {
     let IpAddr::V4(ip) = address.ip() else {
         return String::new();
@@ -200,7 +200,7 @@ fn in_proc(address: SocketAddr) -> String {
     format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port())
 }
 
-/// A listener with a full accept queue: the kernel lets further connections hang until what is in it is accepted.
+/// A listener with a full accept queue: the kernel lets further connections hang until the queued one is accepted.
 async fn hanging() -> Result<(TcpListener, SocketAddr, TcpStream)> {
     let listener = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
     listener.bind(&SocketAddr::from((address(), 0)).into())?;

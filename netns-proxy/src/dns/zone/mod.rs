@@ -1,4 +1,4 @@
-//! Names of the cluster domain to records. Pure.
+//! Maps names of the cluster domain to records. No I/O.
 //!
 //! Source: Kubernetes DNS-Based Service Discovery, version 1.1.0
 //! (<https://github.com/kubernetes/dns/blob/master/docs/specification.md>).
@@ -19,27 +19,27 @@ use hickory_proto::{
 use super::{Endpoint, NamedPort, ServiceRecord};
 use crate::Protocol;
 
-/// Seconds an answer may be kept; short, because endpoints come and go.
+/// TTL in seconds; short, because endpoints come and go.
 const TTL: u32 = 5;
 
-/// Seconds clients may remember that a name is not there (the SOA's minimum).
+/// Seconds that clients may cache a negative answer (the SOA's minimum).
 const NEGATIVE_TTL: u32 = 5;
 
-/// What the zone says about a question.
+/// The zone's answer to a query.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Answer {
-    /// Records, and more to go with them.
+    /// Answer records and additional records.
     Records {
         answers: Vec<Record>,
         additionals: Vec<Record>,
     },
     /// An alias; the rest of the answer is at its target.
     Alias { alias: Box<Record>, target: Name },
-    /// The name is there, not with this type.
+    /// The name exists, but has no record of this type.
     NoData,
     /// No such name.
     NoName,
-    /// A name of this zone, of which nothing is known yet.
+    /// A name of this zone, before any services are known.
     NotYet,
     /// Not a name of this zone.
     Elsewhere,
@@ -51,7 +51,7 @@ pub(crate) struct Zone {
     services: BTreeMap<String, ServiceRecord>,
     /// Names of an address for PTR, with the service that gave each.
     reverse: HashMap<IpAddr, Vec<(String, Name)>>,
-    /// There have been services, or it was said that there are none.
+    /// Whether services have been set, even to none.
     is_set: bool,
 }
 
@@ -138,7 +138,7 @@ impl Zone {
         labels.unwrap_or_else(|_| self.domain.clone())
     }
 
-    /// What the zone knows about `name`, whatever its case.
+    /// Looks up `name`, ignoring case.
     pub fn answer(&self, name: &Name, kind: RecordType) -> Answer {
         if let Some(address) = reverse_address(name) {
             return self.answer_reverse(name, address, kind);
@@ -361,7 +361,7 @@ fn pod_address(label: &str) -> Option<IpAddr> {
     v4.or_else(|_| v6()).ok()
 }
 
-/// The address a PTR question is about; none for anything but a whole address.
+/// Returns the address of a PTR query; `None` unless it names a complete address.
 fn reverse_address(name: &Name) -> Option<IpAddr> {
     let net = name.parse_arpa_name().ok()?;
     let whole = if net.addr().is_ipv4() { 32 } else { 128 };
@@ -376,7 +376,7 @@ fn address_record(name: &Name, address: IpAddr) -> Record {
     record(name, RData::from(address))
 }
 
-/// Those of the name's `records` that are of the asked type.
+/// Selects the `records` of the queried type.
 fn answer(kind: RecordType, records: impl IntoIterator<Item = Record>) -> Answer {
     let answers: Vec<Record> = records
         .into_iter()

@@ -13,7 +13,7 @@ fn zone() -> Zone {
     zone.set(
         "default/db",
         Some(ServiceRecord {
-            // Of two slices: the pods' ports of the same name have numbers of their own.
+            // From two slices: ports of the same name have different numbers in each pod.
             endpoints: vec![
                 Endpoint {
                     host: Some("db-0".into()),
