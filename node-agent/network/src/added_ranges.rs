@@ -56,10 +56,10 @@ impl PodNetwork {
         self.added.get()
     }
 
-    /// Replaces them. Connections go on.
+    /// Replaces the added ranges. Established connections continue.
     ///
     /// # Errors
-    /// What the kernel refused. [`PodNetwork::added_ranges`] is unchanged then, and the call can be repeated.
+    /// The kernel refused a change. [`PodNetwork::added_ranges`] is unchanged then, and the call can be repeated.
     pub async fn set_added_ranges(&self, ranges: Vec<DualRange>) -> Result<(), Error> {
         let old = std::mem::replace(&mut *self.added.0.write(), ranges.clone());
         let applied = self.apply_ranges(&old, &ranges).await;

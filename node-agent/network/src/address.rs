@@ -1,4 +1,4 @@
-//! Which pod has which address. Pure but for saving and loading.
+//! Pod address allocation. No I/O except for saving and loading.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,14 +15,14 @@ use crate::versioned;
 
 const VERSION: u32 = 1;
 
-/// The addresses of a pod, or of a node among the pods. In words: with a comma between them, as in `status.podIPs` of the
+/// The addresses of a pod, or of a node among the pods. Their text form is comma-separated, as in `status.podIPs` of the
 /// downward API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PodAddress {
     /// Every pod has one.
     pub v4: Ipv4Addr,
-    /// In a cluster with two families.
+    /// Set in a dual-stack cluster.
     pub v6: Option<Ipv6Addr>,
 }
 
@@ -68,12 +68,12 @@ impl From<PodAddress> for String {
     }
 }
 
-/// A range of IPv4 addresses, and in a cluster of two families one of IPv6 beside it. In words: with a comma between them.
+/// An IPv4 range, and in a dual-stack cluster an IPv6 range. Their text form is comma-separated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DualRange {
-    /// The first family.
+    /// The IPv4 range.
     pub v4: Ipv4Net,
-    /// The second one.
+    /// The IPv6 range.
     pub v6: Option<Ipv6Net>,
 }
 
@@ -91,8 +91,8 @@ impl DualRange {
         self.all().any(|range| range.contains(&address))
     }
 
-    /// The addresses of whoever has `v4`, which is in the first range. A pod has the same number in both ranges of its node, so
-    /// there is one list of addresses in use.
+    /// Returns the address pair for `v4`, which is in the IPv4 range. A pod has the same offset in both ranges of its node, so
+    /// one list tracks the addresses in use.
     pub(crate) fn pair(self, v4: Ipv4Addr) -> PodAddress {
         let number = v4.to_bits().wrapping_sub(self.v4.network().to_bits());
         let v6 = self.v6.map(|range| {
@@ -102,7 +102,7 @@ impl DualRange {
         PodAddress { v4, v6 }
     }
 
-    /// The IPv4 address of whoever has `address`; none if it is not in these ranges.
+    /// Returns the IPv4 address that is paired with `address`; `None` if it is not in these ranges.
     pub(crate) fn v4_of(self, address: IpAddr) -> Option<Ipv4Addr> {
         let v4 = match address.to_canonical() {
             IpAddr::V4(v4) => v4,
@@ -169,7 +169,7 @@ pub(crate) struct Addresses {
     version: u32,
     range: Ipv4Net,
     pods: BTreeMap<String, Ipv4Addr>,
-    /// Given last: the next one is looked for behind it, so that an address rests before it is used again.
+    /// The last address assigned. The search continues after it, which delays the reuse of addresses.
     last: Ipv4Addr,
 }
 
@@ -219,7 +219,7 @@ impl Addresses {
         self.pods.iter().map(|(pod, address)| (pod.as_str(), *address))
     }
 
-    /// What `file` says for this range; a fresh start when there is no file, or one of another range.
+    /// Loads the allocations for this range from `file`. Starts empty if there is no file, or it is for another range.
     ///
     /// A power loss can tear the file, so a corrupt one is an error only while its addresses may be `in_use`.
     pub fn load(file: &Path, range: Ipv4Net, in_use: bool) -> io::Result<Self> {
@@ -234,7 +234,7 @@ impl Addresses {
         Ok(saved.filter(|saved| saved.range == fresh.range).unwrap_or(fresh))
     }
 
-    /// Replaces `file` in one step. Not synced to disk: after a reboot no pod is left to own an address.
+    /// Replaces `file` atomically. Not synced to disk: after a reboot no pod is left to own an address.
     pub fn save(&self, file: &Path) -> io::Result<()> {
         let temporary = file.with_extension("tmp");
         fs::write(&temporary, serde_json::to_vec(self)?)?;

@@ -1,8 +1,8 @@
-//! Addresses that this host answers for beside its own, as long as it is told to: an address on the interface whose network
-//! it is in, and an announcement to the neighbours.
+//! Floating addresses that this host temporarily answers for: each is added to the interface whose subnet contains it, and
+//! announced to the neighbours.
 //!
-//! The address has a lifetime in the kernel. One that is not prolonged goes by itself, whatever has become of the agent: two
-//! hosts must not answer for the same one.
+//! The address has a lifetime in the kernel. Unless renewed it expires, whatever happens to the agent: two hosts must not answer
+//! for the same one.
 
 use std::{fs::File, io, io::Write as _, net::Ipv4Addr, time::Duration};
 
@@ -28,17 +28,18 @@ impl PodNetwork {
     /// Whether an interface of the host is in the network that an address belongs to.
     ///
     /// # Errors
-    /// `AddrInUse` when the host has the address as one of its own; what the kernel refused.
+    /// `AddrInUse` when the host has the address as one of its own; the kernel's errors.
     pub async fn is_beside(&self, address: Ipv4Addr) -> Result<bool, Error> {
         let found = self.host.run(move || interface_for(address)).await;
         let found = found.map_err(|source| Error::new("enter the host namespace", source))?;
         Ok(found.map_err(at(address))?.is_some())
     }
 
-    /// Answers for an address from now on until `lifetime` (whole seconds) is over, and tells the neighbours so. Again: prolongs.
+    /// Answers for an address for `lifetime` (whole seconds), and announces it to the neighbours. Calling it again renews the
+    /// lifetime.
     ///
     /// # Errors
-    /// As [`Self::is_beside`], and `NetworkUnreachable` where that says no.
+    /// As [`Self::is_beside`], and `NetworkUnreachable` where that returns false.
     pub async fn answer_for(&self, address: Ipv4Addr, lifetime: Duration) -> Result<(), Error> {
         let answering = move || -> Result<(), Error> {
             let interface = interface_for(address)
@@ -52,10 +53,10 @@ impl PodNetwork {
         answering.map_err(|source| Error::new("enter the host namespace", source))?
     }
 
-    /// Answers no longer for an address that [`Self::answer_for`] was asked for. Idempotent.
+    /// Stops answering for an address added by [`Self::answer_for`]. Idempotent.
     ///
     /// # Errors
-    /// What the kernel refused.
+    /// The kernel refused the request.
     pub async fn stop_answering_for(&self, address: Ipv4Addr) -> Result<(), Error> {
         let removing = move || -> Result<(), Error> {
             let own = addresses().map_err(at(address))?;
@@ -157,8 +158,8 @@ fn add(interface: u32, address: Ipv4Addr, lifetime: Duration) -> Request {
     )
 }
 
-/// Says whose an address is to all who may remember somebody else: as a question and as an answer, for some heed only one of them
-/// (RFC 5227, 3). An interface without Ethernet needs none of it.
+/// Sends gratuitous ARP to update the neighbours' caches: as a request and as a reply, because some heed only one of them (RFC
+/// 5227, 3). An interface without Ethernet needs none.
 fn tell_neighbours(interface: &Interface, address: Ipv4Addr) -> io::Result<()> {
     let Some(hardware) = interface.hardware_address else {
         return Ok(());
@@ -178,7 +179,7 @@ fn tell_neighbours(interface: &Interface, address: Ipv4Addr) -> io::Result<()> {
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 
-/// An ARP packet about oneself, to everybody. Source: RFC 826, RFC 5227.
+/// Builds a gratuitous ARP broadcast. Source: RFC 826, RFC 5227.
 fn announcement(operation: u8, hardware: [u8; 6], address: Ipv4Addr) -> [u8; ETHERNET_BYTES + ARP_BYTES] {
     const EVERYBODY: [u8; 6] = [0xff; 6];
     let mut frame = [0; ETHERNET_BYTES + ARP_BYTES];

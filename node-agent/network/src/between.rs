@@ -1,5 +1,5 @@
-//! The ways to other nodes, as seen from the pod network: the tunnel, once there is anybody to speak to, and the MTU it
-//! leaves to pods.
+//! The pod network's paths to other nodes: the tunnel, which is opened once there is a peer, and the MTU that it leaves to
+//! pods.
 
 use std::{
     net::{IpAddr, Ipv4Addr, UdpSocket},
@@ -24,9 +24,9 @@ use crate::{
     tunnel::{self, OVERHEAD_BYTES, Peer, Tunnel},
 };
 
-/// What IPv4 promises to carry, with room for what the tunnel adds: no way is taken for smaller.
+/// The size that IPv4 guarantees, with room for the tunnel's overhead. No path is assumed to be smaller.
 const SMALLEST_MTU: u32 = 576;
-/// The same of IPv6, which an interface that takes less has no part in.
+/// The minimum MTU of IPv6; an interface with less has no IPv6.
 const SMALLEST_MTU_V6: u32 = 1280;
 
 /// The public half of a key.
@@ -36,9 +36,9 @@ pub fn public_key(secret: [u8; 32]) -> [u8; 32] {
 
 pub(crate) struct Between {
     tunnel: OnceCell<Tunnel>,
-    /// Of pods' interfaces; 0: as the kernel makes them.
+    /// The MTU of pods' interfaces; 0 for the kernel's default.
     mtu: AtomicU32,
-    /// What pods send goes through the kernel to the world, or to other nodes.
+    /// Whether the kernel routes pods' packets to the world, or to other nodes.
     is_world_routed: bool,
     has_peers: AtomicBool,
 }
@@ -54,7 +54,7 @@ impl Between {
         }
     }
 
-    /// What pods' interfaces shall take now.
+    /// Returns the current settings for pods' interfaces.
     pub fn wire(&self) -> Wire {
         let packets_leave = self.is_world_routed || self.has_peers.load(Ordering::Relaxed);
         Wire {
@@ -73,7 +73,7 @@ impl PodNetwork {
     /// must be of the host namespace, `towards` an address of the network the other nodes are on.
     ///
     /// # Errors
-    /// What the kernel refused; trying again is fine.
+    /// The kernel refused a request; the call can be repeated.
     pub async fn open_tunnel(
         &self,
         socket: UdpSocket,
@@ -93,10 +93,10 @@ impl PodNetwork {
         self.between.tunnel.get().map(Tunnel::kind)
     }
 
-    /// Sets who the other nodes are. The MTU of pods follows the narrowest way to one of them.
+    /// Sets the other nodes. The MTU of pods follows the smallest path MTU to any of them.
     ///
     /// # Errors
-    /// `NotConnected` while the tunnel is not open; what the kernel refused.
+    /// `NotConnected` while the tunnel is not open; the kernel's errors.
     pub async fn set_peers(&self, peers: &[Peer]) -> Result<(), Error> {
         let tunnel = self.between.tunnel.get().ok_or_else(|| {
             Error::new(
@@ -105,11 +105,11 @@ impl PodNetwork {
             )
         })?;
         if self.between.has_peers.swap(!peers.is_empty(), Ordering::Relaxed) == peers.is_empty() {
-            // Before there is a way to them.
+            // Before routes to them exist.
             self.rewire().await;
         }
         tunnel.set_peers(peers).await?;
-        // Not where they say they are: that may be an address behind a router, to which there is no way.
+        // Not their announced addresses, which may be behind a router and unreachable.
         let ends: Vec<Ipv4Addr> = tunnel
             .endpoints()
             .into_iter()
@@ -130,7 +130,7 @@ impl PodNetwork {
         Ok(())
     }
 
-    /// Tells every peer at once where this node is now: for a host whose address has changed.
+    /// Tells every peer this node's current address at once. Call it when the host's address has changed.
     pub fn greet_peers(&self) {
         if let Some(tunnel) = self.between.tunnel.get() {
             tunnel.greet();
@@ -175,7 +175,7 @@ impl PodNetwork {
         tunnel.carry(peer, stream, until_direct).await
     }
 
-    /// What of a packet fits the ways to these hosts.
+    /// Returns the largest pod packet that fits the paths to these hosts.
     async fn mtu_to(&self, ends: &[Ipv4Addr]) -> Result<u32, Error> {
         let ends = ends.to_vec();
         let found = self.host.run(move || {
@@ -183,7 +183,7 @@ impl PodNetwork {
             ways.map(|(_, mtu)| mtu).min()
         });
         let found = found.await.map_err(|source| Error::new("find the MTU", source))?;
-        // No way at all now: Ethernet's until there is one.
+        // No route yet: assume Ethernet's MTU until there is one.
         let way = found.unwrap_or(1500).min(65_000);
         let smallest = match self.config.pod_cidr.v6 {
             None => SMALLEST_MTU,
@@ -192,7 +192,7 @@ impl PodNetwork {
         Ok(way.saturating_sub(OVERHEAD_BYTES).max(smallest))
     }
 
-    /// Lets the interfaces of all pods take what they shall take now.
+    /// Applies the current settings to the interfaces of all pods.
     async fn rewire(&self) {
         let pods: Vec<(Ipv4Addr, Arc<Namespace>)> = self
             .pods
@@ -207,7 +207,7 @@ impl PodNetwork {
 
     pub(crate) async fn rewire_pod(&self, address: Ipv4Addr, pod: &Namespace) {
         if let Err(error) = pod::set_wire(&self.node, pod, address, self.between.wire()).await {
-            // It may be going just now.
+            // The pod may be being removed.
             tracing::debug!(%address, %error, "set up the interface of a pod again");
         }
     }

@@ -1,13 +1,13 @@
 //! Pod network of one node: the node namespace, routed veth pairs, addresses, egress.
 //!
-//! Every pod has one veth pair into the node namespace, a /32 and the gateway 169.254.1.1; with a second family a /128 and the
-//! gateway fe80::1 beside them. What leaves the cluster is
-//! taken by a transparent-proxy rule and sent on from host sockets (rootless), or masqueraded by the kernel (root).
+//! Every pod has one veth pair into the node namespace, a /32 and the gateway 169.254.1.1; with dual stack a /128 and the gateway
+//! fe80::1 beside them. Outbound traffic is intercepted by a transparent-proxy rule and sent on from host sockets (rootless), or
+//! masqueraded by the kernel (root).
 
 //!
-//! The way in: [`PodNetwork::start`] makes or finds the node namespace (`node`), [`PodNetwork::attach`] connects a pod
-//! (`pod`, with an address from `address`), `egress` carries what leaves the cluster, `tunnel` what goes to other nodes.
-//! `hold` keeps a pod's connect(2) waiting until its real destination has accepted.
+//! The main path starts in `lib.rs`: [`PodNetwork::start`] creates or finds the node namespace (`node`), and
+//! [`PodNetwork::attach`] connects a pod (`pod`, with an address from `address`). `egress` forwards traffic that leaves the
+//! cluster, `tunnel` traffic to other nodes. `hold` keeps a pod's connect(2) waiting until its real destination has accepted.
 
 mod added_ranges;
 mod address;
@@ -66,9 +66,9 @@ pub use tunnel::{Kind as TunnelKind, Peer};
 
 /// Every pod's gateway.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
-/// The same of the other family: on every link of its own.
+/// Every pod's IPv6 gateway, which each link has separately.
 const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
-/// Addresses of a link, which are routed nowhere.
+/// Link-local addresses, which are never routed.
 const LINK_LOCAL: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
 
 /// Returns the counts of connections and SYNs that were not served, in Prometheus text format.
@@ -76,7 +76,7 @@ pub fn metrics() -> String {
     egress::metrics() + &hold::metrics()
 }
 
-/// How to build the network.
+/// Pod network settings.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Directory for the state of addresses in use (survives the agent; `<run dir>/network`). The node namespace is
@@ -86,11 +86,11 @@ pub struct Config {
     pub cluster_cidr: DualRange,
     /// This node's pods. Of as many families as `cluster_cidr`.
     pub pod_cidr: DualRange,
-    /// Service addresses, as well: local in the node namespace.
+    /// Service addresses, of the same families; local in the node namespace.
     pub service_cidr: DualRange,
     /// Inside a user namespace, or root.
     pub rootless: bool,
-    /// How pods reach the world; none: the best way there is.
+    /// The egress mode; `None` selects the best available.
     pub egress: Option<EgressWay>,
 }
 
@@ -112,13 +112,13 @@ impl Config {
     }
 }
 
-/// What could not be done.
+/// A failed network operation.
 #[derive(Debug, thiserror::Error)]
 #[error("pod network: {operation}")]
 pub struct Error {
-    /// What was being done, with its object.
+    /// The operation, with its object.
     pub operation: String,
-    /// Why it failed.
+    /// The cause.
     #[source]
     pub source: io::Error,
 }
@@ -151,7 +151,7 @@ pub struct PodNetwork {
     node: Arc<Namespace>,
     host: Arc<Namespace>,
     node_address: PodAddress,
-    /// Makes sockets in pods.
+    /// Creates sockets in pods.
     dialers: Hopper,
     /// Connects pods; a thread of its own, so that no new connection waits for the kernel's routing lock.
     builders: Hopper,
@@ -161,7 +161,7 @@ pub struct PodNetwork {
     egress: tokio::sync::Mutex<Option<Egress>>,
     egress_status: watch::Receiver<EgressStatus>,
     between: between::Between,
-    /// Shared with what relays outbound connections.
+    /// Shared with the relays of outbound connections.
     rules: policy::Shared,
     rules_file: RulesFile,
     translation: Option<Arc<Translation>>,
@@ -174,8 +174,8 @@ impl PodNetwork {
     /// Builds the network, or takes over what an earlier agent left (same addresses, same node namespace).
     ///
     /// # Errors
-    /// `InvalidInput` for a pod range without room for a pod; `PermissionDenied` when the calling process is not root in
-    /// its user namespace; what the kernel refused, by name.
+    /// `InvalidInput` for a pod range without room for a pod; `PermissionDenied` when the calling process is not root in its user
+    /// namespace; the request that the kernel refused.
     pub async fn start(config: Config) -> Result<Arc<Self>, Error> {
         if config.pod_cidr.v4.prefix_len() > 30 {
             let text = format!("pod range {} has no room for pods", config.pod_cidr);
@@ -220,7 +220,7 @@ impl PodNetwork {
         let translation = match started.await {
             Ok(translation) => Some(Arc::new(translation)),
             Err(refused) => {
-                // A kernel without some part of nftables: slower, and nothing else.
+                // The kernel lacks some part of nftables, which only costs speed.
                 warn!(
                     error = &refused as &dyn std::error::Error,
                     "kernel Service forwarding is unavailable; using the userspace proxy"
@@ -272,7 +272,7 @@ impl PodNetwork {
         Arc::clone(&self.host)
     }
 
-    /// What has the kernel carry connections to services; none where the kernel can't.
+    /// Returns the kernel's Service translation; `None` if the kernel does not support it.
     pub fn translation(&self) -> Option<Arc<Translation>> {
         self.translation.clone()
     }
@@ -296,12 +296,12 @@ impl PodNetwork {
         }
     }
 
-    /// How pods reach the world; IPv6 always through sockets.
+    /// Returns the egress mode. IPv6 always uses sockets.
     pub fn egress(&self) -> EgressWay {
         self.egress_status.borrow().way
     }
 
-    /// Follows the same, which changes when a firewall appears on the host.
+    /// Returns a watch of the egress status, which changes when a firewall appears on the host.
     pub fn egress_status(&self) -> watch::Receiver<EgressStatus> {
         self.egress_status.clone()
     }
@@ -321,8 +321,8 @@ impl PodNetwork {
     /// same ones (adoption).
     ///
     /// # Errors
-    /// `AddrNotAvailable` when the pod range is used up; what the kernel refused. The address stays reserved then, for
-    /// the next try or [`PodNetwork::detach`].
+    /// `AddrNotAvailable` when the pod range is used up; the kernel's errors. The address stays reserved then, for the next try or
+    /// [`PodNetwork::detach`].
     pub async fn attach(&self, pod_uid: &str, netns: OwnedFd) -> Result<PodAddress, Error> {
         let address = {
             let mut addresses = self.addresses.lock().await;
@@ -349,7 +349,7 @@ impl PodNetwork {
         let pod = self.dialers.namespace(pod_uid, netns);
         self.pods.write().insert(address, Arc::clone(&pod));
         if self.between.wire() != wire {
-            // Changed for all pods while this one was not among them.
+            // The settings changed for all pods before this one was registered.
             self.rewire_pod(address, &pod).await;
         }
         Ok(both)
@@ -358,7 +358,7 @@ impl PodNetwork {
     /// Disconnects a pod and frees its address. Idempotent; the namespace may be gone already.
     ///
     /// # Errors
-    /// What the kernel refused; the address stays reserved then.
+    /// The kernel refused a request; the address stays reserved then.
     pub async fn detach(&self, pod_uid: &str) -> Result<(), Error> {
         let Some(address) = self.addresses.lock().await.get(pod_uid) else {
             return Ok(());
@@ -401,11 +401,11 @@ impl PodNetwork {
         self.pods.read().get(&address).cloned()
     }
 
-    /// Puts these rules in place of those before, for packets and for whoever asks [`PodNetwork::allows`]. Connections that
-    /// are there go on. The next agent begins with them.
+    /// Replaces the policy rules, for packets and for callers of [`PodNetwork::allows`]. Established connections continue. The
+    /// next agent starts with these rules.
     ///
     /// # Errors
-    /// What the kernel refused; the rules before are in force then. Or that they could not be kept for the next agent.
+    /// The kernel refused them, and the previous rules stay in force; or they could not be saved for the next agent.
     pub async fn set_rules(&self, mut rules: policy::Rules) -> Result<(), Error> {
         // The host always reaches its pods, as the node itself does.
         let host = egress::host::address(&self.config).all().map(IpNet::from);
@@ -423,7 +423,7 @@ impl PodNetwork {
             .map_err(|source| Error::new("write the rules of network policies", source))
     }
 
-    /// Has the kernel judge packets by these rules.
+    /// Installs these rules in the kernel.
     async fn enforce(&self, rules: &Arc<policy::Rules>) -> Result<(), Error> {
         let (new, families) = (Arc::clone(rules), self.config.families());
         let translated = self.translation.is_some();
@@ -470,7 +470,7 @@ impl PodNetwork {
         if let Some(egress) = self.egress.lock().await.take() {
             outcome = egress.stop(&self.node, &self.host).await;
         }
-        // By name, also those of pods nobody remembers: the namespace may outlive us in some socket.
+        // By name, to include those of untracked pods: a socket may keep the namespace alive after us.
         let removed = self.node.run(|| -> Result<(), Error> {
             let interfaces = link::list().map_err(|source| Error::new("list interfaces", source))?;
             for interface in interfaces
@@ -517,8 +517,8 @@ impl PodNetwork {
 const ADDRESSES: &str = "addresses.json";
 
 impl Dialer for PodNetwork {
-    /// The pod's own namespace; the node's for an address of the cluster that is no pod here (there is no way to it, which
-    /// must not be tried from the host); the host's for all others, such as pods on the host's network.
+    /// The pod's own namespace; the node's for an address of the cluster that is no pod here (it is unreachable, and must not be
+    /// tried from the host); the host's for all others, such as pods on the host's network.
     fn namespace(&self, backend: IpAddr) -> Arc<Namespace> {
         match self.pod(backend) {
             Some(pod) => pod,
@@ -528,7 +528,7 @@ impl Dialer for PodNetwork {
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
-        // Whoever is on the node reaches its pods, as its probes do.
+        // Clients on the node always reach its pods, as its probes do.
         client.ip().to_canonical().is_loopback()
             || self.allows(policy::Flow::between(protocol, client, backend))
     }

@@ -1,4 +1,4 @@
-//! Interfaces, addresses, routes and rules as netlink requests, and the few odd ends of a namespace (sysctls).
+//! Interfaces, addresses, routes and rules as netlink requests, and a namespace's sysctls.
 //!
 //! The messages are rtnetlink's; they are sent by `netlink`, many in one datagram from a thread inside the namespace,
 //! because connecting a pod one answered message at a time takes several times as long.
@@ -36,7 +36,7 @@ pub(crate) fn open() -> io::Result<Netlink> {
     Netlink::open(NETLINK_ROUTE)
 }
 
-/// Carries out `requests`; what is there already is fine.
+/// Executes `requests`, ignoring objects that already exist.
 pub(crate) fn ensure(requests: &[Request]) -> Result<(), Refused> {
     let mut netlink = open().map_err(|source| Refused {
         what: "open netlink".into(),
@@ -87,16 +87,16 @@ pub(crate) fn set_mtu(index: u32, mtu: u32) -> Request {
     )
 }
 
-/// The largest segments that sockets hand to an interface: usual ones, and those for interfaces behind which everything is of this
-/// machine, where each is a way through the whole stack. A tunnel or a network card would have large ones cut in software before.
-/// The kernel's own limit is a little more.
+/// The largest segment size that sockets pass to an interface: the usual one, or a large one for interfaces whose traffic stays on this
+/// machine, where each segment is one pass through the whole stack. Before a tunnel or a network card, large ones would be split in
+/// software. The kernel's own limit is a little higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Segments {
     Usual = 65_536,
     Large = 500_000,
 }
 
-/// Sets the size of segments that sockets of the calling thread's namespace hand to an interface. Kernels before 6.3 know but one.
+/// Sets the size of segments that sockets of the calling thread's namespace hand to an interface. Kernels before 6.3 support only one.
 pub(crate) fn set_segments(index: u32, segments: Segments) {
     let message = LinkUnspec::new_with_index(index)
         .append_extra_attribute(LinkAttribute::GsoIpv4MaxSize(segments as u32))
@@ -120,7 +120,7 @@ pub(crate) fn set_up(index: u32) -> Request {
     )
 }
 
-/// Leaves a note at an interface, for whoever finds it.
+/// Sets an interface's alias, a free-form note.
 pub(crate) fn set_alias(index: u32, alias: &str) -> Request {
     let message = LinkUnspec::new_with_index(index).alias(alias).build();
     Request::route(
@@ -145,18 +145,18 @@ pub(crate) fn delete(name: &str) -> Result<(), Refused> {
     netlink.execute(&[request], |error| error.raw_os_error() == Some(libc::ENODEV))
 }
 
-/// An interface as the kernel tells it.
+/// An interface as the kernel reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Interface {
     pub index: u32,
     pub name: String,
-    /// Number of the other end, in its namespace.
+    /// Index of the veth peer, in its namespace.
     pub peer: Option<u32>,
     /// Ready to send.
     pub running: bool,
     /// A note made by [`set_alias`].
     pub alias: Option<String>,
-    /// Of Ethernet.
+    /// The Ethernet address.
     pub hardware_address: Option<[u8; 6]>,
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn find(name: &str) -> io::Result<Option<Interface>> {
     }
 }
 
-/// Number of an interface of the calling thread's namespace that must be there.
+/// Returns the index of an interface that must exist in the calling thread's namespace.
 pub(crate) fn index_of(name: &str) -> Result<u32, Refused> {
     let found = find(name).and_then(|found| found.ok_or_else(|| io::ErrorKind::NotFound.into()));
     let found = found.map_err(|source| Refused {
@@ -188,8 +188,8 @@ pub(crate) fn index_of(name: &str) -> Result<u32, Refused> {
 
 /// Waits until the interface `name` of `namespace` can send.
 ///
-/// The kernel makes an interface ready in the background when its other end comes up. What is sent before that is
-/// dropped, and the sender tries again a whole second later. Asking for the interface (Linux 6.8) hurries the kernel.
+/// The kernel makes an interface ready in the background when its peer comes up. Packets sent before that are dropped, and the sender
+/// retries a whole second later. Querying the interface (Linux 6.8) speeds the kernel up.
 pub(crate) async fn wait_until_running(namespace: &Namespace, name: &str) -> Result<(), Refused> {
     const PATIENCE: Duration = Duration::from_secs(2);
     let refused = |source| Refused {
@@ -283,7 +283,7 @@ pub(crate) fn add_address(index: u32, address: IpAddr, prefix: u8, scope: Addres
     };
     message.header.scope = scope;
     if address.is_ipv6() {
-        // Nobody else can have it, and asking first (DAD) takes a second in which it can't be used.
+        // The address cannot be a duplicate, and DAD would make it unusable for a second.
         message.header.flags = AddressHeaderFlags::Nodad;
     }
     Request::route(
@@ -436,10 +436,10 @@ pub(crate) fn sysctl(name: &str, value: &str) -> io::Result<()> {
         .map_err(|error| io::Error::new(error.kind(), format!("net/{name}={value}: {error}")))
 }
 
-/// Lets interfaces that come into the calling thread's namespace have IPv6 addresses, those that we give them and no others:
-/// not what routers say, nor any made up of the hardware's.
+/// Enables IPv6 on new interfaces of the calling thread's namespace, with only the addresses that we assign: none from router
+/// advertisements, and none derived from the hardware address.
 pub(crate) fn use_given_ipv6() -> Result<(), Refused> {
-    // Of link-local addresses: none (IN6_ADDR_GEN_MODE_NONE).
+    // No link-local addresses (IN6_ADDR_GEN_MODE_NONE).
     let settings = [
         ("disable_ipv6", "0"),
         ("accept_ra", "0"),
@@ -461,7 +461,7 @@ pub(crate) fn set_congestion_control() {
     const NAME: &str = "ipv4/tcp_congestion_control";
     let inherited = fs::read_to_string(format!("/proc/sys/net/{NAME}")).unwrap_or_default();
     if inherited.trim().starts_with("bbr") && sysctl(NAME, "cubic").is_err() {
-        // Always there, though.
+        // Always available.
         let _ = sysctl(NAME, "reno");
     }
 }

@@ -1,4 +1,4 @@
-//! Packets that rules show to us (nfnetlink_log). Source of the numbers: linux/netfilter/nfnetlink_log.h.
+//! Receives the packets that rules log (nfnetlink_log). Source of the numbers: linux/netfilter/nfnetlink_log.h.
 //!
 //! The node namespace is ours, and so are the numbers of its groups: `translate` has the first ones, echo requests to the world those from
 //! [`ECHO_REQUESTS`] on, held SYNs those from [`HELD_SYNS`] on.
@@ -29,7 +29,7 @@ pub(crate) const HELD_SYNS: u16 = 32;
 /// Receive buffer of a socket; the kernel caps it at `net.core.rmem_max`.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// A packet that was seen.
+/// A logged packet.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
     pub group: u16,
@@ -39,11 +39,11 @@ pub(crate) struct Seen {
     pub bytes: Box<[u8]>,
 }
 
-/// Groups of the namespace they were opened in, not watched yet.
+/// A socket bound to groups of the namespace that it was opened in, not yet registered with tokio.
 pub(crate) struct Opened(Netlink);
 
 impl Opened {
-    /// Within a tokio runtime.
+    /// Registers the socket with the current tokio runtime.
     pub fn watched(self) -> io::Result<Log> {
         self.0.set_non_blocking(true)?;
         let again = self.0.as_fd().try_clone_to_owned()?;
@@ -70,7 +70,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Listens to these groups of the calling thread's namespace. Of each packet come `copied_bytes` at most.
+    /// Listens to these groups of the calling thread's namespace. At most `copied_bytes` of each packet are copied.
     pub fn open(groups: &[u16], copied_bytes: u32) -> Result<Opened, Refused> {
         const BIND: u8 = 1;
         const COPY_PACKET: u8 = 2;
@@ -91,7 +91,7 @@ impl Log {
             };
             let requests = [
                 ask(Attributes::default().bytes(1, &[BIND])),
-                // Told of each: by default a hundred packets are waited for.
+                // Deliver each packet at once: by default the kernel batches a hundred.
                 ask(Attributes::default().bytes(2, &copied).number(5, 1)),
             ];
             socket.execute(&requests, |_| false)?;
@@ -108,7 +108,7 @@ impl Log {
             let mut ready = self.readable.readable().await?;
             match ready.try_io(|_| self.socket.receive()) {
                 Ok(Ok(replies)) => self.waiting.lock().extend(replies.iter().filter_map(seen)),
-                // There were more than we have room for.
+                // The receive buffer overflowed.
                 Ok(Err(error)) if error.raw_os_error() == Some(libc::ENOBUFS) => {}
                 Ok(Err(error)) => return Err(error),
                 Err(_would_block) => {}

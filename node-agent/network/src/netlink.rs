@@ -1,4 +1,4 @@
-//! A netlink socket for requests that are answered at once: made on a namespace's thread, it speaks to that namespace.
+//! A netlink socket for requests that are answered at once: it operates on the namespace of the thread that created it.
 //!
 //! Blocking on purpose: the kernel answers inside send(2), so a batch of requests costs two system calls and no task.
 
@@ -20,24 +20,24 @@ use nix::sys::socket::{
 use parking_lot::Mutex;
 
 const HEADER_BYTES: usize = 16;
-/// More than any answer to what we ask, dumps included (the kernel sends those in pieces of at most 32 KiB), and than the longest IP
-/// packet that a rule shows us.
+/// Larger than any reply to our requests, dumps included (the kernel sends those in pieces of at most 32 KiB), and than the longest
+/// IP packet that a rule logs.
 const RECEIVE_BYTES: usize = 68 * 1024;
 /// The rules of a node with many pods are one message, larger than a socket takes by default.
 const SEND_BYTES: usize = 8 << 20;
 /// The kernel answers in microseconds; with the routing lock held by others, milliseconds.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long the kernel may take apart what a change of packet rules has replaced; some grace periods of RCU.
+/// How long the kernel may take to free replaced packet rules: a few RCU grace periods.
 const TAKING_APART: Duration = Duration::from_millis(200);
 
-/// Of an attribute's type: it holds attributes.
+/// The flag of an attribute type that holds nested attributes.
 const NESTED: u16 = 0x8000;
 
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
 
-/// One request, and what it is for (told in errors).
+/// One request, with a description for errors.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub what: String,
@@ -76,7 +76,7 @@ impl Request {
 #[derive(Debug, thiserror::Error)]
 #[error("{what}")]
 pub(crate) struct Refused {
-    /// What it was for.
+    /// The request's description.
     pub what: String,
     /// The kernel's answer.
     #[source]
@@ -116,11 +116,11 @@ pub(crate) struct Netlink {
     socket: Arc<Socket>,
     protocol: isize,
     sequence: u32,
-    /// Of a socket that can be used again: the inode of its network namespace.
+    /// For a reusable socket, the inode of its network namespace.
     netns: Option<u64>,
 }
 
-/// A socket of netfilter that nobody uses.
+/// An idle netfilter socket.
 struct Idle {
     since: Instant,
     netns: Option<u64>,
@@ -128,8 +128,8 @@ struct Idle {
     sequence: u32,
 }
 
-/// While the kernel takes apart what a change of packet rules has replaced, closing any socket of netfilter waits for it, some 10 ms,
-/// and so does whoever changes rules meanwhile. So they are used again, and a thread closes them when the changes are over.
+/// While the kernel frees replaced packet rules, closing any netfilter socket blocks for some 10 ms, and so does any rule change
+/// meanwhile. So sockets are reused, and a thread closes them when the changes are over.
 static IDLE: Mutex<Vec<Idle>> = Mutex::new(Vec::new());
 
 static CLOSER: LazyLock<mpsc::Sender<()>> = LazyLock::new(|| {
@@ -190,11 +190,11 @@ impl Netlink {
         })
     }
 
-    /// A socket of netfilter for questions and changes, perhaps one that was used before.
+    /// Returns a netfilter socket for queries and changes, possibly a reused one.
     pub fn netfilter() -> io::Result<Self> {
         let netns = Some(rustix::fs::stat("/proc/thread-self/ns/net")?.st_ino);
         let mut idle = IDLE.lock();
-        // Numbers of requests must not begin anew.
+        // Sequence numbers must not wrap.
         let has_numbers = |idle: &Idle| idle.sequence < u32::MAX / 2;
         let known = idle
             .iter()
@@ -219,8 +219,8 @@ impl Netlink {
         self.socket.set_non_blocking(yes)
     }
 
-    /// Sends all requests at once and waits for the answers to those that want one. All are carried out; the first
-    /// refusal that `harmless` does not forgive is returned.
+    /// Sends all requests at once and waits for the answers to those that want one. All are executed; the first error that is not
+    /// `harmless` is returned.
     pub fn execute(
         &mut self,
         requests: &[Request],
@@ -229,7 +229,7 @@ impl Netlink {
         let Some(last) = requests.last() else {
             return Ok(());
         };
-        // Until all answers are there.
+        // Not reusable until all replies have arrived.
         let netns = self.netns.take();
         let first = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
@@ -281,7 +281,7 @@ impl Netlink {
         Ok(replies)
     }
 
-    /// The same, one piece of data at a time: for what may be large.
+    /// Like [`Self::query`], but passes on one reply at a time, for large results.
     pub fn query_each(&mut self, request: &Request, mut each: impl FnMut(Reply)) -> io::Result<()> {
         let netns = self.netns.take();
         self.sequence = self.sequence.wrapping_add(1);
@@ -305,7 +305,7 @@ impl Netlink {
         }
     }
 
-    /// What the kernel sends next, of itself: `WouldBlock` when there is nothing now and the socket does not block.
+    /// Receives the kernel's next unsolicited messages. `WouldBlock` if there are none and the socket is non-blocking.
     pub fn receive(&self) -> io::Result<Vec<Reply>> {
         let mut buffer = Vec::with_capacity(RECEIVE_BYTES);
         self.socket.recv(&mut buffer, 0)?;
@@ -347,7 +347,7 @@ fn error_of(reply: &Reply) -> Option<io::Error> {
 pub(crate) struct Attributes(pub Vec<u8>);
 
 impl Attributes {
-    /// A value as it is.
+    /// Adds a raw value.
     pub fn bytes(mut self, kind: u16, value: &[u8]) -> Self {
         // The longest is a rule of some hundred bytes.
         let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
@@ -358,23 +358,23 @@ impl Attributes {
         self
     }
 
-    /// A number of 32 bits.
+    /// Adds a 32-bit number.
     pub fn number(self, kind: u16, value: u32) -> Self {
         self.bytes(kind, &value.to_be_bytes())
     }
 
-    /// A text, with a zero at its end.
+    /// Adds a NUL-terminated string.
     pub fn text(self, kind: u16, value: &str) -> Self {
         self.bytes(kind, &[value.as_bytes(), b"\0"].concat())
     }
 
-    /// Attributes within an attribute.
+    /// Adds nested attributes.
     pub fn nest(self, kind: u16, inner: Self) -> Self {
         self.bytes(kind | NESTED, &inner.0)
     }
 }
 
-/// Types and values of a row of attributes, up to the first that is cut short.
+/// Types and values of a row of attributes, up to the first that is truncated.
 pub(crate) fn attributes(mut row: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let (header, _) = row.split_first_chunk::<4>()?;

@@ -53,7 +53,7 @@ pub(crate) fn find_or_create(dir: &Path) -> io::Result<Arc<Namespace>> {
         )
     })?;
     if let Err(error) = kept {
-        // Pods work all the same, but a restarted agent has to connect them anew.
+        // Pods work all the same, but a restarted agent has to reconnect them.
         warn!(path = %path.display(), %error, "node namespace will not outlive this agent");
     }
     Ok(node)
@@ -102,7 +102,7 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
         ("ipv4/conf/default/arp_filter", "0"),
         ("ipv4/conf/all/route_localnet", "0"),
         ("ipv4/conf/default/route_localnet", "0"),
-        // Nearly all that comes here goes on: no packet is looked for a socket before it is routed.
+        // Nearly all packets here are forwarded, so skip the socket lookup before routing.
         ("ipv4/ip_early_demux", "0"),
         ("ipv4/conf/all/send_redirects", "0"),
         ("ipv4/conf/default/send_redirects", "0"),
@@ -153,10 +153,10 @@ fn own_address(address: IpAddr) -> Request {
 
 const MULTICAST: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8);
 
-/// Name of the nftables table that sees to it that pods send from their own addresses.
+/// Name of the nftables table that ensures that pods send from their own addresses.
 const GUARD: &str = "skiff-guard";
 
-/// What the second family needs. It has no `rp_filter`; a rule does the same.
+/// Sets up IPv6. It has no `rp_filter`; a rule does the same.
 fn set_up_ipv6() -> Result<(), Refused> {
     link::use_given_ipv6()?;
     let settings = [
@@ -168,7 +168,8 @@ fn set_up_ipv6() -> Result<(), Refused> {
     for (name, value) in settings {
         link::sysctl(name, value).map_err(Refused::of("set up IPv6 in the node namespace"))?;
     }
-    // Neighbours are found from addresses of the link. Everything else would pass for a stranger's, whom no policy is about.
+    // Neighbour discovery uses link-local addresses. Any other packet from one would pass for an outsider's, to which no
+    // policy applies.
     let guard = vec![
         Rule::new().from(LINK_LOCAL).to(LINK_LOCAL).accept(),
         Rule::new().from(LINK_LOCAL).to(MULTICAST).accept(),

@@ -24,22 +24,22 @@ const INTERFACE: &str = "eth0";
 const KEPT_ROUTES: u8 = 102;
 const KEPT_PRIORITY: u32 = 100;
 
-/// What pods' interfaces take. Changes when other nodes come and go.
+/// The settings of pods' interfaces. They change when other nodes come and go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Wire {
-    /// None: as the kernel makes it.
+    /// `None` for the kernel's default.
     pub mtu: Option<u32>,
     /// At the pod's end; the node's end always takes large ones: sockets that send there are the proxy's.
     pub segments: Segments,
 }
 
-/// The node's end of a pod's veth pair. Made of the address, so no two pods can have the same.
+/// Returns the name of the node's end of a pod's veth pair. It is derived from the address, so it is unique.
 pub(crate) fn veth_name(address: Ipv4Addr) -> String {
     format!("veth{:08x}", u32::from(address))
 }
 
-/// Connects the namespace `pod` with `address` to the node namespace, unless it is connected already. What an earlier
-/// pod or half a connection left in the way is removed.
+/// Connects the namespace `pod` with `address` to the node namespace, unless it is connected already. Leftovers of an
+/// earlier pod or of a partial setup are removed.
 pub(crate) async fn connect(
     node: &Namespace,
     node_address: PodAddress,
@@ -124,14 +124,14 @@ pub(crate) fn routes_to_pod(index: u32, node: PodAddress, pod: PodAddress) -> Ve
         })
         .collect();
     if pod.v6.is_some() {
-        // What the pod's gateway is; and neighbours are asked for from an address of the link.
+        // The pod's gateway, and the link-local source that neighbour solicitations need.
         let gateway = link::add_address(index, GATEWAY_V6.into(), 64, AddressScope::Link);
         requests.insert(0, gateway);
     }
     requests
 }
 
-/// What every pod finds at the node's end of its link.
+/// Returns the gateway address at the node's end of every pod's link.
 pub(crate) fn gateway(family: Family) -> IpAddr {
     match family {
         Family::V4 => GATEWAY.into(),
@@ -139,7 +139,7 @@ pub(crate) fn gateway(family: Family) -> IpAddr {
     }
 }
 
-/// What belongs to one of a pod's addresses, at the pod's end.
+/// Returns the requests that configure one of a pod's addresses, at the pod's end.
 fn routes_of_pod(index: u32, address: IpAddr) -> Vec<Request> {
     let family = Family::of(address);
     let gateway = gateway(family);
@@ -173,7 +173,7 @@ fn routes_of_pod(index: u32, address: IpAddr) -> Vec<Request> {
     ]
 }
 
-/// Sets what the interface of a connected pod takes.
+/// Applies the settings to a connected pod's interface.
 pub(crate) async fn set_wire(
     node: &Namespace,
     pod: &Namespace,
@@ -206,7 +206,7 @@ pub(crate) async fn disconnect(node: &Namespace, address: Ipv4Addr) -> Result<()
         .map_err(Refused::of("enter the node namespace"))?
 }
 
-/// What a pod's namespace needs before it has an interface; returns the interface it may have.
+/// Prepares a pod's namespace for its interface, and returns the interface if it already exists.
 fn prepare(has_v6: bool) -> Result<Option<link::Interface>, Refused> {
     let inside = link::find(INTERFACE).map_err(Refused::of("inspect the pod's namespace"))?;
     if inside.is_none() {
@@ -223,7 +223,7 @@ fn prepare(has_v6: bool) -> Result<Option<link::Interface>, Refused> {
             link::sysctl("ipv4/ping_group_range", "0 65535")
                 .or_else(|_| link::sysctl("ipv4/ping_group_range", "0 0"))
         });
-        // Answers to the proxy find their way by its mark: those of servers, and the refusal where there is none.
+        // Replies to the proxy are routed by its mark: those of servers, and the refusal where there is none.
         let _ = link::sysctl("ipv4/tcp_fwmark_accept", "1");
         let _ = link::sysctl("ipv4/fwmark_reflect", "1");
         let _ = link::sysctl("ipv6/fwmark_reflect", "1");
@@ -235,7 +235,7 @@ fn prepare(has_v6: bool) -> Result<Option<link::Interface>, Refused> {
         link::set_congestion_control();
     }
     link::ensure(&[link::set_up(LOOPBACK)])?;
-    // The way of the proxy's connections to this pod's servers.
+    // The proxy's connections to this pod's servers use loopback.
     link::set_segments(LOOPBACK, Segments::Large);
     Ok(inside)
 }

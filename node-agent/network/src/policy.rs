@@ -1,5 +1,5 @@
-//! What pods of this node may send and get, as plain addresses and ports: enforced by the kernel for packets that are routed
-//! and asked for by whoever relays connections. Who is meant by a policy is found out elsewhere.
+//! Network policy for this node's pods, as plain addresses and ports. The kernel enforces it for routed packets, and relays query
+//! it for their connections. Policy selectors are resolved elsewhere.
 
 use std::{
     collections::BTreeMap,
@@ -51,30 +51,30 @@ pub struct PortRange {
     pub last: u16,
 }
 
-/// Something that is allowed: these others, on these ports.
+/// An allow rule: these peers, on these ports.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Allow {
-    /// The addresses at the other end, ascending and apart from each other; none: any.
+    /// The addresses at the other end, ascending and disjoint; none: any.
     pub others: Option<Vec<AddressRange>>,
     /// Ports at the receiving end; none: any protocol and port.
     pub ports: Option<Vec<PortRange>>,
 }
 
-/// What a pod may do. A direction that is none is not restricted.
+/// A pod's rules. A direction that is `None` is not restricted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PodRules {
-    /// What it may get.
+    /// Allowed inbound traffic.
     pub ingress: Option<Vec<Allow>>,
-    /// What it may send.
+    /// Allowed outbound traffic.
     pub egress: Option<Vec<Allow>>,
 }
 
 /// The rules of the pods of this node that have any, by address; by both where a pod has two.
 pub type Rules = BTreeMap<IpAddr, PodRules>;
 
-/// Rules that change while others look at them.
+/// Rules that can be replaced while others read them.
 pub(crate) type Shared = Arc<RwLock<Arc<Rules>>>;
 
 /// Whether the rules of the sender allow a connection to an address outside of the cluster.
@@ -91,9 +91,9 @@ pub(crate) fn may_leave(rules: &Shared, from: SocketAddr, to: SocketAddr, protoc
 /// A connection, or the first packet of one.
 #[derive(Clone, Copy, Debug)]
 pub struct Flow {
-    /// Who begins.
+    /// The initiator.
     pub from: IpAddr,
-    /// Who is meant: a pod, not a service.
+    /// The destination: a pod, not a service.
     pub to: IpAddr,
     /// Protocol number.
     pub protocol: u8,
@@ -134,7 +134,7 @@ impl Allow {
 
 /// Whether a flow is allowed by the rules of either end that is a pod of this node.
 pub(crate) fn allows(rules: &Rules, flow: Flow) -> bool {
-    // A pod may always speak to itself.
+    // A pod may always reach itself.
     if flow.from == flow.to {
         return true;
     }
@@ -153,7 +153,7 @@ pub(crate) fn allows(rules: &Rules, flow: Flow) -> bool {
             .is_none_or(|rules| covered(&rules.ingress, flow.from))
 }
 
-/// Ranges ascending and apart from each other, with the same addresses.
+/// Returns the same addresses as ascending, disjoint ranges.
 pub fn merged(mut ranges: Vec<AddressRange>) -> Vec<AddressRange> {
     ranges.sort();
     let mut merged: Vec<AddressRange> = Vec::new();
@@ -196,9 +196,8 @@ pub fn without(whole: IpNet, parts: &[IpNet]) -> Vec<AddressRange> {
     left
 }
 
-/// Puts the rules in place of those before, in the calling thread's namespace: a table for each of `families`. Without rules there
-/// is no table, and no connection tracking for it.
-/// `translated`: connections to services are, see [`crate::Translation`].
+/// Replaces the rules in the calling thread's namespace, with a table for each of `families`. Without rules there is no table, and
+/// no connection tracking for it. `translated`: whether the kernel translates connections to services, see [`crate::Translation`].
 pub(crate) fn apply(
     rules: &Rules,
     families: &[Family],
@@ -221,7 +220,7 @@ pub(crate) fn apply(
 fn table(rules: &Rules, family: Family, translated: bool) -> Table<'static> {
     let mut chains = Vec::new();
     let mut sets = Vec::new();
-    // Most pods have the rules of others, and a pod that starts waits for the whole table.
+    // Most pods have the same rules as others, and a starting pod waits for the whole table.
     let mut shared: BTreeMap<(&str, &[Allow]), String> = BTreeMap::new();
     // Answers belong to connections that were allowed.
     let mut forward = vec![Rule::new().answers().accept()];
@@ -245,7 +244,7 @@ fn table(rules: &Rules, family: Family, translated: bool) -> Table<'static> {
             let name = chain_name(direction, *address);
             forward.push(own_packets.jump(&name));
             shared.insert((direction, allowed), name.clone());
-            // To a service the kernel carries: refused, as the proxy refuses what it must not carry.
+            // Denied connections to a translated service are refused, as the proxy refuses them.
             let reset = (translated && family == Family::V4).then(|| {
                 Rule::new()
                     .protocol(libc::IPPROTO_TCP as u8)
@@ -275,7 +274,7 @@ fn table(rules: &Rules, family: Family, translated: bool) -> Table<'static> {
     }
 }
 
-/// The rules that let through what `allow` says; the addresses go into a set of their own.
+/// Returns the rules that accept the traffic of `allow`; the addresses go into their own set.
 fn allowing(allow: &Allow, family: Family, is_egress: bool, sets: &mut Vec<Set>) -> Vec<Rule> {
     let mut rule = Rule::new();
     if let Some(others) = &allow.others {

@@ -72,7 +72,7 @@ impl HostRoutes {
             body.split_first_chunk::<HEADER_BYTES>()?;
         let index = attribute(attributes, libc::RTA_OIF).and_then(|bytes| bytes.try_into().ok());
         let interface = match index {
-            // One that was made after the names were read may be another node's.
+            // An interface created after the names were read may be another node's.
             Some(index) => Some(names.get(&u32::from_ne_bytes(index))?),
             None => None,
         };

@@ -13,13 +13,13 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// What one thread did.
+/// The results of one thread.
 #[derive(Default)]
 struct Done {
     count: u64,
     bytes: u64,
     errors: u64,
-    /// Of each operation, microseconds.
+    /// Latency of each operation, in microseconds.
     latencies: Vec<f32>,
 }
 
@@ -118,7 +118,7 @@ fn http(to: SocketAddr, stop: &AtomicBool) -> io::Result<Done> {
         let begin = Instant::now();
         stream.write_all(b"GET / HTTP/1.1\r\nHost: bench\r\nAccept: */*\r\n\r\n")?;
         let mut got = 0;
-        // The answers of the server, and what proxies add to them, end like this.
+        // The server's responses end like this, whatever proxies add.
         while !buffer[..got].ends_with(b"Hello, world\n") {
             match stream.read(&mut buffer[got..])? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -156,7 +156,7 @@ fn idle(to: SocketAddr, count: usize) -> Result<()> {
         let stream = TcpStream::connect(to).with_context(|| format!("connection {}", kept.len()))?;
         kept.push(stream);
     }
-    // The last one is there, so the proxy has had all of them.
+    // The last one is connected, so the proxy has seen all of them.
     ensure!(!kept.is_empty(), "no connection wanted");
     println!("{{\"count\": {count}}}");
     io::stdin().lock().read_line(&mut String::new())?;

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 /// Port of the server for each kind of load.
 #[derive(Clone, Copy)]
 enum Kind {
-    /// Reads and forgets.
+    /// Reads and discards.
     Sink = 7001,
     /// Sends an accepted connection's bytes back, until it ends.
     Echo = 7002,
@@ -27,7 +27,7 @@ enum Kind {
     Idle = 7005,
 }
 
-/// Every server listens there as well, so many ports further: for paths that must not share connections' ports with another one.
+/// Port offset of every server's second listener, for paths that must not share connections' ports with another one.
 const SECOND: u16 = 100;
 
 fn main() -> Result<()> {

@@ -107,13 +107,13 @@ fn service(name: &str, protocol: &str, at: SocketAddr, backends: &[SocketAddr]) 
     }
 }
 
-/// Sets that many services with that many endpoints between them, then changes one at a time, of those with an endpoint on this node:
-/// the kernel has to be told of these, too. Says how long the changes took.
+/// Sets `services` services with `endpoints` endpoints in total, then changes those with an endpoint on this node one at a time,
+/// which also updates the kernel. Reports how long the changes took.
 async fn many(proxy: &Proxy, services: u32, endpoints: u32) -> Result<serde_json::Value> {
     /// Endpoints on a node: about as many pods as one has addresses for.
     const LOCAL: u32 = 250;
     let each = endpoints / services;
-    // Every so many services have one here.
+    // One in this many services has a local endpoint.
     let apart = (services / LOCAL).max(1);
     let make = |number: u32, count: u32| {
         let at = SocketAddr::from((Ipv4Addr::from(0x0a60_4000 + number), 80));

@@ -45,7 +45,7 @@ pub fn run() -> Result<()> {
     thread::spawn(move || {
         let mut kept = Vec::new();
         while let Ok((stream, _)) = idle.accept() {
-            // What has ended makes room when the next round begins.
+            // Closed connections are dropped when the next round begins.
             if kept.len() > 1024 && peer_is_gone(&kept[0]) {
                 kept.clear();
             }

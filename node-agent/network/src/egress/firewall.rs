@@ -1,4 +1,4 @@
-//! Watches the host for what breaks masquerading, and moves egress to sockets when that appears.
+//! Watches the host for anything that breaks masquerading, and moves egress to sockets when that appears.
 //!
 //! A packet must pass every chain on the forward hook, so no rule in our own table can get it past another firewall. Whether
 //! foreign rules would drop it cannot be read off them in general, so any of them counts. The move is one-way until the agent
@@ -27,7 +27,7 @@ pub enum Obstacle {
     Chain(String),
     /// The filter table of iptables-legacy is in use.
     Legacy,
-    /// Somebody has turned forwarding off since masquerading started.
+    /// Forwarding was turned off after masquerading started.
     ForwardingOff,
 }
 
@@ -69,7 +69,8 @@ fn inspect(masquerade: &Masquerade) -> Result<Option<Obstacle>, Error> {
     Ok(among(&chains).or(is_off.then_some(Obstacle::ForwardingOff)))
 }
 
-/// Keeps `status` true until cancelled. With `may_move`, the first obstacle moves egress to sockets, which this task then owns.
+/// Keeps `status` current until cancelled. With `may_move`, the first obstacle moves egress to sockets, which this task then
+/// owns.
 pub(super) async fn watch(
     masquerade: Masquerade,
     relay: Relay,

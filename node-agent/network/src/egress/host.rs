@@ -1,8 +1,8 @@
-//! The way in for the host's own processes, pods on its network among them: root's host has routes to pods and services.
+//! Access to the cluster for the host's own processes, including host-network pods: as root, the host gets routes to pods and services.
 //!
 //! To the node namespace the host is one more pod, at the end of the veth pair that masquerading uses too. Its address is the one before
-//! the node's own, which no pod gets; so services, other nodes and answers are as for pods. Nobody can connect to it there: pods that may
-//! reach the host do so at its other addresses, where its firewall expects them.
+//! the node's own, which no pod gets; so services, other nodes and replies work as for pods. That address accepts no connections: pods that
+//! may reach the host do so at its other addresses, where its firewall expects them.
 
 use std::net::IpAddr;
 
@@ -21,7 +21,7 @@ use crate::{
     pod,
 };
 
-/// Name of the nftables table in the node namespace that keeps connections to the host away from here.
+/// Name of the nftables table in the node namespace that blocks connections to that address of the host.
 const TABLE: &str = "skiff-host";
 
 /// The host's addresses among the pods of its node.
@@ -29,7 +29,7 @@ pub(crate) fn address(config: &Config) -> PodAddress {
     config.pod_cidr.pair(config.pod_cidr.v4.network())
 }
 
-/// Lets the host in, as far as it has no other routes for the cluster's addresses.
+/// Gives the host access, unless it has other routes for the cluster's addresses.
 pub(super) async fn let_in(
     config: &Config,
     names: &Names,
@@ -104,7 +104,7 @@ fn route(index: u32, own: IpAddr, range: IpNet) -> Route {
     }
 }
 
-/// Drops what would begin a connection to the host's address. A chain for address translation sees such packets only: all others cost nothing.
+/// Drops new connections to the host's address. A NAT chain sees only their first packets, so all others cost nothing.
 fn one_way(own: IpAddr) -> Table<'static> {
     let to_host = Rule::new().to(own).drop();
     Table {
@@ -115,8 +115,8 @@ fn one_way(own: IpAddr) -> Table<'static> {
     }
 }
 
-/// Leads what the calling thread's namespace, the host's, has for these ranges of one family to the node. Another cluster or network that
-/// has one of them keeps it, and then both: what a service of the other one answers would be lost.
+/// Routes these ranges of one family from the calling thread's namespace, the host's, to the node. If another cluster or network
+/// has one of them, it keeps both: otherwise replies from a service in the other range would be lost.
 fn lead_in(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refused> {
     for range in ranges {
         if link::leads_elsewhere(range.network(), index)? {
@@ -129,7 +129,7 @@ fn lead_in(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refused> {
             return Ok(());
         }
     }
-    // Of the link: nobody shall take it for an address of the host by which others reach it.
+    // Link scope, so that it is not mistaken for an address at which others reach the host.
     let address = link::add_address(index, own, IpNet::from(own).prefix_len(), AddressScope::Link);
     let routes = ranges.map(|range| route(index, own, range).offer());
     link::ensure(&[address].into_iter().chain(routes).collect::<Vec<_>>())

@@ -1,8 +1,8 @@
-//! Outbound ICMP echo (`ping`): a rule shows us the requests that leave the cluster, ping sockets of the host (icmp(7)) carry them on,
-//! and the answers are sent in the node namespace, from the far address.
+//! Outbound ICMP echo (`ping`): a rule logs the requests that leave the cluster, ping sockets of the host (icmp(7)) forward them, and
+//! the replies are sent in the node namespace, from the remote address.
 //!
-//! A ping socket chooses the identifier itself, so every pod, identifier and far address has a socket of its own, and answers
-//! get back the identifier that the pod knows.
+//! A ping socket chooses the identifier itself, so every pod, identifier and remote address has a socket of its own, and replies get
+//! back the identifier that the pod knows.
 
 use std::{
     collections::HashMap,
@@ -36,7 +36,7 @@ use crate::{
 };
 
 const ICMP_HEADER: usize = 8;
-/// The longest IP packet: cut ones are put together before the rules see them.
+/// The longest IP packet: fragments are reassembled before the rules see them.
 const LONGEST: u32 = 65_535;
 
 /// The numbers of a family's ICMP.
@@ -70,7 +70,7 @@ fn group(family: Family) -> u16 {
 
 /// How long a socket waits for another answer.
 const IDLE: Duration = Duration::from_secs(15);
-/// Flows at once, each with two sockets, and of these those of one pod. Requests of further ones are lost.
+/// Limits on concurrent flows, each with two sockets, in total and per pod. Further requests are dropped.
 const MOST_FLOWS: usize = 256;
 const MOST_FLOWS_OF_A_POD: usize = 64;
 
@@ -124,7 +124,7 @@ fn request(packet: &[u8]) -> Option<(Key, &[u8])> {
     Some((Key { pod, far, identifier }, message))
 }
 
-/// An answer as the pod knows it. None for anything but an answer.
+/// Rewrites an echo reply for the pod. Returns `None` for any other message.
 fn reply(key: Key, answer: &[u8]) -> Option<Vec<u8>> {
     if answer.len() < ICMP_HEADER || answer[0] != numbers(key.family()).echo_reply {
         return None;
@@ -132,18 +132,18 @@ fn reply(key: Key, answer: &[u8]) -> Option<Vec<u8>> {
     let mut message = answer.to_vec();
     message[4..6].copy_from_slice(&key.identifier);
     message[2..4].fill(0);
-    // That of the newer ICMP sums up addresses, too: the kernel does it.
+    // The ICMPv6 checksum also covers the addresses; the kernel computes it.
     let checksum = !offload::fold(offload::sum(0, &message));
     message[2..4].copy_from_slice(&checksum.to_ne_bytes());
     Some(message)
 }
 
-/// Shows us the echo requests that come to it, and lets none pass: the kernel would answer them itself.
+/// Returns the rule that logs echo requests to us and drops them: the kernel would otherwise answer them itself.
 pub(super) fn shown(family: Family) -> Rule {
     requests(family).log(group(family)).drop()
 }
 
-/// Loses them, where they can't be shown.
+/// Returns the rule that drops echo requests where they cannot be logged.
 pub(super) fn lost(family: Family) -> Rule {
     requests(family).drop()
 }
@@ -161,7 +161,7 @@ struct Flow {
 
 type Flows = Arc<Mutex<HashMap<Key, Flow>>>;
 
-/// What the task works with.
+/// The state of the forwarding task.
 struct Carrier {
     log: Log,
     node: Arc<Namespace>,
@@ -173,10 +173,10 @@ struct Carrier {
     refused: AtomicBool,
 }
 
-/// Carries on the echo requests of a family that [`shown`] shows.
+/// Forwards the echo requests of a family that [`shown`] logs.
 pub(super) async fn start(family: Family, relay: &Relay) -> Result<AbortOnDropHandle<()>, Error> {
     let opened = relay.node.run(move || {
-        // Whether the kernel has what the rule needs.
+        // Check that the kernel supports the rule.
         let tried = Table {
             name: "skiff-echo",
             family,
@@ -256,7 +256,7 @@ impl Carrier {
             }
         })?;
         let to_world = Arc::new(UdpSocket::from_std(made)?);
-        // The kernel makes the IP header, and cuts what is too large for the pod's interface.
+        // The kernel builds the IP header, and fragments packets that are too large for the pod's interface.
         let made = self.node.run(move || {
             let far = SocketAddr::new(key.far, 0);
             let socket = Socket::new(domain, Type::RAW.nonblocking(), Some(protocol))?;

@@ -1,8 +1,8 @@
 //! Egress by the kernel, for root: a veth pair between node and host namespace, masqueraded on both sides.
 //!
-//! Masqueraded twice, so that it needs no route of the host to pod addresses, which could clash with one of its own,
-//! and everything of ours in the host namespace is one interface, one nftables table and the forwarding switch. Where there are such
-//! routes (`host`), they are for the host's own processes: the table keeps out what it forwards.
+//! Masqueraded twice, so that it needs no route of the host to pod addresses, which could clash with one of its own, and everything
+//! of ours in the host namespace is one interface, one nftables table and the forwarding switch. Where there are such routes
+//! (`host`), they are for the host's own processes: the table blocks packets that the host forwards.
 
 use std::{
     fs,
@@ -28,12 +28,12 @@ use crate::{
 /// The node namespace's end of the pair.
 pub(super) const UPLINK: &str = "uplink";
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
-/// How the names of all networks' host interfaces begin.
+/// The name prefix of all networks' host interfaces.
 const PREFIX: &str = "skiff-";
-/// Note at a host interface: the last such interface to go switches forwarding off again. It is kept there because it
-/// must live exactly as long, whatever becomes of the agent and its directory.
+/// Alias of a host interface: the last such interface to be removed turns forwarding off again. It is stored there because it must
+/// live exactly as long, whatever happens to the agent and its directory.
 const WAS_OFF: &str = "forwarding was off";
-/// Replaces that note once somebody else, such as Docker, may rely on forwarding.
+/// Replaces that alias once another program, such as Docker, may rely on forwarding.
 const IS_SHARED: &str = "forwarding is shared";
 
 /// Whether an interface or nftables table of the host is that of a node network.
@@ -51,7 +51,7 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// Made of the directory, which no two networks share.
+    /// Derives them from the directory, which no two networks share.
     pub fn of(dir: &Path) -> Self {
         // FNV-1a: the same in every build, unlike the standard library's hasher.
         let hash = dir
@@ -71,7 +71,7 @@ impl Names {
         }
     }
 
-    /// Makes the pair, or finds it as an earlier agent made it.
+    /// Creates the veth pair, or adopts an earlier agent's.
     pub async fn connect(&self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
         let at = |operation: &'static str| move |source| Error::new(operation, source);
         let uplink = node
@@ -114,7 +114,7 @@ pub(crate) struct Masquerade {
 }
 
 impl Masquerade {
-    /// That of a network, whether it is set up or not.
+    /// Returns the masquerading of a network, whether it is set up or not.
     pub fn of(config: &Config) -> Self {
         Self {
             names: Names::of(&config.dir),
@@ -132,7 +132,7 @@ impl Masquerade {
         match masquerade.set_up(node, host, hold).await {
             Ok(()) => Ok(masquerade),
             Err(error) => {
-                // The first failure is the one to tell.
+                // Report the first failure.
                 let _ = masquerade.stop(node, host).await;
                 Err(error)
             }
@@ -228,7 +228,7 @@ impl Masquerade {
     }
 }
 
-/// Leads what is for the world out of the calling thread's namespace, the node's, by an interface there, masqueraded.
+/// Routes and masquerades external traffic from the calling thread's namespace, the node's, through an interface there.
 pub(super) fn lead_out(interface: &str, names: &Names, hold: Option<Groups>) -> Result<(), Error> {
     let index = link::index_of(interface)?;
     let default = Route {
@@ -239,7 +239,7 @@ pub(super) fn lead_out(interface: &str, names: &Names, hold: Option<Groups>) -> 
     };
     link::ensure(&[
         link::set_up(index),
-        // Of universal scope: masquerading takes no other.
+        // Universe scope: masquerading uses no other.
         link::add_address(index, names.node_address.into(), 30, AddressScope::Universe),
         default.request(),
     ])?;
@@ -255,13 +255,13 @@ fn others() -> Result<Vec<link::Interface>, Error> {
     Ok(all)
 }
 
-/// Switches forwarding on in the calling thread's namespace, and notes at our interface `index` if that, or another
-/// network's interface before, is what switched it on.
+/// Turns forwarding on in the calling thread's namespace. Sets the alias of our interface `index` if this call, or another network
+/// earlier, turned it on.
 fn forward(index: u32) -> Result<(), Error> {
     let off = !is_forwarding()?;
     let noted = |interface: &link::Interface| interface.alias.as_deref() == Some(WAS_OFF);
     if off || others()?.iter().any(noted) {
-        // The note first: switched on without it, forwarding would stay on for ever.
+        // The alias comes first: without it, forwarding would stay on forever.
         link::ensure(&[link::set_alias(index, WAS_OFF)])?;
     }
     if off { switch_forwarding("1") } else { Ok(()) }

@@ -1,4 +1,4 @@
-//! What leaves the cluster: through sockets of the host (works for everyone), masqueraded by the kernel (root), or by the program pasta
+//! Egress from the cluster: through sockets of the host (works for any user), masqueraded by the kernel (root), or by the program pasta
 //! where the kernel allows neither.
 //!
 //! ```text
@@ -49,7 +49,7 @@ pub(crate) use tcp::{Outbound, metrics};
 
 const TABLE: &str = "skiff";
 
-/// A way out.
+/// An egress mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     /// Through sockets of the host, by the agent.
@@ -73,27 +73,27 @@ impl fmt::Display for Way {
 /// How IPv4 leaves the cluster now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The way in use.
+    /// The mode in use.
     pub way: Way,
-    /// With masquerading, what may block it now; with another way, why that one was chosen.
+    /// With masquerading, the obstacle that may block it; with another mode, the reason that mode was chosen.
     pub obstacle: Option<Obstacle>,
 }
 
-/// The running egress; stops carrying anything when dropped.
+/// The running egress; stops forwarding when dropped.
 pub(crate) struct Egress {
     first: First,
     status: watch::Receiver<Status>,
     /// Watches the host's firewall if `first` is masquerading.
     watcher: Option<AbortOnDropHandle<()>>,
-    /// Of the second family.
+    /// The families in use, for IPv6 egress.
     families: &'static [Family],
-    /// Of the link by which root's host comes in.
+    /// The names of the link through which root's host reaches the cluster.
     way_in: Option<masquerade::Names>,
     relay: Relay,
     _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
-/// What carries IPv4.
+/// The IPv4 egress.
 enum First {
     Sockets { _tasks: Vec<AbortOnDropHandle<()>> },
     Masquerade(masquerade::Masquerade),
@@ -101,9 +101,9 @@ enum First {
 }
 
 impl Egress {
-    /// Starts what `config` asks for, else the first that can be: by the kernel as root, through sockets where the kernel or the
-    /// host's firewall is in the way of that, by pasta where the kernel can't hand us packets. IPv6 always goes through sockets: to
-    /// forward it would have the host take no more routes from its routers.
+    /// Starts the mode that `config` asks for, else the first that works: masquerading as root, sockets where the kernel or the host's
+    /// firewall prevents that, pasta where the kernel cannot hand us packets. IPv6 always uses sockets: forwarding it would stop the
+    /// host from accepting routes from its routers.
     pub async fn start(
         config: &Config,
         added: &AddedRanges,
@@ -186,12 +186,12 @@ impl Egress {
         Arc::clone(&self.relay.outbound)
     }
 
-    /// Follows how IPv4 leaves.
+    /// Returns a watch of the IPv4 egress status.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
 
-    /// Removes what it left in the two namespaces.
+    /// Removes its state from both namespaces.
     pub async fn stop(self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
         if let Some(watcher) = self.watcher {
             // It must not restore what is removed below.
@@ -218,7 +218,7 @@ pub(crate) fn uplink_address(config: &Config) -> IpAddr {
     masquerade::Names::of(&config.dir).node_address.into()
 }
 
-/// The egress table of a family: the chain of the way in use, and those that hold SYNs.
+/// The egress table of a family: the chain of the mode in use, and those that hold SYNs.
 fn table(family: Family, chain: Chain, hold: Option<Groups>) -> Table<'static> {
     let holding = hold.into_iter().flat_map(|groups| groups.input_chains(family));
     Table {
@@ -285,7 +285,7 @@ impl First {
         Err(first.unwrap_or_else(|| Error::new("egress", io::ErrorKind::Unsupported.into())))
     }
 
-    /// Removes what an earlier agent left that used another way.
+    /// Removes the leftovers of an earlier agent that used another mode.
     async fn clear(config: &Config, way: Way, node: &Namespace, host: &Namespace) -> Result<(), Error> {
         if way != Way::Sockets {
             let removed = node.run(|| link::remove_route(&delivered(Family::V4))).await;
@@ -304,7 +304,7 @@ impl First {
 /// The last arguments of [`Relay::hand_over`], to install them again when the pod ranges change.
 type Installed = HashMap<Family, (Vec<Rule>, bool)>;
 
-/// Egress through sockets, as it is to be.
+/// The settings and shared state of egress through sockets.
 #[derive(Clone)]
 struct Relay {
     node: Arc<Namespace>,
@@ -317,18 +317,18 @@ struct Relay {
     hold: Option<Groups>,
 }
 
-/// What takes packets that leave, in the node namespace.
+/// The listeners for outbound packets in the node namespace.
 #[derive(Clone, Copy)]
 struct Taken {
     /// Ports of our listeners.
     tcp: u16,
     udp: u16,
-    /// Whether echo requests are carried on.
+    /// Whether echo requests are forwarded.
     echo: bool,
 }
 
 impl Relay {
-    /// Listens for what leaves by a family.
+    /// Opens the listeners for a family's outbound traffic.
     async fn listen(&self, family: Family) -> Result<(Taken, Vec<AbortOnDropHandle<()>>), Error> {
         let at = |operation: &'static str| move |source| Error::new(operation, source);
         let (tcp_port, tcp) = tcp::start(family, self)
@@ -350,7 +350,7 @@ impl Relay {
         Ok((taken, [tcp, udp].into_iter().chain(echo).collect()))
     }
 
-    /// Has `prerouting` decide about what leaves by a family, and, if `is_wanted`, all of it delivered here.
+    /// Applies `prerouting` to a family's outbound traffic and, if `is_wanted`, delivers all of it locally.
     async fn hand_over(&self, family: Family, prerouting: Vec<Rule>, is_wanted: bool) -> Result<(), Error> {
         let mut installed = self.installed.lock().await;
         self.install(family, &prerouting, is_wanted).await?;
@@ -384,8 +384,8 @@ impl Relay {
     }
 }
 
-/// Whatever no other route of the node namespace is for belongs to it. A rule for marked packets, as is usual with TPROXY, would have
-/// the kernel look through the rules for each packet there is.
+/// Returns the route that makes all otherwise unrouted addresses local to the node namespace. A routing rule for marked packets, as is
+/// usual with TPROXY, would make the kernel evaluate the rules for every packet.
 fn delivered(family: Family) -> Route {
     Route {
         kind: RouteType::Local,
@@ -404,7 +404,7 @@ fn hand_over(table: Table<'_>, is_wanted: bool) -> Result<(), Refused> {
     }
 }
 
-/// Lets a socket be bound to addresses of others, and take what is for them.
+/// Lets a socket bind to foreign addresses and receive their packets.
 fn set_transparent(socket: &Socket, address: SocketAddr) -> io::Result<()> {
     if address.is_ipv4() {
         socket.set_ip_transparent_v4(true)
@@ -424,7 +424,7 @@ impl Inside {
     /// Whether a pod may reach `address` through a socket of the host. The host's loopback in particular is not what a pod
     /// meant, and a connect to 0.0.0.0 would go there.
     fn may_leave(&self, address: IpAddr) -> bool {
-        // An IPv4 address in the clothes of the other family is one.
+        // An IPv4-mapped address counts as IPv4.
         let address = address.to_canonical();
         let stays = match address {
             IpAddr::V4(v4) => v4.is_broadcast() || v4.octets()[0] == 0 || v4 == GATEWAY,
@@ -451,7 +451,7 @@ impl Inside {
     }
 }
 
-/// What leaves the cluster goes to our sockets, or is lost.
+/// Returns the rules that send outbound traffic to our sockets, or drop it.
 fn carried(taken: Taken) -> Vec<Rule> {
     let none = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8);
     let local = Ipv4Net::new_assert(Ipv4Addr::LOCALHOST, 8);
@@ -463,7 +463,7 @@ fn carried(taken: Taken) -> Vec<Rule> {
     rules
 }
 
-/// What a family's programs send, to our sockets.
+/// Returns the rules that send a family's outbound traffic to our sockets.
 fn to_sockets(family: Family, taken: Taken) -> [Rule; 3] {
     let to = |protocol: libc::c_int, port| {
         Rule::new()

@@ -1,7 +1,7 @@
-//! Egress by pasta (the passt project's program), for kernels whose nftables lacks what handing packets to our sockets takes.
+//! Egress by pasta (the passt project's program), for kernels whose nftables cannot hand packets to our sockets.
 //!
-//! pasta makes an interface in the node namespace and carries what comes out of it on by sockets of the host. It takes packets of one
-//! sender only, so those of pods are masqueraded on the way to it. It ends with the agent, and is started again when it ends before.
+//! pasta creates an interface in the node namespace and forwards its packets through sockets of the host. It accepts only one source
+//! address, so pods' packets are masqueraded first. It exits with the agent, and is restarted if it exits earlier.
 
 use std::{
     fs::{self, File},
@@ -22,11 +22,11 @@ use super::masquerade::{self, Names};
 use crate::{Config, Error, hold::Groups, link, nftables::Family, node};
 
 const PROGRAM: &str = "pasta";
-/// The interface it makes in the node namespace.
+/// The interface that pasta creates in the node namespace.
 pub(super) const INTERFACE: &str = "pasta";
-/// How long it may take to make it.
+/// Timeout for the interface to appear.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Pause before it is started again; doubles up to [`LONGEST_PAUSE`].
+/// Delay before a restart; doubles up to [`LONGEST_PAUSE`].
 const PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
@@ -36,7 +36,7 @@ pub(crate) struct Pasta {
 }
 
 impl Pasta {
-    /// Starts it, or says why that can't be.
+    /// Starts pasta, or returns why it cannot run.
     pub async fn start(
         config: &Config,
         node: &Arc<Namespace>,
@@ -60,7 +60,7 @@ impl Pasta {
         Ok(Self { _keeper: keeper })
     }
 
-    /// Ends it and removes what was made for it.
+    /// Stops pasta and removes its setup.
     pub async fn stop(self, node: &Namespace) -> Result<(), Error> {
         drop(self);
         remove_interface(node)
@@ -76,7 +76,7 @@ pub(super) async fn remove_interface(node: &Namespace) -> Result<(), Error> {
     Ok(cleared.map_err(|source| Error::new("enter the node namespace", source))??)
 }
 
-/// What starting it takes.
+/// The parameters for starting pasta.
 struct Launcher {
     program: PathBuf,
     /// The file of the node namespace.
@@ -132,7 +132,7 @@ impl Launcher {
                 "--gateway",
                 &far,
             ])
-            // Nothing of the host's loopback for pods, and no ports from outside: that is the proxy's business.
+            // Pods must not reach the host's loopback, and inbound ports are the proxy's job.
             .args(["--no-map-gw", "--tcp-ports", "none", "--udp-ports", "none"])
             .args(["--tcp-ns", "none", "--udp-ns", "none"])
             .args(["--no-dhcp", "--no-dhcpv6", "--no-ndp", "--no-ra"])
@@ -148,7 +148,7 @@ impl Launcher {
         command
     }
 
-    /// Waits for its interface, and leads what is for the world there.
+    /// Waits for pasta's interface, and routes external traffic to it.
     async fn connect(&self) -> Result<(), Error> {
         let appears = async {
             loop {
@@ -185,7 +185,7 @@ impl Launcher {
         led.map_err(|source| Error::new("enter the node namespace", source))?
     }
 
-    /// Starts it again whenever it has ended.
+    /// Restarts pasta whenever it exits.
     async fn keep(self, mut running: Running) {
         let mut pause = PAUSE;
         loop {
@@ -213,7 +213,7 @@ impl Launcher {
         }
     }
 
-    /// The last line it wrote.
+    /// Returns the last line that pasta wrote.
     fn last_words(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let last = text.lines().rfind(|line| !line.trim().is_empty());
@@ -247,7 +247,7 @@ impl Running {
         }
     }
 
-    /// Waits for its end. May be cancelled.
+    /// Waits for the process to exit. May be cancelled.
     async fn ended(&mut self) {
         let _ = self.pidfd.readable().await;
         let _ = self.child.wait();
@@ -256,13 +256,13 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Both do nothing for one that has been waited for.
+        // Both are no-ops for a reaped process.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Where a program is, by PATH.
+/// Finds a program in PATH.
 fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let mut places = std::env::split_paths(&path).map(|dir| dir.join(program));

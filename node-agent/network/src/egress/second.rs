@@ -1,5 +1,5 @@
-//! Egress of the second family: through sockets as long as the host itself has a way to the IPv6 world, refused at once while it
-//! has none, so that clients go on with IPv4.
+//! IPv6 egress: through sockets while the host has an IPv6 route to the world, and refused at once while it has none, so that
+//! clients fall back to IPv4.
 
 use std::{
     io,
@@ -18,13 +18,13 @@ use crate::{
     nftables::{Family, Rule},
 };
 
-/// IPv4 addresses as sockets of the other family name them; never seen on a wire.
+/// IPv4-mapped addresses, which never appear on a wire.
 const MAPPED: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0, 0, 0, 0, 0, 0xffff, 0, 0), 96);
 
-/// Pause between two looks at the host's routes. Nothing is sent for it.
+/// Interval between checks of the host's routes. A check sends nothing.
 const LOOK: Duration = Duration::from_secs(3);
 
-/// Listens, and follows what the host has.
+/// Opens the listeners, and follows the host's routes.
 pub(super) async fn start(relay: &Relay) -> Result<Vec<AbortOnDropHandle<()>>, Error> {
     let (taken, mut tasks) = relay.listen(Family::V6).await?;
     let second = Second {
@@ -43,7 +43,7 @@ struct Second {
 }
 
 impl Second {
-    /// Opens the way of pods to the world, or closes it.
+    /// Enables or disables pods' IPv6 egress.
     async fn set(&self, has_way: bool) -> Result<(), Error> {
         let rules = carried(has_way.then_some(self.taken));
         self.relay.hand_over(Family::V6, rules, has_way).await
@@ -73,14 +73,14 @@ impl Second {
 async fn has_way(host: &Namespace) -> bool {
     let looked = host.run(|| -> io::Result<()> {
         let socket = UdpSocket::bind(("::", 0))?;
-        // Set aside for documentation (RFC 3849): only the route to it is asked for.
+        // Reserved for documentation (RFC 3849): only the route to it is looked up.
         socket.connect(("2001:db8::1", 9))
     });
     matches!(looked.await, Ok(Ok(())))
 }
 
-/// What leaves the cluster goes to our sockets; without those TCP is reset, which a client sees sooner than the
-/// kernel's word that there is no route.
+/// Returns the rules that send outbound traffic to our sockets. Without sockets TCP is reset, which a client notices sooner than
+/// the kernel's "no route" error.
 fn carried(taken: Option<Taken>) -> Vec<Rule> {
     let mut rules = vec![Rule::new().to(LINK_LOCAL).accept(), Rule::new().to(MAPPED).drop()];
     match taken {

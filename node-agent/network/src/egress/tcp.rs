@@ -46,8 +46,8 @@ fn shares_of(descriptors: usize, families: usize) -> Arc<Shares> {
     Shares::budgeted(connections, connections / 4 / families, Pool::Egress, 2)
 }
 
-/// Listens in the node namespace for connections of a family and carries every one on from the host's; returns the port that packets have to
-/// be given to.
+/// Listens in the node namespace for connections of a family and relays each from the host's; returns the port that packets have to be
+/// given to.
 ///
 /// Bound to loopback, which pods can't reach: only what the rules hand over gets here.
 pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, AbortOnDropHandle<()>)> {
@@ -166,14 +166,14 @@ impl Outbound {
     async fn connect_late(&self, client: &TcpStream, to: SocketAddr) -> io::Result<TcpStream> {
         tokio::select! {
             connected = self.connect(to) => connected,
-            // Reset by the pod. One that has only ended its side may still want the answer.
+            // Reset by the pod. One that has only half-closed may still want the answer.
             _ = client.ready(Interest::ERROR) => Err(io::ErrorKind::ConnectionReset.into()),
         }
     }
 
     /// Starts to carry an accepted connection, or resets it at once, so that no descriptor waits uncounted.
     fn accept(self: &Arc<Self>, client: TcpStream, from: SocketAddr) {
-        // What the pod asked for is the local end of a connection taken transparently.
+        // The local address of a transparently accepted connection is the pod's destination.
         let Ok(to) = client.local_addr() else { return };
         let admitted = match self.parked.claim((from, to)) {
             Some((world, share)) => Ok((Some(world), share)),
@@ -193,7 +193,7 @@ impl Outbound {
         }
     }
 
-    /// Carries a connection to its end.
+    /// Relays a connection to its end.
     async fn carry(
         self: Arc<Self>,
         client: TcpStream,

@@ -1,5 +1,5 @@
-//! Outbound UDP: the first datagram of a flow comes to the transparent listener; then the flow has two connected
-//! sockets, one in the node namespace that speaks as the far address to the pod, one in the host namespace.
+//! Outbound UDP: the first datagram of a flow comes to the transparent listener; then the flow has two connected sockets, one in
+//! the node namespace that sends to the pod from the remote address, one in the host namespace.
 
 use std::{
     collections::HashMap,
@@ -35,14 +35,14 @@ use crate::{nftables::Family, policy};
 const IDLE: Duration = Duration::from_secs(120);
 const IDLE_LOOKUP: Duration = Duration::from_secs(10);
 
-/// Flows at once; each costs two descriptors. Datagrams of further ones are lost.
+/// Limit on concurrent flows; each costs two descriptors. Datagrams of further flows are dropped.
 const MOST_FLOWS: usize = 4096;
-/// Of which one pod has at most these, so that a flood from it leaves room for others.
+/// Limit per pod, so that a flood from one leaves room for others.
 const MOST_FLOWS_OF_A_POD: usize = 1024;
 
 const LARGEST: usize = 64 * 1024;
 
-/// A pod's socket and the far address it speaks to.
+/// A pod's socket address and its remote address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Key {
     pod: SocketAddr,
@@ -57,7 +57,7 @@ struct Flow {
 
 type Flows = Arc<Mutex<HashMap<Key, Flow>>>;
 
-/// Listens in `node` for flows of a family and carries every one on from `host`; returns the port that packets have to be given to.
+/// Listens in `node` for flows of a family and relays each from `host`; returns the port that packets have to be given to.
 pub(crate) async fn start(
     family: Family,
     node: &Arc<Namespace>,
@@ -118,7 +118,7 @@ fn transparent(bind: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// A datagram with the address its sender meant.
+/// Receives a datagram with its original destination.
 async fn receive(listener: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Key)> {
     listener
         .async_io(Interest::READABLE, || {
@@ -200,7 +200,7 @@ async fn begin(
     Ok(())
 }
 
-/// Carries datagrams both ways until nothing came for a while, or the far side says that nobody listens.
+/// Relays datagrams both ways until the flow is idle, or the remote port is reported unreachable.
 async fn carry(pod: &UdpSocket, world: &UdpSocket, key: Key) -> io::Result<()> {
     let idle = if key.far.port() == 53 { IDLE_LOOKUP } else { IDLE };
     loop {

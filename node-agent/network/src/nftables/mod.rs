@@ -39,20 +39,20 @@ const OTHER_REGISTER: u32 = 2;
 
 const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
-// Negative numbers, in the kernel's own words.
+// Negative numbers in the kernel's headers.
 const JUMP: u32 = -3_i32 as u32;
 const RETURN: u32 = -5_i32 as u32;
 
-/// How values are compared.
+/// Comparison operators.
 const EQUAL: u32 = 0;
 const NOT_EQUAL: u32 = 1;
 const AT_MOST: u32 = 3;
 const AT_LEAST: u32 = 5;
 
-/// Established and related: answers, and errors about connections that are known.
+/// Established and related: replies, and errors about tracked connections.
 const CT_STATE_OF_ANSWERS: u32 = 0b110;
 
-/// Of sets: made of ranges.
+/// The set flag for intervals.
 const SET_OF_RANGES: u32 = 4;
 /// An element that ends a range.
 const RANGE_END: u32 = 1;
@@ -71,7 +71,7 @@ const META_L4PROTO: u32 = 16;
 const FIB_SOURCE_AND_INTERFACE: u32 = 1 | 8;
 const FIB_RESULT_INTERFACE: u32 = 1;
 
-/// What a table looks at. A chain sees packets of its own family only.
+/// A table's address family. A chain sees packets of its own family only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Family {
     V4,
@@ -98,7 +98,7 @@ impl Family {
         }
     }
 
-    /// The address of this machine for itself.
+    /// The loopback address.
     pub fn loopback(self) -> IpAddr {
         match self {
             Self::V4 => Ipv4Addr::LOCALHOST.into(),
@@ -106,7 +106,7 @@ impl Family {
         }
     }
 
-    /// The address that stands for any.
+    /// The wildcard address.
     pub fn unspecified(self) -> IpAddr {
         match self {
             Self::V4 => Ipv4Addr::UNSPECIFIED.into(),
@@ -154,20 +154,20 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// Where a chain sits.
+/// A base chain's hook and priority.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Hook {
     /// First of all: priority of `raw`, type `filter`.
     Raw,
     /// Before routing: priority of `mangle`, type `filter`.
     Prerouting,
-    /// What is routed: priority and type of `filter`.
+    /// Routed packets: priority and type of `filter`.
     Forward,
     /// After routing: priority of `srcnat`, type `nat`.
     SourceNat,
     /// Before routing, for the first packet of a connection: priority of `dstnat`, type `nat`.
     DestinationNat,
-    /// What is routed, before [`Hook::Forward`].
+    /// Routed packets, before [`Hook::Forward`].
     EarlyForward,
     /// Routed packets, after [`Hook::Forward`].
     LateForward,
@@ -253,7 +253,7 @@ impl Rule {
         )
     }
 
-    /// Keeps the bits of `mask` of what was loaded.
+    /// Applies `mask` to the loaded value.
     fn masked(self, mask: &[u8]) -> Self {
         let data = |bytes: &[u8]| Attributes::default().bytes(1, bytes);
         let masked = Attributes::default()
@@ -308,14 +308,14 @@ impl Rule {
         self.with("fib", lookup).compare(&0_u32.to_ne_bytes())
     }
 
-    /// Matches packets to a port between these two, both included. Say which protocol before.
+    /// Matches packets to a port between these two, both included. Match the protocol first.
     pub fn port_between(self, first: u16, last: u16) -> Self {
         self.load_payload(REGISTER, TRANSPORT_HEADER, 2, 2)
             .compare_as(AT_LEAST, &first.to_be_bytes())
             .compare_as(AT_MOST, &last.to_be_bytes())
     }
 
-    /// Matches packets of connections that were let through before.
+    /// Matches packets of established or related connections.
     pub fn answers(self) -> Self {
         let state = Attributes::default().number(1, REGISTER).number(2, 0);
         self.with("ct", state)
@@ -382,12 +382,12 @@ impl Rule {
         )
     }
 
-    /// Goes on in another chain of the same table, made before, and comes back here if that says so.
+    /// Jumps to an earlier-created chain of the same table, which may return here.
     pub fn jump(self, chain: &str) -> Self {
         self.load_verdict(to_chain(JUMP, chain))
     }
 
-    /// Goes on where this chain was jumped to from.
+    /// Returns to the calling chain.
     pub fn back(self) -> Self {
         self.verdict(RETURN)
     }
@@ -417,7 +417,7 @@ impl Rule {
     }
 }
 
-/// A verdict that goes on in another chain.
+/// A verdict that continues in another chain.
 fn to_chain(code: u32, chain: &str) -> Attributes {
     Attributes::default().number(1, code).text(2, chain)
 }
@@ -440,7 +440,7 @@ impl Chain {
     }
 }
 
-/// A set of ranges of addresses, both ends included, ascending and apart from each other.
+/// A set of inclusive address ranges, ascending and disjoint.
 pub(crate) struct Set {
     pub name: String,
     pub ranges: Vec<(IpAddr, IpAddr)>,
@@ -493,7 +493,7 @@ fn transact_on(netlink: &mut Netlink, changes: Vec<Request>) -> Result<(), Refus
 
 fn remove_requests(name: &str, family: Family) -> [Request; 2] {
     let table = || Attributes::default().text(1, name);
-    // Made first, so that removing it can't fail.
+    // Created first, so that deleting it cannot fail.
     let make = format!("create nftables table {name}");
     [
         message(make, family, NEWTABLE, NLM_F_CREATE, table()),
@@ -507,7 +507,7 @@ fn remove_requests(name: &str, family: Family) -> [Request; 2] {
     ]
 }
 
-/// Puts `tables` in place of those of their names and families in the calling thread's namespace, in one step.
+/// Atomically replaces the tables of the same names and families in the calling thread's namespace.
 pub(crate) fn replace(tables: &[Table<'_>]) -> Result<(), Refused> {
     let requests = |table: &Table<'_>| fill(Changes::anew_in(table.family, table.name), table);
     transact(tables.iter().flat_map(requests).collect())

@@ -1,4 +1,4 @@
-//! What destination NAT needs of nftables: maps to chains, counters, and tables that change piece by piece.
+//! The nftables features for destination NAT: verdict maps, counters, and incremental table changes.
 
 use std::{
     collections::HashMap,
@@ -24,22 +24,22 @@ const DELSET: u16 = 11;
 const GETSETELEM: u16 = 13;
 const DELSETELEM: u16 = 14;
 
-/// A negative number, in the kernel's own words.
+/// A negative number in the kernel's headers.
 const GOTO: u32 = -4_i32 as u32;
 
-/// Registers of four bytes that lie one after the other, for keys of several parts.
+/// Consecutive four-byte registers, for concatenated keys.
 const PARTS: [u32; 3] = [8, 9, 10];
 
 /// The same for a client's address and port, mark and direction of its connection, and the time, which takes two.
 const CLIENT: [u32; 5] = [8, 9, 10, 11, 12];
 
-/// Of sets: values too, and the type of values that are verdicts; filled by rules.
+/// Set flags (a map, with timeouts, filled by rules), and the data type of verdicts.
 const SET_IS_MAP: u32 = 8;
 const SET_FORGETS: u32 = 0x10;
 const SET_IS_DYNAMIC: u32 = 0x20;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 
-/// What rules do with the elements of a set.
+/// Operations of rules on set elements.
 const ADD: u32 = 0;
 const DELETE: u32 = 2;
 
@@ -60,7 +60,7 @@ pub(crate) enum Key {
     Mark(u32),
 }
 
-/// What kind of keys a map has: only for those who list it.
+/// Key types of maps; only used by programs that list them.
 const TYPE_OF_DESTINATION: u32 = (12 << 12) | (7 << 6) | 13;
 const TYPE_OF_MARK: u32 = 19;
 const TYPE_OF_CLIENT: u32 = (7 << 6) | 13;
@@ -87,7 +87,7 @@ impl Key {
     }
 }
 
-/// Of a packet, as its connection sees it.
+/// A packet's direction within its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     /// As the first packet.
@@ -97,7 +97,7 @@ pub(crate) enum Direction {
 }
 
 impl Rule {
-    /// Goes on in the chain that `map` has for protocol, destination address and port.
+    /// Continues in the chain that `map` has for protocol, destination address and port.
     pub fn by_destination(self, map: &str) -> Self {
         let protocol = Attributes::default().number(1, PARTS[0]).number(2, META_L4PROTO);
         self.with("meta", protocol)
@@ -106,7 +106,7 @@ impl Rule {
             .look_up(PARTS[0], map)
     }
 
-    /// Goes on in the chain that `map` has for the mark of the connection.
+    /// Continues in the chain that `map` has for the mark of the connection.
     pub fn by_connection_mark(self, map: &str) -> Self {
         self.load_connection(CT_MARK).look_up(REGISTER, map)
     }
@@ -133,7 +133,7 @@ impl Rule {
         self.with("numgen", counted).compare(&0_u32.to_ne_bytes())
     }
 
-    /// Matches packets beyond so many a second from one address, all of which may come at once. They are counted in a set of its own.
+    /// Matches packets beyond `packets` a second from one address, with a burst of the same size. They are counted in a dedicated set.
     pub fn more_from_source_per_second_than(self, packets: u32, set: &str) -> Self {
         const MORE: u32 = 1;
         let limit = per_second(packets).number(5, MORE);
@@ -146,7 +146,7 @@ impl Rule {
         self.load_address(Family::V4, End::From).with("dynset", counted)
     }
 
-    /// The client of a connection, who is at this end of the packet.
+    /// Loads the connection's client, which is at this end of the packet.
     fn load_client(self, end: End) -> Self {
         let port = match end {
             End::From => 0,
@@ -174,14 +174,14 @@ impl Rule {
             .change_set(times, ADD)
     }
 
-    /// Notes when a client has asked, and who it was: see [`Changes::stop_watch`].
+    /// Records a client and the time of its request: see [`Changes::stop_watch`].
     pub fn note_question(self, asking: &str, times: &str) -> Self {
         self.load_client(End::From)
             .change_set(asking, ADD)
             .note_time(times)
     }
 
-    /// Notes when a client was answered whose question was noted.
+    /// Records the time of the reply to a recorded request.
     pub fn note_answer(self, asking: &str, times: &str) -> Self {
         let is_asking = Attributes::default().text(1, asking).number(2, CLIENT[0]);
         self.load_client(End::To)
@@ -190,7 +190,7 @@ impl Rule {
             .note_time(times)
     }
 
-    /// Goes on in another chain of the same table and does not come back.
+    /// Continues in another chain of the same table without returning.
     pub fn goto(self, chain: &str) -> Self {
         self.load_verdict(to_chain(GOTO, chain))
     }
@@ -218,7 +218,7 @@ impl Rule {
             .compare_as(NOT_EQUAL, &0_u32.to_ne_bytes())
     }
 
-    /// Sends the connection there instead.
+    /// Translates the connection's destination to `to`.
     pub fn translate_to(self, to: SocketAddrV4) -> Self {
         const DESTINATION: u32 = 1;
         let registers = Attributes::default()
@@ -231,7 +231,7 @@ impl Rule {
             .with("nat", registers)
     }
 
-    /// Shows the packet to whoever listens to this group.
+    /// Logs the packet to this nflog group.
     pub fn log(self, group: u16) -> Self {
         self.with("log", Attributes::default().bytes(1, &group.to_be_bytes()))
     }
@@ -245,12 +245,12 @@ impl Rule {
         )
     }
 
-    /// Matches packets that go this way.
+    /// Matches packets in this direction.
     pub fn direction(self, direction: Direction) -> Self {
         self.load_connection(CT_DIRECTION).compare(&[direction as u8])
     }
 
-    /// Matches packets of connections whose status (`IPS_*`) has of `mask` just the bits of `value`.
+    /// Matches packets of connections whose status (`IPS_*`), masked with `mask`, equals `value`.
     pub fn connection_status(self, mask: u32, value: u32) -> Self {
         self.load_connection(CT_STATUS)
             .masked(&mask.to_ne_bytes())
@@ -263,7 +263,7 @@ impl Rule {
             .compare(&bytes.to_be_bytes())
     }
 
-    /// Matches TCP packets whose flags have of `mask` just the bits of `value`, or not so.
+    /// Matches TCP packets by comparing their flags, masked with `mask`, with `value`.
     fn tcp_flags_as(self, how: u32, mask: u8, value: u8) -> Self {
         self.protocol(libc::IPPROTO_TCP as u8)
             .load_payload(REGISTER, TRANSPORT_HEADER, 13, 1)
@@ -271,25 +271,24 @@ impl Rule {
             .compare_as(how, &[value])
     }
 
-    /// Matches TCP packets whose flags have of `mask` just the bits of `value`.
+    /// Matches TCP packets whose flags, masked with `mask`, equal `value`.
     pub fn tcp_flags(self, mask: u8, value: u8) -> Self {
         self.tcp_flags_as(EQUAL, mask, value)
     }
 
-    /// Matches TCP packets whose flags have other bits of `mask` than those of `value`.
+    /// Matches TCP packets whose flags, masked with `mask`, differ from `value`.
     pub fn other_tcp_flags(self, mask: u8, value: u8) -> Self {
         self.tcp_flags_as(NOT_EQUAL, mask, value)
     }
 
-    /// Matches packets of connections whose answers had no more bytes on average, headers included. Needs
-    /// `nf_conntrack_acct`.
+    /// Matches packets of connections whose replies average at most `bytes`, headers included. Needs `nf_conntrack_acct`.
     pub fn answers_average_at_most(self, bytes: u64) -> Self {
         const TO_NETWORK_ORDER: u32 = 1;
         let average = Attributes::default()
             .number(1, REGISTER)
             .number(2, CT_AVERAGE)
             .bytes(3, &[Direction::Reply as u8]);
-        // Compared as bytes: the first must weigh most.
+        // Compared as bytes, so the most significant must come first.
         let turned = Attributes::default()
             .number(1, REGISTER)
             .number(2, REGISTER)
@@ -301,7 +300,7 @@ impl Rule {
             .compare_as(AT_MOST, &bytes.to_be_bytes())
     }
 
-    /// Matches so many packets a second at most, all of which may come at once.
+    /// Matches at most `packets` a second, with a burst of the same size.
     pub fn at_most_per_second(self, packets: u32) -> Self {
         self.with("limit", per_second(packets))
     }
@@ -315,7 +314,7 @@ fn per_second(packets: u32) -> Attributes {
         .number(4, 0)
 }
 
-/// Changes of one table, to be made all at once or not at all.
+/// An atomic batch of changes to one table.
 pub(crate) struct Changes<'a> {
     family: Family,
     table: &'a str,
@@ -323,7 +322,7 @@ pub(crate) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Of an IPv4 table that is there.
+    /// Starts changes to an existing IPv4 table.
     pub fn of(table: &'a str) -> Self {
         Self {
             family: Family::V4,
@@ -332,17 +331,17 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Of an empty IPv4 table in place of one of this name that may be there.
+    /// Starts with an empty IPv4 table, which replaces any of this name.
     pub fn anew(table: &'a str) -> Self {
         Self::anew_in(Family::V4, table)
     }
 
-    /// The same in any family.
+    /// Like [`Self::anew`], in any family.
     pub fn anew_in(family: Family, table: &'a str) -> Self {
         Self::anew_with(family, table, Attributes::default())
     }
 
-    /// The same with further attributes of the table.
+    /// Like [`Self::anew_in`], with further table attributes.
     pub(super) fn anew_with(family: Family, table: &'a str, attributes: Attributes) -> Self {
         let mut changes = Self {
             family,
@@ -413,8 +412,8 @@ impl<'a> Changes<'a> {
         self.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
     }
 
-    /// Makes the sets that rules note times in: clients that are `asking`, for five seconds, and the `times` of questions and answers,
-    /// for a minute or until they are read: see [`take_spans`].
+    /// Creates the sets that rules record times in: the clients that are `asking`, for five seconds, and the `times` of requests and
+    /// replies, for a minute or until they are read: see [`take_spans`].
     pub fn stop_watch(self, asking: &str, times: &str) -> Self {
         let sets = [(asking, TYPE_OF_CLIENT, 8, 5), (times, TYPE_OF_TIMES, 24, 60)];
         sets.into_iter()
@@ -441,7 +440,7 @@ impl<'a> Changes<'a> {
         )
     }
 
-    /// Sets need one, and unlike others of the same changes.
+    /// Returns a set ID, which must be unique within the batch.
     fn unused_id(&self) -> u32 {
         u32::try_from(self.requests.len()).unwrap_or(u32::MAX)
     }
@@ -506,7 +505,7 @@ impl<'a> Changes<'a> {
         self.ask(what, map, kind, NLM_F_CREATE, list)
     }
 
-    /// Has a map lead to `chain` for `key`.
+    /// Maps `key` to `chain`.
     pub fn put(self, map: &str, key: Key, chain: &str) -> Self {
         let value = Attributes::default().nest(2, Attributes::default().nest(2, to_chain(GOTO, chain)));
         self.element("add to nftables map", NEWSETELEM, map, key, value)
@@ -523,13 +522,13 @@ impl<'a> Changes<'a> {
         )
     }
 
-    /// Makes them in the calling thread's namespace.
+    /// Applies the changes in the calling thread's namespace.
     pub fn commit(self) -> Result<(), Refused> {
         transact(self.requests)
     }
 }
 
-/// What a [`Rule::count`] has counted.
+/// The values of a [`Rule::count`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Counter {
     /// The chain of its rule.
@@ -567,15 +566,15 @@ fn counter(rule: &[u8]) -> Option<Counter> {
     })
 }
 
-/// The time from a question to its answer.
+/// The time from a request to its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
-    /// Of the connection.
+    /// The connection's mark.
     pub mark: u32,
     pub time: Duration,
 }
 
-/// What rules have noted in the set `times` of a table of the calling thread's namespace, and nobody has taken yet.
+/// Removes and returns the spans that rules have recorded in the set `times` of a table of the calling thread's namespace.
 pub(crate) fn take_spans(table: &str, times: &str) -> io::Result<Vec<Span>> {
     let set = Attributes::default().text(1, table).text(2, times);
     let mut request = message("list nftables set", Family::V4, GETSETELEM, 0, set.clone());
@@ -618,7 +617,7 @@ impl Noted {
     }
 }
 
-/// Every answer with the last question before it.
+/// Pairs every reply with the last request before it.
 fn spans(mut noted: Vec<Noted>) -> Vec<Span> {
     noted.sort_unstable();
     let mut questions = HashMap::new();

@@ -28,7 +28,7 @@ const TCP_OPEN: std::ops::RangeInclusive<u8> = 2..=6;
 pub(super) struct Entry {
     /// Its mark: the number of the front.
     pub mark: u32,
-    /// Who has it.
+    /// Its backend.
     pub backend: SocketAddrV4,
     pub is_udp: bool,
     is_open: bool,
@@ -74,7 +74,7 @@ fn each(netlink: &mut Netlink, mut each: impl FnMut(Entry)) -> io::Result<()> {
     })
 }
 
-/// Those that have been answered and are not over.
+/// Returns the connections that have been answered and have not ended.
 pub(super) fn open() -> io::Result<Vec<Entry>> {
     let mut open = Vec::new();
     let mut netlink = Netlink::netfilter()?;
@@ -86,7 +86,7 @@ pub(super) fn open() -> io::Result<Vec<Entry>> {
     Ok(open)
 }
 
-/// Forgets those that `unwanted` says: their next packets begin anew.
+/// Deletes the entries that `unwanted` selects: their next packets start new connections.
 pub(super) fn forget(unwanted: impl Fn(&Entry) -> bool) -> io::Result<()> {
     let mut netlink = Netlink::netfilter()?;
     let mut requests = Vec::new();
@@ -98,7 +98,7 @@ pub(super) fn forget(unwanted: impl Fn(&Entry) -> bool) -> io::Result<()> {
     carry_out(&mut netlink, &requests)
 }
 
-/// Forgets the connection of a client to a front.
+/// Deletes the connection of a client to a front.
 pub(super) fn forget_one(front: Front, client: SocketAddrV4) -> io::Result<()> {
     let ip = Attributes::default()
         .bytes(1, &client.ip().octets())
@@ -117,7 +117,7 @@ fn forget_request(original: Attributes) -> Request {
     request("delete a conntrack entry", DELETE, NLM_F_ACK, &tuple)
 }
 
-/// Requests about connections that may have ended by themselves.
+/// Executes requests about connections that may have ended meanwhile.
 fn carry_out(netlink: &mut Netlink, requests: &[Request]) -> io::Result<()> {
     // A netlink message holds some hundred.
     for some in requests.chunks(128) {

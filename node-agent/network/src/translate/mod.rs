@@ -1,5 +1,6 @@
-//! Service addresses translated by the kernel, in the node namespace: destination NAT to pods of this node, for UDP of any, in turns that the
-//! proxy decides ([`skiff_netns_proxy::Translator`]). Not one packet of such a connection passes through this process.
+//! Service addresses translated by the kernel, in the node namespace: destination NAT to pods of this node, or for UDP of any node, in a
+//! round robin whose turns the proxy decides ([`skiff_netns_proxy::Translator`]). Not one packet of such a connection passes through this
+//! process.
 //!
 //! The table, for one front `F` (a 32-bit number, also the mark of its connections) with two backends and one turn for the
 //! proxy:
@@ -10,13 +11,13 @@
 //!                       1 of 3 ► to-F-A     1 of the other 2 ► to-F-B     else: not translated, to the proxy's listener
 //! to-F-A                from A itself: not translated     count, mark the connection F, translate to A
 //! forward               mark of the connection  ─map connections─►  count-F
-//! count-F               if nobody has answered yet: first-F, which shows us what failed (`log`) and notes some times    count bytes of either way
+//! count-F               if unanswered so far: first-F, which logs failures (`log`) and samples connect times    count bytes of either way
 //! ```
 //!
-//! A backend that refuses a connection answers with a reset. Unless the backend is the only one, that does not reach the client: we see
-//! it, the proxy takes the backend's turns away, and the connection begins anew (`packet`). So does one that got no answer for a
-//! second. When the agent ends, all of it stays: connections go on, and new ones get the last turns, until the next agent knows all
-//! services ([`Translation::complete`]).
+//! A backend that refuses a connection answers with a reset. Unless it is the only backend, the reset does not reach the client: it is
+//! logged, the proxy takes the backend's turns away, and the connection is restarted (`packet`). So is one that got no answer for a second.
+//! The table outlives the agent: connections continue, and new ones use the last turns until the next agent knows all services
+//! ([`Translation::complete`]).
 
 mod conntrack;
 mod packet;
@@ -50,7 +51,7 @@ use crate::{
 pub(crate) use table::set_up;
 use table::{Counted, TCP_HEADERS, UDP_HEADERS, changes, group, number, without};
 
-/// Of a packet, what we look at: headers, also those that an ICMP error quotes.
+/// Bytes copied of each packet: its headers, including those that an ICMP error quotes.
 const HEADERS: u32 = 192;
 
 /// A front that is translated.
@@ -67,19 +68,19 @@ type Fronts = BTreeMap<u32, (Front, Translated)>;
 /// Has the kernel of the node namespace translate service addresses.
 pub struct Translation {
     node: Arc<Namespace>,
-    /// Of this node.
+    /// This node's pod range.
     pods: Ipv4Net,
-    /// Of the cluster.
+    /// The cluster's pod range.
     all_pods: Ipv4Net,
     added: AddedRanges,
     rules: policy::Shared,
     log: Log,
-    /// Where connections begin anew.
+    /// The pod namespaces, from which connections are restarted.
     clients: Pods,
     fronts: Mutex<Fronts>,
-    /// The table is an earlier agent's, and `fronts` are what it is to have instead. Changes while these are locked.
+    /// Whether the table is an earlier agent's, to be replaced by `fronts`. Changes only while these are locked.
     is_earlier: AtomicBool,
-    /// Held while times to connect are taken, so that nobody else gets the same.
+    /// Held while connect times are read, so that no two callers get the same ones.
     times: Mutex<()>,
 }
 
@@ -87,7 +88,7 @@ impl Translation {
     /// `pods`: the ranges of this node and of the cluster. Makes an empty table, unless an earlier agent has left one with services.
     ///
     /// # Errors
-    /// What the kernel refused or lacks.
+    /// The kernel refused a request or lacks a feature.
     pub(crate) async fn start(
         node: &Arc<Namespace>,
         [pods, all_pods]: [Ipv4Net; 2],
@@ -98,7 +99,7 @@ impl Translation {
         let entered = Refused::of("enter the node namespace");
         let made = node.run(move || -> Result<_, Refused> {
             let log = Log::open(&group::ALL, HEADERS);
-            // What nobody looks after is not kept.
+            // A table whose failures cannot be monitored is not kept.
             let is_earlier = log.is_ok() && Counted::read().is_ok_and(|counted| !counted.is_empty());
             if !is_earlier {
                 set_up(pods)?;
@@ -120,7 +121,7 @@ impl Translation {
         })
     }
 
-    /// To be called once all services are set, with their listeners: what an earlier agent has left is carried no longer.
+    /// Replaces an earlier agent's translations. Call it once all services are set, with their listeners.
     pub async fn complete(&self) {
         let mut fronts = self.fronts.lock().await;
         if !self.is_earlier.swap(false, Relaxed) {
@@ -129,7 +130,7 @@ impl Translation {
         let (all, pods) = (std::mem::take(&mut *fronts), self.pods);
         let emptied = self.in_node(move || set_up(pods).map_err(|refused| refused.source));
         let mut outcome = emptied.await;
-        // Until its turn comes, a service is carried by the proxy.
+        // Until it is installed, a service is forwarded by the proxy.
         for (front, translated) in all.into_values() {
             outcome = outcome.and(self.change(&mut fronts, front, &translated.turns).await);
         }
@@ -153,7 +154,7 @@ impl Translation {
         self.node.run(work).await?
     }
 
-    /// What a packet tells; none for one that tells nothing.
+    /// Derives the failure from a logged packet, if it shows one.
     async fn understand(&self, seen: Seen) -> Option<Failure> {
         let packet::Ends { client, backend } = packet::ends(&seen.bytes)?;
         let (trouble, waits) = match seen.group {
@@ -166,7 +167,7 @@ impl Translation {
         };
         let front = self.fronts.lock().await.get(&seen.mark)?.0;
         if front.protocol == Protocol::Udp {
-            // The client was told, and its next packet shall find another backend.
+            // The client got the error, and its next packet must reach another backend.
             self.forget(front, client).await;
         }
         Some(Failure {
@@ -181,7 +182,7 @@ impl Translation {
     async fn change(&self, fronts: &mut Fronts, front: Front, turns: &Turns) -> io::Result<()> {
         let number = number(front);
         let before = match fronts.get(&number) {
-            // One in four thousand million pairs.
+            // A hash collision: one in four billion pairs.
             Some((known, _)) if *known != front => {
                 return Err(io::Error::other("another service has the same number"));
             }
@@ -192,7 +193,7 @@ impl Translation {
         let changes = changes(number, front, &before.turns, turns);
         let is_udp = front.protocol == Protocol::Udp;
         let made = self.in_node(move || {
-            // What goes takes its counts along.
+            // Removed backends take their counters with them.
             let counts = gone.iter().map(|backend| table::given(number, *backend));
             let given = counts.sum::<io::Result<u64>>()?;
             changes.commit().map_err(|refused| {
@@ -200,13 +201,13 @@ impl Translation {
                 refused.source
             })?;
             if is_udp && !gone.is_empty() {
-                // There is no end of a connection to wait for.
+                // A UDP flow has no end to wait for.
                 conntrack::forget(|entry| entry.mark == number && gone.contains(&entry.backend))?;
             }
             Ok(given)
         });
         let given = if self.is_earlier.load(Relaxed) {
-            // Told with all others, later.
+            // Installed later, with all others.
             0
         } else {
             made.await?
@@ -246,7 +247,7 @@ impl Translator for Translation {
         match protocol {
             // Streams between the agents cost less than packets in the tunnel.
             Protocol::Tcp => self.pods.contains(&v4),
-            // These take the tunnel in any case, and from here with the address of their pod, by which policies know it.
+            // UDP takes the tunnel in any case, and this way keeps the pod's source address, which policies match.
             Protocol::Udp => {
                 self.pods.contains(&v4) || self.all_pods.contains(&v4) || self.added.contains(backend)
             }
@@ -284,7 +285,7 @@ impl Translator for Translation {
         };
         let sent = pod.run(move || send(&first, front.address)).await;
         if let Err(error) = sent.and_then(|sent| sent) {
-            // The client's own next try will do it.
+            // The client will retransmit.
             debug!(%error, "begin a connection anew");
         }
     }

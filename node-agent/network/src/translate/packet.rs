@@ -1,4 +1,4 @@
-//! Packets that tell that a backend did not take a connection, and packets that begin it anew.
+//! Parses packets that show that a backend did not accept a connection, and builds those that restart it.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -8,7 +8,7 @@ const ICMP: u8 = libc::IPPROTO_ICMP as u8;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
 const ICMP_UNREACHABLE: u8 = 3;
-/// "Fragmentation needed": one packet was too long for the way.
+/// "Fragmentation needed": one packet was too long for the path.
 const ICMP_TOO_LONG: u8 = 4;
 const ICMP_HEADER_BYTES: usize = 8;
 
@@ -18,7 +18,7 @@ pub(super) const SYN: u8 = 0x02;
 pub(super) const RST: u8 = 0x04;
 pub(super) const ACK: u8 = 0x10;
 
-/// Between whom.
+/// The two ends of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ends {
     pub client: SocketAddrV4,
@@ -39,7 +39,7 @@ fn parse(packet: &[u8]) -> Option<(u8, SocketAddrV4, SocketAddrV4, &[u8])> {
     ))
 }
 
-/// The packet that did not arrive, of an ICMP error that says so for good.
+/// Returns the packet quoted by an ICMP error that reports a permanent failure.
 fn quoted(icmp: &[u8]) -> Option<&[u8]> {
     match icmp {
         [ICMP_UNREACHABLE, code, ..] if *code != ICMP_TOO_LONG => icmp.get(ICMP_HEADER_BYTES..),
@@ -47,7 +47,7 @@ fn quoted(icmp: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Whose connection a packet tells of: a client's first packet, a backend's reset, or an ICMP error; none: another one.
+/// Returns the connection of a client's first packet, a backend's reset, or an ICMP error; `None` for any other packet.
 pub(super) fn ends(packet: &[u8]) -> Option<Ends> {
     let (protocol, from, to, rest) = parse(packet)?;
     match protocol {
@@ -69,7 +69,7 @@ pub(super) fn ends(packet: &[u8]) -> Option<Ends> {
     }
 }
 
-/// The number of the client's first byte, as the refusal of it tells.
+/// Derives the client's initial sequence number from the refusal.
 fn first_number(packet: &[u8]) -> Option<u32> {
     let (protocol, _, _, rest) = parse(packet)?;
     let number = |at: usize, tcp: &[u8]| Some(u32::from_be_bytes(*tcp.get(at..)?.first_chunk::<4>()?));
@@ -79,8 +79,8 @@ fn first_number(packet: &[u8]) -> Option<u32> {
     }
 }
 
-/// The first packet of the TCP connection that was refused, to `front`. Options of the client's are not known any more: it has
-/// none but a segment size that suits all ways, so that such a connection lacks window scaling and timestamps.
+/// Rebuilds the SYN of a refused TCP connection, addressed to `front`. The client's options are lost: it has only an MSS that
+/// suits all paths, so such a connection lacks window scaling and timestamps.
 pub(super) fn first(refusal: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
     const HEADERS: usize = 20 + 24;
     const SEGMENT_BYTES: u16 = 1360;
@@ -104,11 +104,11 @@ pub(super) fn first(refusal: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
     redirected(&packet, front)
 }
 
-/// A TCP packet to `front` instead.
+/// Readdresses a TCP packet to `front`.
 pub(super) fn redirected(packet: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
     let header = ip_header(packet)?;
     let total = usize::from(u16::from_be_bytes([packet[2], packet[3]]));
-    // All of it: no more than the headers are copied, and this one has nothing else.
+    // It must be complete: only headers are copied, and this packet has nothing else.
     let mut packet = packet.get(..total)?.to_vec();
     packet.get(header..header + 20)?;
     packet[16..20].copy_from_slice(&front.ip().octets());
@@ -147,7 +147,7 @@ mod tests {
         }
     }
 
-    /// Whether the receiver would take it.
+    /// Whether the receiver would accept it.
     fn is_sound(packet: &[u8]) -> bool {
         let start = pseudo_sum(packet, TCP, packet.len() - 20);
         fold(sum(start, &packet[20..])) == 0xffff

@@ -24,19 +24,19 @@ pub(super) const TABLE: &str = "skiff-services";
 const FRONTS: &str = "fronts";
 const CONNECTIONS: &str = "connections";
 
-/// Where the time to connect is noted: whose, and when they asked and were answered.
+/// The sets for connect times: the timed clients, and the times of their requests and replies.
 const ASKING: &str = "asking";
 const TIMES: &str = "times";
-/// Connections of a port whose time is noted in a second.
+/// Connections per port and second whose connect time is sampled.
 const TIMED: u32 = 20;
 
-/// Groups of packets that are shown to us. The namespace is ours: any numbers do.
+/// The nflog groups. The namespace is ours, so any numbers do.
 pub(super) mod group {
     /// Refusals that the client does not get.
     pub const SWALLOWED: u16 = 1;
     /// Refusals that it gets.
     pub const REFUSED: u16 = 2;
-    /// First packets of connections that come for the second time.
+    /// Retransmitted SYNs.
     pub const SILENT: u16 = 3;
     /// Resets after the handshake.
     pub const RESETS: u16 = 4;
@@ -44,7 +44,7 @@ pub(super) mod group {
     pub const ALL: [u16; 4] = [SWALLOWED, REFUSED, SILENT, RESETS];
 }
 
-/// An address for what is only tried.
+/// A placeholder address, for key types and the trial front.
 const NOWHERE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 
 /// `IPS_ASSURED`, `IPS_CONFIRMED` and `IPS_SEEN_REPLY` (linux/netfilter/nf_conntrack_common.h).
@@ -59,15 +59,15 @@ const NO_DATA: u64 = 56;
 pub(super) const TCP_HEADERS: u16 = 52;
 pub(super) const UDP_HEADERS: u16 = 28;
 
-/// UDP flows that one client may begin with one front in a second: a flood from a pod leaves room for others. One that is answered once, as
-/// each question of a resolver is, stays for 30 s, so that these are 60 000 of the 262 144 there is room for. Not the flows that there
-/// are: to count them, the kernel goes through all of a client's for each new one.
+/// New UDP flows per second that one client may start to one front, so that a flood from a pod leaves room for others. A flow that is
+/// answered once, like a DNS query, stays for 30 s, so these take 60 000 of the 262 144 conntrack entries. It limits the rate, not the
+/// count: to count flows, the kernel walks all of a client's for each new one.
 const MOST_NEW_FLOWS: u32 = 2000;
 
-/// Resets looked at in a second: each is a question to the kernel.
+/// Resets examined per second: each costs a query to the kernel.
 const MOST_RESETS: u32 = 20;
 
-/// The number of a front, the same in every run, since connections outlive the agent: FNV-1a of what it is.
+/// The number of a front, the same in every run, since connections outlive the agent: its FNV-1a hash.
 pub(super) fn number(front: Front) -> u32 {
     let protocol = protocol_number(front.protocol);
     let port = front.address.port().to_be_bytes();
@@ -116,11 +116,11 @@ fn count_chain(number: u32) -> String {
     format!("count-{number:08x}")
 }
 
-/// The table without any front, and what the kernel needs to be told besides.
+/// Creates the table without any front, and tunes connection tracking.
 pub(crate) fn set_up(pods: Ipv4Net) -> Result<(), Refused> {
     let made = make_table(pods)
         .and_then(|()| try_out())
-        // The settings are there when connection tracking is.
+        // The sysctls exist only once connection tracking is loaded.
         .and_then(|()| tune_tracking());
     if made.is_err() {
         // Half of it would be worse than nothing.
@@ -138,7 +138,7 @@ fn make_table(pods: Ipv4Net) -> Result<(), Refused> {
             Hook::DestinationNat,
             "prerouting",
             vec![
-                // In the middle of a connection that the proxy has.
+                // A packet in the middle of a proxied connection.
                 Rule::new().other_tcp_flags(SYN | ACK | RST | FIN, SYN).accept(),
                 Rule::new().from(pods.trunc()).by_destination(FRONTS),
             ],
@@ -155,7 +155,7 @@ fn make_table(pods: Ipv4Net) -> Result<(), Refused> {
         .commit()
 }
 
-/// Makes a front of nothing and removes it again: whether the kernel has all that fronts and policies about them need.
+/// Adds and removes a dummy front, to check that the kernel supports fronts and the policies about them.
 fn try_out() -> Result<(), Refused> {
     let turns = Turns {
         backends: vec![NOWHERE],
@@ -195,7 +195,7 @@ fn tune_tracking() -> Result<(), Refused> {
     Ok(())
 }
 
-/// What the first packets of connections tell. The only backend's refusal is for the client.
+/// Returns the rules that inspect the first packets of connections. The only backend's refusal reaches the client.
 fn first_packets(is_alone: bool) -> Vec<Rule> {
     let refusal = Rule::new()
         .tcp_flags(RST, RST)
@@ -221,7 +221,7 @@ fn first_packets(is_alone: bool) -> Vec<Rule> {
     rules
 }
 
-/// What makes of a front as it was the front as it shall be.
+/// Returns the changes that take a front from `before` to `after`.
 pub(super) fn changes(number: u32, front: Front, before: &Turns, after: &Turns) -> Changes<'static> {
     let [turns, first, counts] = [turns_chain(number), first_chain(number), count_chain(number)];
     let protocol = protocol_number(front.protocol);
@@ -277,8 +277,8 @@ pub(super) fn changes(number: u32, front: Front, before: &Turns, after: &Turns) 
     changes
 }
 
-/// Every backend its turn; the turns that are left over end here, untranslated. `limit`: the set in which a client's new flows are counted,
-/// and the chain for those that are too many.
+/// Gives every backend its turn; the remaining turns end here, untranslated. `limit`: the set that counts a client's new flows, and the
+/// chain for those over the limit.
 fn in_turns(number: u32, turns: &Turns, limit: Option<&(String, String)>) -> Vec<Rule> {
     let all = turns.others + turns.backends.len() as u32;
     let turn = |(before, backend): (u32, &SocketAddrV4)| {
@@ -318,7 +318,7 @@ fn counted(number: u32) -> Vec<Rule> {
         Rule::new()
             .connection_status(ASSURED, 0)
             .jump(&first_chain(number)),
-        // Nobody listens on a UDP port. A client that has left says the same of itself.
+        // UDP port unreachable. A client that has left sends the same about itself.
         Rule::new()
             .direction(Direction::Reply)
             .protocol(libc::IPPROTO_ICMP as u8)
@@ -335,7 +335,7 @@ fn counted(number: u32) -> Vec<Rule> {
     ]
 }
 
-/// How long connections took, a sample of those since the last call, by the numbers of their fronts.
+/// Returns a sample of the connect times since the last call, by front number.
 pub(super) fn connect_times() -> io::Result<Vec<(u32, Duration)>> {
     let spans = nftables::take_spans(TABLE, TIMES)?;
     Ok(spans.into_iter().map(|span| (span.mark, span.time)).collect())
@@ -348,11 +348,11 @@ pub(super) fn given(number: u32, backend: SocketAddrV4) -> io::Result<u64> {
     Ok(counters.first().map_or(0, |counter| counter.packets))
 }
 
-/// What rules have counted, by the name of their chain.
+/// The rules' counters, by chain name.
 pub(super) struct Counted(HashMap<String, Vec<nftables::Counter>>);
 
 impl Counted {
-    /// So far, in the calling thread's namespace.
+    /// Reads the counters in the calling thread's namespace.
     pub fn read() -> io::Result<Self> {
         let mut chains: HashMap<String, Vec<_>> = HashMap::new();
         for counter in nftables::counters(TABLE, None)? {
@@ -361,7 +361,7 @@ impl Counted {
         Ok(Self(chains))
     }
 
-    /// Whether there is no service to count anything of.
+    /// Whether the table has no service.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -382,7 +382,7 @@ impl Counted {
         counters.first().map_or(0, |counter| counter.packets)
     }
 
-    /// Bytes of data to a front's backends and from them.
+    /// Payload bytes to a front's backends and from them.
     pub fn data(&self, number: u32, headers: u16) -> [u64; 2] {
         let data =
             |counter: &nftables::Counter| counter.bytes.saturating_sub(counter.packets * u64::from(headers));

@@ -5,9 +5,9 @@
 //!                            ▲                                     │
 //!                            └────────── 10 s without it ──────────┘
 //! ```
-//! Either direction decides for itself. While there is a stream each side sends an empty packet by UDP every two seconds, and
-//! says over the stream when one came. Packets stay encrypted from end to end; those that the stream has no room for are
-//! lost, as on any wire.
+//! Each direction decides independently. While there is a stream, each side sends an empty UDP probe every two seconds, and
+//! acknowledges received ones over the stream. Packets stay encrypted from end to end; those that the stream has no room for
+//! are dropped.
 //!
 //! Frames: length (16 bits, most significant byte first), then a packet; of length 0: "heard you by UDP".
 
@@ -28,9 +28,9 @@ use tokio::{
 
 /// Packets that wait for a stream.
 const QUEUE: usize = 256;
-/// Pause between two empty packets by UDP, and between two words that one came.
+/// Interval between UDP probes, and between their acknowledgements.
 const PROBE: Duration = Duration::from_secs(2);
-/// How long a word that UDP got through counts.
+/// How long an acknowledged probe counts.
 const TRUST: Duration = Duration::from_secs(10);
 /// UDP that has got through for this long needs no stream.
 const SETTLED: Duration = Duration::from_secs(30);
@@ -46,13 +46,13 @@ pub(crate) struct Carriers {
 struct State {
     /// The newest is used. Both sides may have opened one at the same time.
     streams: Vec<(u64, mpsc::Sender<Vec<u8>>)>,
-    /// When the other side last said that our UDP got through, and since when it has gone on saying so.
+    /// When the peer last acknowledged our UDP, and since when it has done so continuously.
     direct: Option<(Instant, Instant)>,
     told: Option<Instant>,
     probed: Option<Instant>,
 }
 
-/// What is decided, at a time that the caller tells.
+/// The state machine; the caller supplies the time.
 impl State {
     fn is_direct(&self, now: Instant) -> bool {
         self.direct
@@ -86,7 +86,7 @@ impl State {
 
     fn add(&mut self, id: u64, stream: mpsc::Sender<Vec<u8>>) {
         if self.streams.is_empty() {
-            // What was said over streams that have ended may no longer be so.
+            // Acknowledgements from streams that have ended may be stale.
             *self = Self::default();
         }
         self.streams.push((id, stream));
@@ -102,7 +102,7 @@ fn due(last: &mut Option<Instant>, now: Instant) -> bool {
 }
 
 impl Carriers {
-    /// The stream to send by; none: UDP.
+    /// Returns the stream to send on; `None` means UDP.
     pub fn present(&self) -> Option<mpsc::Sender<Vec<u8>>> {
         self.state.lock().in_use(Instant::now()).cloned()
     }
@@ -112,7 +112,7 @@ impl Carriers {
         !self.state.lock().streams.is_empty()
     }
 
-    /// An authenticated packet came by UDP: the other side is told.
+    /// Records an authenticated UDP packet, and acknowledges it to the peer.
     pub fn heard_directly(&self) {
         let mut state = self.state.lock();
         if state.is_word_due(Instant::now()) {
@@ -132,7 +132,7 @@ impl Carriers {
         self.state.lock().is_settled(Instant::now())
     }
 
-    /// Takes a stream in; it goes with the handle.
+    /// Registers a stream until the handle is dropped.
     pub fn attach(self_: &Arc<super::peers::Link>) -> Attached {
         let (queue, packets) = mpsc::channel(QUEUE);
         let carriers = &self_.carriers;
@@ -146,7 +146,7 @@ impl Carriers {
     }
 }
 
-/// A stream of a peer, while it carries.
+/// A registered stream of a peer.
 pub(crate) struct Attached {
     link: Arc<super::peers::Link>,
     id: u64,
@@ -154,7 +154,7 @@ pub(crate) struct Attached {
 }
 
 impl Attached {
-    /// Moves packets until the stream ends, with what is to be done with those that come.
+    /// Moves packets until the stream ends, and passes received ones to the callback.
     pub async fn run(
         &mut self,
         stream: impl AsyncRead + AsyncWrite,
@@ -257,7 +257,7 @@ mod tests {
         assert!(!state.is_settled(at(29)));
         assert!(state.is_settled(at(30)));
         assert!(!state.is_settled(at(39)), "heard of last ten seconds ago");
-        // After a gap the count begins anew.
+        // After a gap the count restarts.
         for seconds in [39, 48, 57, 66] {
             state.got_through(at(seconds));
         }
@@ -312,7 +312,7 @@ mod tests {
         [&length[..], packet].concat()
     }
 
-    /// Runs a stream against what `other` does with its far end, until that is dropped. Returns what came.
+    /// Runs a stream while `other` drives its far end, until that is dropped. Returns the packets received.
     async fn run_against<F: Future<Output = ()>>(
         link: &Arc<Link>,
         room: usize,

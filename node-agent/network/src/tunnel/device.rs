@@ -19,10 +19,10 @@ fn far_end(name: &str) -> String {
 
 /// Length of an Ethernet header.
 const ETHERNET_BYTES: usize = 14;
-/// Longer than any packet with what is in front of it.
+/// Larger than any packet with its preceding headers.
 const LONGEST: usize = 66 * 1024;
 
-/// How packets get in and out.
+/// The kind of tunnel interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A TUN device.
@@ -34,14 +34,14 @@ pub enum Kind {
 /// The interface as we read and write it.
 pub(crate) struct Device {
     file: File,
-    /// Of the veth pair: what frames to the interface begin with, but for the protocol.
+    /// For a veth pair, the Ethernet header of frames to the interface, without the protocol.
     ethernet: Option<[u8; ETHERNET_BYTES]>,
     pub kind: Kind,
 }
 
 impl Device {
-    /// Makes the interface `name` for packets of these families in the calling thread's namespace; what an earlier agent left in
-    /// its place goes first.
+    /// Makes the interface `name` for packets of these families in the calling thread's namespace; an earlier agent's interface is removed
+    /// first.
     pub fn open(name: &str, mtu: u32, families: &[Family]) -> Result<Self, Refused> {
         link::delete(name)?;
         let device = match skiff_sys::net::open_tun(name) {
@@ -73,7 +73,7 @@ impl Device {
         let socket = skiff_sys::net::packet_socket(far, protocol as u16)
             .map_err(Refused::of("open a packet socket for the tunnel"))?;
         let mut ethernet = [0; ETHERNET_BYTES];
-        // To the interface itself: the kernel would not route what is for somebody else.
+        // Addressed to the interface itself: the kernel would not route a frame for another host.
         ethernet[..6].copy_from_slice(&near.hardware_address.unwrap_or_default());
         Ok(Self {
             file: OwnedFd::into(socket),
@@ -100,8 +100,8 @@ impl Device {
         Ok((header, room.min(length)..length))
     }
 
-    /// Writes a frame: [`Self::room`] bytes, of which the offload header is filled in, then the packet. What the kernel has
-    /// no room for is lost, as on any wire.
+    /// Writes a frame: [`Self::room`] bytes, of which the offload header is filled in, then the packet. A frame that the kernel has no room
+    /// for is dropped.
     pub fn write(&self, frame: &mut [u8]) -> io::Result<()> {
         if let Some(ethernet) = &self.ethernet {
             if let (Some(mut header), Some(front)) = (Header::parse(frame), frame.first_chunk_mut()) {
@@ -140,7 +140,7 @@ impl AsRawFd for Device {
 /// Sets the MTU of an interface made by [`Device::open`].
 pub(crate) fn set_mtu(name: &str, mtu: u32) -> Result<(), Refused> {
     let mut requests = vec![link::set_mtu(link::index_of(name)?, mtu)];
-    // The far end takes what the near end sends whatever its MTU; the other way it must not be in the way.
+    // The far end receives regardless of its MTU, but its MTU must not limit the other direction.
     if let Ok(far) = link::index_of(&far_end(name)) {
         requests.push(link::set_mtu(far, mtu));
     }

@@ -14,15 +14,15 @@ const LONGEST: usize = 65_000;
 const ACK: u8 = 0x10;
 const PSH: u8 = 0x08;
 
-/// A large packet that grows.
+/// A packet that is being merged.
 struct Growing {
-    /// Room for what goes in front, then the packet.
+    /// Headroom, then the packet.
     bytes: Vec<u8>,
     /// Length of the IP header.
     ip: usize,
-    /// Of all headers.
+    /// Length of all headers.
     headers: usize,
-    /// Data of every packet but the last.
+    /// Payload size of every packet but the last.
     size: usize,
     count: usize,
     next_sequence: u32,
@@ -36,12 +36,12 @@ pub(crate) struct Merger {
     spare: Vec<Vec<u8>>,
 }
 
-/// What of a TCP packet is looked at.
+/// The parsed parts of a TCP packet.
 struct Segment<'a> {
     packet: &'a [u8],
     /// Length of the IP header.
     ip: usize,
-    /// Of all headers.
+    /// Length of all headers.
     headers: usize,
     sequence: u32,
     flags: u8,
@@ -66,7 +66,7 @@ fn ip_of_tcp(packet: &[u8]) -> Option<usize> {
 }
 
 impl<'a> Segment<'a> {
-    /// None without data.
+    /// Returns `None` for a packet without payload.
     fn of(packet: &'a [u8], ip: usize) -> Option<Self> {
         let tcp = &packet[ip..];
         let headers = ip + usize::from(tcp[12] >> 4) * 4;
@@ -86,7 +86,7 @@ impl<'a> Segment<'a> {
     }
 }
 
-/// The version and, with headers as long as `ip` says, addresses and ports.
+/// Compares the IP version, addresses and ports, given an IP header of length `ip`.
 fn same_flow(one: &[u8], other: &[u8], ip: usize) -> bool {
     let addresses = if ip == 20 { 12 } else { 8 };
     one[0] >> 4 == other[0] >> 4 && one[addresses..ip + 4] == other[addresses..ip + 4]
@@ -129,7 +129,7 @@ impl Merger {
         }
     }
 
-    /// Takes a packet; what can't grow any more goes to `emit`.
+    /// Adds a packet, and passes those that cannot grow any more to `emit`.
     pub fn push(&mut self, packet: &[u8], emit: &mut impl FnMut(&mut [u8])) {
         let ip = ip_of_tcp(packet);
         let segment = ip
@@ -152,7 +152,7 @@ impl Merger {
                 }
             }
             (segment, known) => {
-                // What came before in this flow goes first.
+                // Earlier packets of this flow go first.
                 if let Some(at) = known {
                     self.flush(at, emit);
                 }
@@ -186,7 +186,7 @@ impl Merger {
         });
     }
 
-    /// Hands on everything.
+    /// Emits all pending packets.
     pub fn finish(&mut self, emit: &mut impl FnMut(&mut [u8])) {
         while !self.growing.is_empty() {
             self.flush(0, emit);
@@ -225,7 +225,7 @@ mod tests {
 
     const ROOM: usize = HEADER_BYTES + 14;
 
-    /// What comes out, merged packets cut again: header and packet.
+    /// Returns the output's headers and packets, with merged packets split again.
     fn merged(packets: &[Vec<u8>]) -> (Vec<Header>, Vec<Vec<u8>>) {
         let mut merger = Merger::new(ROOM);
         let (mut headers, mut cut) = (Vec::new(), Vec::new());
@@ -272,7 +272,7 @@ mod tests {
     fn so_does_data_over_ipv6() {
         let mut packets: Vec<Vec<u8>> = stream(20, 1400).iter().map(|packet| over_v6(packet)).collect();
         packets.push(over_v6(&tcp(1000 + 20 * 1400, ACK | PSH, b"the end")));
-        // The same addresses and ports in the other family are no flow of these.
+        // The same addresses and ports in the other family are another flow.
         packets.insert(7, tcp(77, ACK, &[7; 100]));
         let (headers, cut) = merged(&packets);
         let first = headers

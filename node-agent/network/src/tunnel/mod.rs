@@ -51,24 +51,24 @@ use crate::{
     nftables::Family,
 };
 
-/// What WireGuard adds to a packet, and the IPv4 and UDP headers around that.
+/// WireGuard's overhead per packet, and that plus the outer IPv4 and UDP headers.
 const WIREGUARD_BYTES: usize = 32;
 pub(crate) const OVERHEAD_BYTES: u32 = WIREGUARD_BYTES as u32 + 20 + 8;
 /// Messages of a handshake are at most this long.
 const HANDSHAKE_BYTES: usize = 148;
-/// Handshakes of strangers answered per second before they have to show that their address is theirs.
+/// Handshakes from unknown senders answered per second before they must prove their address.
 const HANDSHAKE_LIMIT: u64 = 100;
-/// Pause between two looks at the peers' timers, whose grain is a second.
+/// Interval between checks of the peers' timers, whose resolution is a second.
 const TIMERS: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 500_000_000,
 };
-/// Packets taken from the device before what was collected is sent.
+/// Packets read from the device before the batch is sent.
 const BURST: usize = 64;
 /// Routes per netlink call, whose answers must fit the socket's buffer.
 const ROUTES_AT_ONCE: usize = 64;
 
-/// What both threads share.
+/// The state that both threads share.
 struct Shared {
     secret: StaticSecret,
     public: PublicKey,
@@ -87,7 +87,7 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    /// Makes the device in `node` and starts with nobody at the other ends. `socket` is of the host namespace.
+    /// Creates the device in `node` and starts without peers. `socket` belongs to the host namespace.
     pub async fn start(
         node: &Arc<Namespace>,
         socket: UdpSocket,
@@ -130,12 +130,12 @@ impl Tunnel {
         })
     }
 
-    /// How packets get in and out.
+    /// Returns the kind of interface.
     pub fn kind(&self) -> &Kind {
         &self.shared.device.kind
     }
 
-    /// Sets who is at the other ends; routes to their pods come and go.
+    /// Sets the peers, and adds or removes the routes to their pods.
     pub async fn set_peers(&self, wanted: &[Peer]) -> Result<(), Error> {
         let mut routes = self.routes.lock().await;
         let old = Arc::clone(&self.shared.peers.read());
@@ -159,7 +159,7 @@ impl Tunnel {
             .await
             .map_err(|source| Error::new("enter the node namespace", source))??;
         *routes = ranges;
-        // A word to new ones at once: the first packet of a pod need not wait for the handshake.
+        // Contact new peers at once, so that a pod's first packet need not wait for the handshake.
         self.greet();
         Ok(())
     }
@@ -184,7 +184,7 @@ impl Tunnel {
         links.collect()
     }
 
-    /// Where the peers are, as far as is known.
+    /// Returns the peers' last known endpoints.
     pub fn endpoints(&self) -> Vec<SocketAddr> {
         let peers = Arc::clone(&self.shared.peers.read());
         peers.all().map(|link| link.endpoint()).collect()
@@ -265,7 +265,7 @@ impl Tunnel {
 
 impl Drop for Tunnel {
     fn drop(&mut self) {
-        // Both threads see it: nobody reads the event.
+        // Both threads see it, because the event is never read.
         let _ = rustix::io::write(&self.shared.stop, &1_u64.to_ne_bytes());
     }
 }
@@ -342,7 +342,7 @@ impl Shared {
             }
             let mut emit = |frame: &mut [u8]| self.emit(frame);
             for _ in 0..BURST {
-                // An error of an earlier packet (ICMP: nobody listens there) is none of this one's.
+                // An error from an earlier packet (ICMP port unreachable) does not concern this one.
                 let Ok((packets, from)) = self.socket.receive(&mut buffer) else {
                     break;
                 };
@@ -360,8 +360,8 @@ impl Shared {
         }
     }
 
-    /// Sends a packet to a peer: by its stream if it has one in use, else by UDP to `to` or where it was heard of last. Lost if
-    /// there is no room.
+    /// Sends a packet to a peer: by its stream if it has one in use, else by UDP to `to` or its last known endpoint. Dropped if there is
+    /// no room.
     fn send(&self, peer: &Link, packet: &[u8], to: Option<SocketAddr>) {
         if let Some(carrier) = peer.carriers.present() {
             let _ = carrier.try_send(packet.to_vec());
@@ -372,7 +372,7 @@ impl Shared {
         let _ = self.socket.inner().send_to(packet, to);
     }
 
-    /// Takes one packet from the network, or without `from` from a stream.
+    /// Handles one packet from the network, or without `from` from a stream.
     fn take(
         &self,
         peers: &Peers,
@@ -386,7 +386,7 @@ impl Shared {
             return;
         };
         let mut deliver = |inner: &mut [u8], source: IpAddr| {
-            // A peer speaks for its own pods only.
+            // A peer may only send from its own pod range.
             if peer.peer.range.contains(source) {
                 peer.note_traffic();
                 merger.push(inner, emit);
@@ -410,7 +410,7 @@ impl Shared {
         }
     }
 
-    /// Whose packet it is. For a handshake that takes some arithmetic, which strangers can't have us do without limit.
+    /// Identifies the sender of a packet. For a handshake that takes computation, which is rate limited for unknown senders.
     fn sender<'p>(&self, peers: &'p Peers, packet: &[u8], from: Option<SocketAddr>) -> Option<&'p Arc<Link>> {
         let parsed = if is_handshake(packet) {
             let mut cookie = [0; HANDSHAKE_BYTES];
@@ -441,14 +441,14 @@ impl Shared {
         }
     }
 
-    /// Packets that waited for the end of a handshake.
+    /// Sends the packets that were queued during a handshake.
     fn send_waiting(&self, peer: &Link, tunnel: &mut Tunn, to: Option<SocketAddr>, buffer: &mut [u8]) {
         while let TunnResult::WriteToNetwork(packet) = tunnel.decapsulate(None, &[], buffer) {
             self.send(peer, packet, to);
         }
     }
 
-    /// Handshakes that are due or have to be tried again, and words that keep a way open.
+    /// Sends due or retried handshakes, and keepalives.
     fn tick(&self, peers: &Peers, buffer: &mut [u8]) {
         self.limiter.reset_count();
         let now = Instant::now();
@@ -468,7 +468,7 @@ impl Shared {
             {
                 self.send(peer, packet, None);
             }
-            // Only within a session: a handshake goes one way at a time.
+            // Only within a session: a handshake uses one path at a time.
             if peer.carriers.is_probe_due()
                 && tunnel.stats().0.is_some()
                 && let TunnResult::WriteToNetwork(packet) = tunnel.encapsulate(&[], buffer)
@@ -484,8 +484,8 @@ fn is_handshake(packet: &[u8]) -> bool {
     matches!(packet.first(), Some(1 | 2))
 }
 
-/// Whether a packet that had this outcome can be from nobody but the peer. Cookies say nothing of that: everybody gets one who asks often
-/// enough, and may make one up who has seen a handshake.
+/// Whether a packet with this outcome can only be from the peer. Cookies prove nothing: any sender that asks often enough gets one, and
+/// any observer of a handshake can forge one.
 fn is_authentic(packet: &[u8], outcome: &TunnResult<'_>) -> bool {
     const COOKIE: u8 = 3;
     match outcome {
@@ -496,7 +496,7 @@ fn is_authentic(packet: &[u8], outcome: &TunnResult<'_>) -> bool {
     }
 }
 
-/// What is known of the way to `to`: our address on it, and its MTU. To be called in the host namespace; sends nothing.
+/// Returns our source address and the MTU of the path to `to`. Call it in the host namespace; it sends nothing.
 pub(crate) fn path(to: Ipv4Addr) -> io::Result<(Ipv4Addr, u32)> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((to, 9))?;

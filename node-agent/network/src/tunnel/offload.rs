@@ -17,7 +17,7 @@ const GSO_ECN: u8 = 0x80;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// What the kernel leaves to do for a packet.
+/// The offload work that the kernel left undone for a packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Header {
     pub flags: u8,
@@ -85,7 +85,7 @@ pub(crate) fn fold(mut total: u64) -> u16 {
     total as u16
 }
 
-/// Sum of the pseudo header of TCP and UDP, `length` being that of their header and data. Only where its fields are differs
+/// Sum of the pseudo header of TCP and UDP, `length` being that of their header and data. Only the field offsets differ
 /// between the families.
 pub(crate) fn pseudo_sum(packet: &[u8], protocol: u8, length: usize) -> u64 {
     let tail = [0, protocol, (length >> 8) as u8, length as u8];
@@ -100,7 +100,7 @@ pub(crate) fn finish_ip(packet: &mut [u8], header_length: usize) {
     packet[10..12].copy_from_slice(&total.to_ne_bytes());
 }
 
-/// Writes the length of a packet, with an IP header of `header_length`, into that.
+/// Writes the packet's length into its IP header of `header_length`.
 pub(crate) fn set_length(packet: &mut [u8], header_length: usize) {
     if is_v6(packet) {
         let payload = (packet.len() - header_length) as u16;
@@ -122,10 +122,10 @@ fn is_v6(packet: &[u8]) -> bool {
     packet.first().is_some_and(|first| first >> 4 == 6)
 }
 
-/// Length of the IPv6 header; what it may have behind it is not part of it.
+/// Length of the IPv6 header, without extension headers.
 const V6_HEADER: usize = 40;
 
-/// What the IP header of either family says.
+/// The parsed IP header of either family.
 #[derive(Clone, Copy, Debug)]
 struct Ip {
     length: usize,
@@ -150,7 +150,7 @@ impl Ip {
     }
 }
 
-/// Where a packet goes.
+/// Returns a packet's destination address.
 pub(crate) fn destination(packet: &[u8]) -> Option<IpAddr> {
     if Ip::of(packet)?.is_v6 {
         let bytes: &[u8; 16] = packet.get(24..)?.first_chunk()?;
@@ -160,8 +160,8 @@ pub(crate) fn destination(packet: &[u8]) -> Option<IpAddr> {
     Some(Ipv4Addr::from(*bytes).into())
 }
 
-/// Does what `header` leaves to do, and calls `emit` with each packet. Packets that can't be understood are dropped.
-/// `scratch` is memory to be used again.
+/// Performs the offload work of `header`, and calls `emit` with each packet. Malformed packets are dropped. `scratch` is a
+/// reusable buffer.
 pub(crate) fn split(header: &Header, packet: &mut [u8], scratch: &mut Vec<u8>, mut emit: impl FnMut(&[u8])) {
     let Some(ip) = Ip::of(packet) else {
         return;
@@ -259,7 +259,7 @@ fn cut(
     }
 }
 
-/// Has the IP header of the segment of this number, which begins as that of the whole, say its own length.
+/// Adjusts the IP header of segment `number`, a copy of the whole packet's, to the segment's own length.
 fn finish_segment(segment: &mut [u8], ip: Ip, number: usize) {
     if !ip.is_v6 {
         let first_id = u16::from_be_bytes([segment[4], segment[5]]);

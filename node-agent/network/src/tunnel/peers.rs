@@ -1,4 +1,4 @@
-//! Who is at the other ends: which addresses are behind which key, and where it was heard of last.
+//! The tunnel's peers: the pod range behind each key, and its last known endpoint.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -29,7 +29,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(300);
 
 /// Type of a packet that asks for a handshake.
 const HANDSHAKE: u8 = 1;
-/// A handshake without an answer for this long: UDP does not get through.
+/// After a handshake is unanswered for this long, UDP counts as blocked.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Another node.
@@ -39,13 +39,13 @@ pub struct Peer {
     pub name: String,
     /// Its key.
     pub key: [u8; 32],
-    /// Where it says it is. It may come to be known at another address.
+    /// Its announced endpoint. It may later be seen at another address.
     pub endpoint: SocketAddr,
     /// Addresses of its pods.
     pub range: DualRange,
 }
 
-/// A peer with what is going on with it.
+/// A peer with its session state.
 pub(crate) struct Link {
     pub peer: Peer,
     index: u32,
@@ -55,9 +55,9 @@ pub(crate) struct Link {
     has_traffic: AtomicBool,
     traffic_at: Mutex<Option<Instant>>,
     keepalive_at: Mutex<Option<Instant>>,
-    /// Where it says it is.
+    /// Its announced endpoint.
     announced: Mutex<SocketAddr>,
-    /// Where it was heard of last, or said it would be.
+    /// Its last seen or announced endpoint.
     endpoint: Mutex<SocketAddr>,
     /// Since when a handshake sent to it by UDP is without an answer.
     asked: Mutex<Option<Instant>>,
@@ -86,7 +86,7 @@ impl Link {
         self.tunnel.get().is_some()
     }
 
-    /// A pod's packet goes to it or comes from it.
+    /// Records a pod's packet to or from it.
     pub fn note_traffic(&self) {
         self.has_traffic.store(true, Relaxed);
     }
@@ -118,14 +118,14 @@ impl Link {
         *self.endpoint.lock()
     }
 
-    /// It was heard of there. Call it only for what was authenticated.
+    /// Records the endpoint that it was seen at. Call it only for authenticated packets.
     pub fn heard_from(&self, from: SocketAddr) {
         *self.endpoint.lock() = from;
         *self.asked.lock() = None;
         self.carriers.heard_directly();
     }
 
-    /// A packet goes out to it by UDP.
+    /// Records a packet that is sent to it by UDP.
     pub fn sends(&self, packet: &[u8]) {
         if packet.first() == Some(&HANDSHAKE) {
             self.asked.lock().get_or_insert_with(Instant::now);
@@ -137,7 +137,7 @@ impl Link {
         self.asked.lock().is_some_and(|since| since.elapsed() >= PATIENCE)
     }
 
-    /// It says that it is there. What it said before is no news.
+    /// Records its announced endpoint. Repeating the previous one changes nothing.
     fn announced_at(&self, endpoint: SocketAddr) {
         if std::mem::replace(&mut *self.announced.lock(), endpoint) != endpoint {
             *self.endpoint.lock() = endpoint;
@@ -150,7 +150,7 @@ impl Link {
     }
 }
 
-/// All peers, to be found by what is known of a packet.
+/// All peers, indexed by the fields of a packet that identify them.
 #[derive(Default)]
 pub(crate) struct Peers {
     by_index: HashMap<u32, Arc<Link>>,
@@ -160,7 +160,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// The same with these peers: those that stay keep their sessions.
+    /// Returns a table of these peers; those that stay keep their sessions.
     pub fn with(&self, wanted: &[Peer]) -> Self {
         let mut new = Self {
             next_index: self.next_index,
@@ -172,7 +172,7 @@ impl Peers {
                 .get(&peer.key)
                 .filter(|(_, link)| link.peer.range == peer.range && link.peer.name == peer.name);
             let (index, link) = match known {
-                // At another address its sessions go on.
+                // Its sessions survive a change of address.
                 Some((index, link)) => {
                     link.announced_at(peer.endpoint);
                     (*index, Arc::clone(link))
@@ -190,7 +190,7 @@ impl Peers {
         new
     }
 
-    /// The peer behind whom an address is. Ranges of nodes don't overlap.
+    /// Returns the peer whose range contains an address. Ranges of nodes do not overlap.
     pub fn at(&self, address: IpAddr) -> Option<&Arc<Link>> {
         let (_, link) = self.by_range.range(..=address).next_back()?;
         link.peer.range.contains(address).then_some(link)

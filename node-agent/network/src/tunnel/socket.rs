@@ -11,7 +11,7 @@ use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
 };
 
-/// What the kernel cuts one message into at most (`UDP_MAX_SEGMENTS`), and the longest message.
+/// The most segments that the kernel splits one message into (`UDP_MAX_SEGMENTS`), and the longest message.
 const MOST_SEGMENTS: usize = 64;
 const LONGEST: usize = 65_000;
 
@@ -20,7 +20,7 @@ const BUFFER_BYTES: usize = 4 << 20;
 
 pub(crate) struct Socket {
     socket: UdpSocket,
-    /// Whether the kernel takes segmented messages on the ways so far.
+    /// Whether the kernel has accepted segmented messages on all paths so far.
     segments: AtomicBool,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Batch {
 }
 
 impl Socket {
-    /// `socket` blocks when the kernel's buffer is full, and so does whoever sends: a pod is slowed down, not cut off.
+    /// `socket` blocks the sender when the kernel's buffer is full, so a pod is slowed down, not cut off.
     pub fn new(socket: UdpSocket) -> Self {
         // Without it packets come one by one, which is slower, not wrong.
         let _ = setsockopt(&socket, sockopt::UdpGroSegment, &true);
@@ -50,8 +50,8 @@ impl Socket {
         &self.socket
     }
 
-    /// Adds a packet of at most `room` bytes, which `fill` writes (returning its length; 0: none), and sends before that
-    /// what the packet can't go along with.
+    /// Adds a packet of at most `room` bytes, which `fill` writes (returning its length; 0: none). Sends the batch first
+    /// if the packet cannot join it.
     pub fn add(&self, batch: &mut Batch, to: SocketAddr, room: usize, fill: impl FnOnce(&mut [u8]) -> usize) {
         if batch.to != Some(to) || batch.count == MOST_SEGMENTS || batch.bytes.len() + room > LONGEST {
             self.send(batch);
@@ -79,7 +79,7 @@ impl Socket {
         }
     }
 
-    /// Sends what is there. What the network refuses is lost, as on any wire.
+    /// Sends the batch. Packets that the network refuses are dropped.
     pub fn send(&self, batch: &mut Batch) {
         if let Some(to) = batch.to.take()
             && (batch.count == 1 || !self.send_segmented(batch, to))
@@ -92,7 +92,7 @@ impl Socket {
         batch.count = 0;
     }
 
-    /// False: the packets have to be sent one by one.
+    /// Returns false if the packets have to be sent one by one.
     fn send_segmented(&self, batch: &Batch, to: SocketAddr) -> bool {
         if !self.segments.load(Ordering::Relaxed) {
             return false;
@@ -113,13 +113,13 @@ impl Socket {
                 self.segments.store(false, Ordering::Relaxed);
                 false
             }
-            // Longer than the way allows: one by one they are sent in fragments.
+            // Larger than the path MTU: sent one by one, they are fragmented.
             Err(nix::Error::EMSGSIZE | nix::Error::EINVAL) => false,
             _ => true,
         }
     }
 
-    /// Receives what is there without waiting: the packets' bytes, the size of all but the last, and who sent them.
+    /// Receives without blocking. Returns the packets' bytes, the size of all but the last, and their sender.
     pub fn receive<'b>(&self, buffer: &'b mut [u8]) -> io::Result<(std::slice::Chunks<'b, u8>, SocketAddr)> {
         let mut control = nix::cmsg_space!(i32);
         let (length, size, from) = {

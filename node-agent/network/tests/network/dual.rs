@@ -1,4 +1,4 @@
-//! The second address family.
+//! IPv6 in a dual-stack network.
 
 use std::net::Ipv6Addr;
 
@@ -40,7 +40,7 @@ impl Both {
         Ok(())
     }
 
-    /// What a server at `to` says first.
+    /// Returns the greeting of the server at `to`.
     async fn ask(&self, to: impl Into<SocketAddr>) -> Result<String> {
         let connecting = self.namespace.tcp_connect(to.into(), None);
         greeting(&mut timeout(SOON, connecting).await??).await
@@ -93,7 +93,7 @@ pub async fn pods_reach_each_other_and_a_service_in_both_families() -> Result<()
         ensure!(ask_udp(client, to, "hello").await? == "two hello", "{to}");
     }
 
-    // Nobody's: refused at once, not sent to the world.
+    // Unassigned addresses are refused at once, not sent to the world.
     for nobody in [
         "[fd00:43::8]:80",
         "[fd00:42:0:3::99]:80",
@@ -177,7 +177,7 @@ pub async fn a_pod_has_no_other_ipv6_address_than_its_own() -> Result<()> {
     Ok(())
 }
 
-/// Sends an echo request from the calling thread's namespace; what its answer holds.
+/// Sends an echo request from the calling thread's namespace, and returns the reply's content.
 fn ping(to: IpAddr) -> io::Result<Vec<u8>> {
     let kind = socket2::Type::DGRAM;
     let socket = socket2::Socket::new(socket2::Domain::IPV6, kind, Some(socket2::Protocol::ICMPV6))?;
@@ -189,7 +189,7 @@ fn ping(to: IpAddr) -> io::Result<Vec<u8>> {
     Ok(answer[8.min(length)..length].into())
 }
 
-/// What a pod gets from the world at an address that this namespace, the host's, has.
+/// The pod reaches the world at an address of this namespace, the host's.
 pub async fn outbound_ipv6_is_carried_by_sockets_as_soon_as_the_host_has_a_way() -> Result<()> {
     outbound(true).await
 }

@@ -1,4 +1,4 @@
-//! What leaves the node.
+//! Egress from the node.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -32,7 +32,7 @@ pub async fn outbound_works(network: &PodNetwork) -> Result<()> {
     let mut echo = [0; 4];
     timeout(SOON, stream.read_exact(&mut echo)).await??;
     ensure!(echo == *b"echo", "{echo:?}");
-    // pasta of 2023 does not tell the end of what comes to who has told the end of what goes, and not that nobody listens.
+    // pasta of 2023 passes on neither the server's end of file after the client's half-close, nor that a port is closed.
     let is_exact = network.egress() != EgressWay::Pasta;
     if is_exact {
         stream.shutdown().await?;
@@ -91,7 +91,7 @@ pub async fn echo_requests_are_answered_by_the_far_side_and_nobody_else() -> Res
     give_host_an_address(&network).await?;
     std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 0")?;
     let one = pod(&network, "one").await?;
-    // The second and third are cut on the way to the node, and the answers on the way back.
+    // The second and third are fragmented on the way to the node, and their replies on the way back.
     for bytes in [56, 4000, 65_000] {
         ping(&one, HOST, bytes)
             .await
@@ -110,7 +110,7 @@ pub async fn echo_requests_are_answered_by_the_far_side_and_nobody_else() -> Res
             socket.set_read_timeout(Some(Duration::from_millis(100)))?;
             socket.connect(&SocketAddr::from((HOST, 0)).into())?;
             socket.send(&[8, 0, 0, 0, 0, 0, 0, 1])?;
-            // One after the other: what nobody has room for is lost.
+            // One at a time: requests that overflow a buffer are dropped.
             if (&socket).read(&mut [0; 64]).is_err() {
                 return Ok(());
             }
@@ -134,7 +134,7 @@ pub async fn a_flood_of_outbound_datagrams_from_one_pod_leaves_room_for_others()
     let server = UdpSocket::bind((HOST, 0)).await?;
     let to = server.local_addr()?;
     echo_udp(server, "world");
-    // Each socket is a flow, until the pod may have no more of them.
+    // Each socket is a flow, until the pod reaches its limit.
     let mut sockets = Vec::new();
     loop {
         ensure!(sockets.len() < 3000, "no limit");
@@ -150,7 +150,7 @@ pub async fn a_flood_of_outbound_datagrams_from_one_pod_leaves_room_for_others()
     ensure!(sockets.len() >= 1000, "{} flows", sockets.len());
     let client = other.udp(0).await?;
     ensure!(ask_udp(&client, to, "hello").await? == "world hello");
-    // And those that it has go on.
+    // Its existing flows continue.
     ensure!(ask_udp(&sockets[0], to, "again").await? == "world again");
     network.destroy().await?;
     Ok(())
@@ -201,7 +201,7 @@ pub async fn connections_of_one_pod_that_nobody_takes_leave_room_for_others() ->
         waiting.iter().all(|socket| socket.peer_addr().is_err()),
         "connected to nobody"
     );
-    // When the pod gives them up, it may have others long before the world would have been given up.
+    // When the pod abandons them, it may open others long before the outbound connects would have timed out.
     drop(waiting);
     timeout(SOON, is_served()).await?;
     network.destroy().await?;
@@ -224,7 +224,7 @@ pub async fn pods_are_kept_from_the_hosts_loopback_and_that_of_others() -> Resul
         let outcome = one.connect((address, port).into()).await;
         ensure!(outcome.is_err(), "{address}");
     }
-    // What another pod has on its own loopback is not reached by its address, nor by a service of that.
+    // Another pod's loopback listener is reached neither by that pod's address nor through a service.
     let two = pod(&network, "two").await?;
     loopback_up(&two.namespace).await?;
     let own = two
@@ -247,7 +247,7 @@ pub async fn pods_are_kept_from_the_hosts_loopback_and_that_of_others() -> Resul
         reached.await.is_err(),
         "the loopback of another pod, by a service"
     );
-    // An address of the cluster that nobody has does not go out either.
+    // An unassigned cluster address does not leave the node either.
     let before = one.asked_again().await?;
     for address in ["10.42.3.200:80", "10.42.77.1:80", "10.43.9.9:80"] {
         let error = one.connect(address.parse()?).await.unwrap_err();
@@ -281,7 +281,7 @@ pub async fn as_root_the_kernel_masquerades_and_leaves_the_host_as_it_was() -> R
     give_host_an_address(&network).await?;
     outbound_works(&network).await?;
     drop(network);
-    // The next agent takes over, and knows still what was before.
+    // The next agent takes over, and still knows the original setting.
     let network = PodNetwork::start(Config {
         rootless: false,
         ..config(dir.path())
@@ -323,7 +323,7 @@ fn pasta() -> Result<rustix::process::Pid> {
 
 pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    // It wants to see a way to the world.
+    // pasta needs a route to the world.
     let script = "ip link set lo up && ip link add world type veth peer name far && ip link set far up && ip link set world up \
         && ip address add 192.0.2.1/24 dev world && ip route add default via 192.0.2.254";
     let made = std::process::Command::new("sh").args(["-c", script]).status()?;
@@ -335,7 +335,7 @@ pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
     let network = PodNetwork::start(config.clone()).await?;
     ensure!(network.egress() == EgressWay::Pasta);
     outbound_works(&network).await?;
-    // A name, asked of a server of the world.
+    // A DNS query to an external server.
     let one = pod(&network, "one").await?;
     name_server(UdpSocket::bind((HOST, 53)).await?);
     let client = one.udp(0).await?;
@@ -344,7 +344,7 @@ pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
     let mut answer = [0; 512];
     let length = timeout(SOON, client.recv(&mut answer)).await.context("DNS")??;
     ensure!(answer[..length].ends_with(&[192, 0, 2, 7]));
-    // The host's loopback is nobody's business.
+    // The host's loopback must stay unreachable.
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let port = listener.local_addr()?.port();
     greet(listener, "host");
@@ -368,7 +368,7 @@ pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
     }
     ensure!(pasta()? != first);
     drop(network);
-    // Another way, on what that one has left.
+    // Another mode, on top of that one's leftovers.
     let network = PodNetwork::start(Config {
         egress: None,
         ..config

@@ -26,10 +26,10 @@ pub fn unavailable(reason: impl std::fmt::Display) {
     println!("{UNAVAILABLE}{reason}");
 }
 
-/// What a test does.
+/// A test's body.
 pub type Body = fn() -> Pin<Box<dyn Future<Output = anyhow::Result<()>>>>;
 
-/// What a test needs beside namespaces.
+/// A test's requirements besides namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     /// Nothing; it gets a user namespace of its own.
@@ -54,7 +54,7 @@ impl Need {
 pub struct Test {
     /// A sentence.
     pub name: &'static str,
-    /// What the machine must have for it.
+    /// Its requirements of the machine.
     pub need: Need,
     /// Runs in a process and namespaces of its own.
     pub body: Body,

@@ -1,4 +1,4 @@
-//! What the host's own processes reach: those of these tests are some.
+//! Cluster access for the host's own processes, which these tests are.
 
 use skiff_pod_network::{DualRange, Peer};
 
@@ -23,7 +23,7 @@ pub fn ip(arguments: &str) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// All that the host has of addresses and routes.
+/// Returns all of the host's addresses and routes.
 fn state() -> Result<[String; 2]> {
     Ok([ip("-oneline address")?, ip("route show table all")?])
 }
@@ -53,7 +53,7 @@ pub async fn as_root_processes_of_the_host_reach_pods_and_services() -> Result<(
         let client = UdpSocket::bind("0.0.0.0:0").await?;
         let answer = ask_udp(&client, "10.43.0.53:53".parse()?, "hello").await?;
         ensure!(answer == "two hello", "{egress}: {answer}");
-        // By the proxy, as what the kernel can't carry.
+        // Through the proxy, because the kernel cannot translate it.
         let mut sticky = web(&[(one.address, 80).into()]);
         sticky.affinity = Some(SOON);
         proxy.set(sticky).await?;
@@ -69,7 +69,7 @@ pub async fn as_root_processes_of_the_host_reach_pods_and_services() -> Result<(
             ensure!(ask(to).await? == own, "{egress}: {to}");
         }
 
-        // What is open outlives the agent, and another network of the same ranges takes nothing away.
+        // Open connections outlive the agent, and another network with the same ranges takes nothing away.
         let mut open = timeout(SOON, TcpStream::connect((one.address, 80))).await??;
         greeting(&mut open).await?;
         drop((proxy, network));
@@ -91,7 +91,7 @@ pub async fn as_root_processes_of_the_host_reach_pods_and_services() -> Result<(
     Ok(())
 }
 
-/// Two nodes on one host, as wide as a real wire, with a tunnel between them.
+/// Two nodes on one host, with a real wire's MTU and a tunnel between them.
 pub async fn two_nodes(config: fn(&Path) -> Config) -> Result<([TempDir; 2], Vec<Arc<PodNetwork>>)> {
     ip("link set lo mtu 1500 up")?;
     ip("address add 192.0.2.1/32 dev lo")?;

@@ -37,7 +37,7 @@ use tokio::{
     time::timeout,
 };
 
-/// What happens at once on an idle machine, on a busy one.
+/// Timeout, on a busy machine, for something that is immediate on an idle one.
 const SOON: Duration = Duration::from_secs(10);
 
 macro_rules! tests {
@@ -176,8 +176,8 @@ impl Pod {
         timeout(Duration::from_secs(5), self.namespace.tcp_connect(to, None)).await?
     }
 
-    /// How often its programs have sent the first packet of a TCP connection again, for want of an answer: after a second, and
-    /// after two more. Tells what was answered at once, however busy the machine is.
+    /// Returns how many SYNs the pod has retransmitted, which happens after a second and after two more. Shows whether
+    /// connects were answered at once, however busy the machine is.
     async fn asked_again(&self) -> Result<u64> {
         let text = self
             .namespace
@@ -215,7 +215,7 @@ fn greet(listener: TcpListener, name: &'static str) -> JoinHandle<()> {
     })
 }
 
-/// What a server of [`greet`] says first.
+/// Reads the greeting of a [`greet`] server.
 async fn greeting(stream: &mut TcpStream) -> Result<String> {
     let mut text = Vec::new();
     loop {
@@ -274,7 +274,7 @@ fn web(backends: &[SocketAddr]) -> Service {
     service("default/web", "10.43.0.10", Protocol::Tcp, 8080, backends)
 }
 
-/// Where it is.
+/// That service's address.
 const WEB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 43, 0, 10)), 8080);
 
 fn proxy_of(network: &Arc<PodNetwork>) -> Proxy {

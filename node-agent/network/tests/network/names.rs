@@ -106,7 +106,7 @@ pub async fn names_of_the_world_are_asked_of_the_hosts_name_servers() -> Result<
         "the alias and its address: {alias:?}"
     );
     ensure!(
-        // What a silent one is waited for.
+        // The timeout for a silent server.
         started.elapsed() < Duration::from_millis(1500),
         "a dead server is noticed at once"
     );

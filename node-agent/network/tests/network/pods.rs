@@ -7,7 +7,7 @@ use super::{
 };
 use skiff_pod_network::policy;
 
-/// Takes in what clients send and tells them how much it was and a sum over it.
+/// Reads all that each client sends, and replies with its length and checksum.
 fn swallow(listener: std::net::TcpListener) -> Result<()> {
     listener.set_nonblocking(false)?;
     std::thread::spawn(move || -> io::Result<()> {
@@ -27,7 +27,7 @@ fn swallow(listener: std::net::TcpListener) -> Result<()> {
     Ok(())
 }
 
-/// Of bytes in their order.
+/// An order-sensitive checksum.
 #[derive(Default)]
 struct Sum {
     length: u64,
@@ -55,7 +55,7 @@ fn sent_by_eth0() -> Result<(u64, u64)> {
     Ok((fields[9], fields[8]))
 }
 
-/// Sends much to a server of [`swallow`]; returns the size of the average packet.
+/// Sends bulk data to a [`swallow`] server, and returns the average packet size.
 async fn send_much(from: &Pod, to: SocketAddr) -> Result<u64> {
     let before = from.namespace.run(sent_by_eth0).await??;
     let stream = from.connect(to).await?.into_std()?;
@@ -115,7 +115,7 @@ pub async fn segments_are_large_while_all_they_reach_is_this_node() -> Result<()
         ensure!(size > USUAL_SEGMENT, "to {to}: {size}");
     }
 
-    // What goes to another node is cut before the tunnel: better by the sender.
+    // Packets to another node are segmented before the tunnel, which the sender does better.
     let socket = std::net::UdpSocket::bind((HOST, 0))?;
     network.open_tunnel(socket, [7; 32], Ipv4Addr::LOCALHOST).await?;
     let peer = skiff_pod_network::Peer {
@@ -263,7 +263,7 @@ pub async fn a_restarted_agent_finds_pods_and_node_namespace_again() -> Result<(
     let three = pod(&network, "three").await?;
     ensure!(three.address != two.address && three.address != one.address);
 
-    // A pod made anew under its old name: its old interface is in the way.
+    // A pod recreated under its old name conflicts with its old interface.
     let renewed = pod(&network, "two").await?;
     ensure!(renewed.address == two.address);
     greeting(&mut renewed.connect((one.address, 80).into()).await?).await?;
@@ -284,7 +284,7 @@ pub async fn a_restarted_agent_begins_with_the_rules_there_were() -> Result<()> 
         .await?;
     drop(network);
 
-    // For who relays connections, and for packets, though the node namespace is lost.
+    // The rules hold for relays and for packets, even though the node namespace is lost.
     nix::mount::umount2(&dir.path().join("node-netns"), nix::mount::MntFlags::MNT_DETACH)?;
     let network = PodNetwork::start(config(dir.path())).await?;
     let flow = policy::Flow {

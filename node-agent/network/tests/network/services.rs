@@ -1,4 +1,4 @@
-//! Services that the proxy carries, and what both ways have in common.
+//! Proxied services, and the behaviour that they share with translated ones.
 
 use super::*;
 
@@ -52,7 +52,7 @@ pub async fn a_node_port_is_served_in_the_host_namespace() -> Result<()> {
         let mut stream = TcpStream::connect(address).await.context(address)?;
         ensure!(greeting(&mut stream).await?.starts_with("one "));
     }
-    // A backend that is the port itself would get its own connections, and they would have no end.
+    // A backend that is the port itself would get its own connections, in an endless loop.
     give_host_an_address(&network).await?;
     let round = SocketAddr::from((HOST, 30080));
     web.ports[0].backends[0].address = round;
@@ -134,7 +134,7 @@ pub async fn a_pod_behind_a_service_sees_its_clients_address() -> Result<()> {
     let seen = exchange(from_host).await?;
     ensure!(seen == host_address, "{seen}");
 
-    // Where nobody listens, the refusal finds its way back, too.
+    // Without a listener, the refusal is routed back too.
     let mut closed = service(
         "closed",
         "10.43.0.8",

@@ -1,10 +1,10 @@
-//! Services that the kernel carries.
+//! Services that the kernel translates.
 
 use skiff_pod_network::policy::{AddressRange, Allow, PodRules};
 
 use super::*;
 
-/// What the proxy has counted of its one service.
+/// Returns the proxy's report of its one service.
 async fn counted(proxy: &Proxy) -> proxy::PortReport {
     proxy.report().await.remove(0)
 }
@@ -46,7 +46,7 @@ pub async fn the_kernel_carries_what_pods_of_the_node_have_between_them() -> Res
     let timed = report.histogram.0.last().map(|(_, count)| *count);
     ensure!(timed == Some(10), "{report:?}: each was timed once");
     ensure!(counted(&proxy).await.histogram == report.histogram);
-    // The tool of people who want to see it ends at what it can't put into words.
+    // The nft tool aborts a listing at a rule that it cannot print.
     let node = network.node();
     let listed = node.run(|| {
         std::process::Command::new("nft")
@@ -67,7 +67,7 @@ pub async fn the_kernel_carries_what_pods_of_the_node_have_between_them() -> Res
         "{report:?}"
     );
 
-    // Who loses its turns keeps its connections, and neither the proxy nor its end matters to them.
+    // A backend that loses its turns keeps its connections, which do not depend on the proxy or its exit.
     set(&backends[1..]).await?;
     for _ in 0..4 {
         ensure!(
@@ -104,7 +104,7 @@ pub async fn a_connection_the_kernel_gave_to_the_wrong_backend_gets_another_one(
     for _ in 0..6 {
         let mut stream = client.connect(WEB).await?;
         ensure!(greeting(&mut stream).await?.starts_with("sound"));
-        // Without the options of its own first packet it carries much all the same.
+        // Without the options of its original SYN, it still transfers bulk data.
         stream.write_all(&[1; 100_000]).await?;
         timeout(Duration::from_secs(5), stream.read_exact(&mut vec![0; 100_000])).await??;
     }
@@ -158,7 +158,7 @@ pub async fn services_go_on_until_the_next_agent_knows_them_all() -> Result<()> 
     proxy.set(removed).await?;
     let node = network.node();
     drop((proxy, network));
-    // Only one can listen to what the kernel logs, and the end of a process would be the end of the one before.
+    // Only one socket can bind an nflog group; in production the previous agent's exit would release it.
     let logged = || std::fs::read_to_string("/proc/thread-self/net/netfilter/nfnetlink_log");
     let unheard = async {
         while !node.run(logged).await??.is_empty() {
@@ -193,7 +193,7 @@ pub async fn backends_that_keep_silent_or_reset_lose_their_turns() -> Result<()>
     let [client, sound, bad] = pods(&network, ["client", "sound", "bad"]).await?;
     sound.serve_tcp(80, "sound").await?;
     let silent_at = SocketAddr::from((bad.address, 80));
-    // Room for one connection that nobody accepts; what comes after is not answered.
+    // Room for one connection that is never accepted; later ones are not answered.
     let full = bad.namespace.run(move || -> io::Result<_> {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
         socket.bind(&silent_at.into())?;
@@ -298,7 +298,7 @@ pub async fn datagrams_the_kernel_carries_go_on_elsewhere_when_nobody_listens() 
     );
     let other = pod(&network, "other").await?;
     ask_udp(&other.udp(10_000).await?, at, "hello").await?;
-    // It ends: the next datagram is refused, the one after that finds another backend.
+    // The backend stops: the next datagram is refused, and the one after that finds another backend.
     server.abort();
     let _ = server.await;
     for (socket, who) in &flows {
@@ -333,7 +333,7 @@ pub async fn datagrams_the_kernel_carries_go_on_elsewhere_when_nobody_listens() 
         let answer = timeout(Duration::from_secs(5), answered).await??;
         ensure!(answer == b"sound again", "{:?}", String::from_utf8_lossy(&answer));
     }
-    // One that is no backend any more has no flows either, as long as it may live.
+    // A removed backend loses its flows, even if it keeps running.
     let server = echo_udp(leaving.udp(53).await?, "leaving");
     set(&backends[1..]).await?;
     for (socket, _) in &flows {
@@ -360,7 +360,7 @@ pub async fn a_client_that_does_not_wait_for_its_answer_is_no_failure() -> Resul
     let (_, from) = timeout(SOON, late.recv_from(&mut [0; 8])).await??;
     drop(hasty);
     late.send_to(b"!", from).await?;
-    // One that is a failure, and is told of after it.
+    // A real failure, which is reported after that one.
     drop(late);
     client.udp(0).await?.send_to(b"?", at).await?;
     let told = async {
@@ -395,7 +395,8 @@ pub async fn datagrams_for_a_service_come_to_another_node_from_their_own_pod() -
     ensure!(answer? == "here");
     let from = from??;
     ensure!(from == socket.local_addr()?, "{from}: policies would not know it");
-    // It refuses once. A policy lets nobody ask but the client, so that nobody can find out in its place when it is back.
+    // It refuses once. A policy admits only the client, so that nothing else can discover in its place that the backend
+    // is back.
     let client = AddressRange {
         first: from.ip(),
         last: from.ip(),
@@ -440,7 +441,7 @@ pub async fn who_has_fewer_connections_gets_more_of_the_new_ones() -> Result<()>
         open.push(client.connect(WEB).await?);
     }
     proxy.set(web(&backends)).await?;
-    // Short ones, ten at a time, until so many of ten are the new one's.
+    // Short connections, ten at a time, until `share` of ten go to the new backend.
     let until = async |share: usize| {
         loop {
             let mut of_new = 0;
@@ -480,7 +481,7 @@ pub async fn what_a_policy_forbids_is_refused_at_once_by_services_too() -> Resul
     let refused = client.connect(WEB).await.map(drop).map_err(|error| error.kind());
     ensure!(refused == Err(io::ErrorKind::ConnectionRefused), "{refused:?}");
     ensure!(client.asked_again().await? == 0, "not refused at once");
-    // What was open is, and the backend is not to blame.
+    // Open connections survive, and the backend is not blamed.
     before.write_all(b"x").await?;
     ensure!(timeout(Duration::from_secs(5), before.read_u8()).await?? == b'x');
     network.set_rules(Default::default()).await?;
