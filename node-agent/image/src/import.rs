@@ -1,4 +1,4 @@
-//! Importing what is on disk: an OCI layout (folder or tar, image-spec image-layout.md) or an archive of `docker save`.
+//! Imports an OCI layout (directory or tar, image-spec image-layout.md) or a `docker save` archive from disk.
 
 use std::{
     collections::BTreeSet,
@@ -246,8 +246,8 @@ fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
     serde_json::from_slice(&read_document(path)?).with_context(|| format!("parse {path:?}"))
 }
 
-/// Takes the plain files of an archive apart (compressed or not); links and anything else are left out, but for links
-/// between layers, which old `docker save` makes.
+/// Extracts the regular files of an archive, compressed or not. Links and all other entries are skipped, except for the
+/// links between layers that old `docker save` writes.
 fn extract(archive: &Path, to: &Path, progress: &Progress) -> Result<()> {
     let file = File::open(archive)?;
     progress.start(file.metadata()?.len());
@@ -287,7 +287,7 @@ fn extract(archive: &Path, to: &Path, progress: &Progress) -> Result<()> {
             _ => {}
         }
     }
-    // What a link leads to may come after it, and be a link itself. Who needs one that leads nowhere misses it.
+    // A link's target may come after it, and be a link itself. A dangling link only fails when it is needed.
     let mut before = usize::MAX;
     while links.len() < before {
         before = links.len();

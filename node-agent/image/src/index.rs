@@ -1,4 +1,4 @@
-//! What the store holds: one small file, replaced as a whole under a lock, so that several processes can use one store.
+//! The store's index: one small file, replaced as a whole under a lock, so that several processes can use one store.
 
 use std::{
     collections::BTreeMap,
@@ -33,14 +33,14 @@ pub struct Record {
     /// More names of that form, for the manifest and the nested indexes that those digests lead to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inner_digests: Vec<String>,
-    /// What to run.
+    /// The process to run.
     pub process: ImageProcess,
     /// Diff ids, lowest first; then the name of the layer of inherited directories, if the image needs one.
     pub layers: Vec<String>,
     /// Bytes of the unpacked layers.
     #[serde(default)]
     pub size: u64,
-    /// When it was pulled or last seen in use. None: it was imported, perhaps from where it can't be had again.
+    /// When it was pulled or last seen in use. `None` if it was imported, perhaps from a source that is gone.
     #[serde(default)]
     pub used: Option<SystemTime>,
 }
@@ -78,7 +78,7 @@ struct Header {
     version: u32,
 }
 
-/// The only format there is.
+/// The only format version.
 const VERSION: u32 = 1;
 
 impl Index {
@@ -161,7 +161,7 @@ impl Index {
         Ok(self.find(&crate::name(reference)?).or_else(by_id))
     }
 
-    /// Images that nobody has used since `before`, the longest unused first; never imported ones.
+    /// Returns the images unused since `before`, least recently used first; never imported ones.
     pub fn unused(&self, before: SystemTime) -> Vec<String> {
         let images = self.images.iter();
         let mut unused: Vec<_> = images
@@ -171,7 +171,7 @@ impl Index {
         unused.into_iter().map(|(_, id)| id.clone()).collect()
     }
 
-    /// Gives an image these names, taking them from whichever had them.
+    /// Gives an image these names, taking them from any image that had them.
     pub fn add_names(&mut self, id: &str, names: &Names) {
         for (other, record) in &mut self.images {
             for (known, given) in [
@@ -192,7 +192,7 @@ impl Index {
         names.tags.iter().for_each(|tag| self.tag(id, tag));
     }
 
-    /// Gives an image a name, taking it from whichever had it.
+    /// Gives an image a name, taking it from any image that had it.
     pub fn tag(&mut self, id: &str, name: &str) {
         for record in self.images.values_mut() {
             record.tags.retain(|t| t != name);

@@ -1,5 +1,6 @@
-//! OCI images: pulled from any registry, imported from archives and layouts, kept in a content-addressed store,
-//! layers unpacked once into directories that overlay mounts use as lower layers.
+//! OCI images: pulled from any registry, imported from archives and layouts, kept in a content-addressed store, layers
+//! unpacked once into directories that overlay mounts use as lower layers. The main path starts at [`ImageStore::pull_with`]
+//! in `lib.rs` and continues with `pull` in `registry/mod.rs`.
 //!
 //! The store's directory: `index.json` (names, images; one file, replaced under a lock), `layers/<hex of the diff id>`
 //! (unpacked, complete as long as it has that name), `tmp/` (being unpacked or removed; what a crash left is removed at the
@@ -48,7 +49,7 @@ pub use user_files::UserFiles;
 /// Ends the name of an image's layer of inherited directories, so that it is never taken for a diff id.
 const DIRECTORIES_SUFFIX: &str = ".dirs";
 
-/// Where images are kept and how they are fetched.
+/// The store's location and registry settings.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     /// Store directory.
@@ -63,7 +64,7 @@ pub struct Config {
     pub user_files: UserFiles,
 }
 
-/// An image in the store, ready to run. As long as one lives that was found, pulled or imported, this process removes none of
+/// An image in the store, ready to run. While a value that was found, pulled or imported lives, this process removes none of
 /// its layers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
@@ -75,11 +76,11 @@ pub struct Image {
     pub digests: Vec<String>,
     /// Bytes on disk.
     pub size: u64,
-    /// What the image says about the process to run.
+    /// The image's process settings.
     pub process: ImageProcess,
     /// The lower directories of an overlay mount, lowest first. None comes twice.
     pub layers: Vec<PathBuf>,
-    /// The layers again, for the store to see who needs them.
+    /// A shared copy of the layers, which tells the store that they are in use.
     hold: Arc<Vec<PathBuf>>,
 }
 
@@ -102,39 +103,39 @@ pub struct ImageProcess {
     pub volumes: Vec<String>,
 }
 
-/// Why an image could not be had. The text is what the pod's events show.
+/// Why an image operation failed. The text appears in the pod's events.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The reference does not parse: `InvalidImageName`.
     #[error("couldn't parse image name {reference:?}: {reason}")]
     InvalidName {
-        /// What was given.
+        /// The reference as given.
         reference: String,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
     /// The registry does not have it.
     #[error("{reference}: not found")]
     NotFound {
-        /// What was asked for.
+        /// The requested reference.
         reference: String,
     },
     /// The registry refused the credentials.
     #[error("{reference}: {reason}")]
     Denied {
-        /// What was asked for.
+        /// The requested reference.
         reference: String,
-        /// What the registry said.
+        /// The registry's message.
         reason: String,
     },
-    /// Anything else on the way.
+    /// Any other failure of a pull.
     #[error("pull {reference}: {operation}")]
     Pull {
-        /// What was asked for.
+        /// The requested reference.
         reference: String,
-        /// What was being done.
+        /// The failed operation.
         operation: String,
-        /// Why it failed.
+        /// The cause.
         #[source]
         source: anyhow::Error,
     },
@@ -152,18 +153,18 @@ pub enum Error {
     /// The local store failed.
     #[error("image store: {operation} {path:?}")]
     Store {
-        /// What was being done.
+        /// The failed operation.
         operation: &'static str,
-        /// Where.
+        /// The affected path.
         path: PathBuf,
-        /// Why it failed.
+        /// The cause.
         #[source]
         source: anyhow::Error,
     },
     /// A running container uses the image, or this process holds it.
     #[error("{reference} is in use by process {pid}")]
     InUse {
-        /// What was to be removed.
+        /// The reference to remove.
         reference: String,
         /// A process whose mounts use one of its layers, or this one.
         pid: i32,
@@ -192,11 +193,11 @@ struct Inner {
     options: Options,
     /// Our part of `tmp/`.
     tmp: Scratch,
-    /// Held until `tmp` has been dropped: says that it is in use.
+    /// Marks `tmp` as in use; held until `tmp` has been dropped.
     _tmp_lock: File,
-    /// One lock per layer or image that is being fetched: whoever comes second finds it done.
+    /// One lock per layer or image that is being fetched, so that a concurrent pull finds the work done.
     busy: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// Layers of images that others have from us, or that are being fetched.
+    /// The layers of images that callers hold, or that are being fetched.
     held: Mutex<Vec<Weak<Vec<PathBuf>>>>,
 }
 
@@ -234,7 +235,7 @@ impl ImageStore {
         let found = index
             .lookup(reference)?
             .map(|(id, record)| self.held_image(id, record));
-        // Removal looks for holders before it takes layers away: those that are here now stay.
+        // Removal checks for holders before it moves layers, so those that exist at this point stay.
         Ok(found.filter(|image| image.layers.iter().all(|layer| layer.is_dir())))
     }
 
@@ -303,7 +304,7 @@ impl ImageStore {
         image
     }
 
-    /// Keeps layers, also those that are yet to come, as long as the value lives.
+    /// Protects layers from removal, including those not yet unpacked, while the returned value lives.
     fn hold(&self, layers: Vec<PathBuf>) -> Arc<Vec<PathBuf>> {
         let hold = Arc::new(layers);
         let mut held = self.inner.held.lock();
@@ -409,7 +410,7 @@ impl ImageStore {
     }
 }
 
-/// Gives a complete layer its name.
+/// Renames a complete layer to its final name.
 fn publish(layer: Scratch, target: &Path) -> Result<(), Error> {
     // A crash must not leave a layer with its name but without its content.
     let synced = File::open(layer.path()).and_then(|f| Ok(rustix::fs::syncfs(f)?));
@@ -435,7 +436,7 @@ fn parse(reference: &str) -> Result<Reference, Error> {
     })
 }
 
-/// What an image is known by: its id, or a name. A digest says all, whatever tag stands beside it.
+/// Returns an image's lookup key: its id, or a name. A digest overrides any tag beside it.
 fn name(reference: &str) -> Result<String, Error> {
     if reference.starts_with("sha256:") {
         return Ok(reference.to_owned());
@@ -447,7 +448,8 @@ fn name(reference: &str) -> Result<String, Error> {
     })
 }
 
-/// Removes what processes that are gone left below `tmp/`; returns how many have the store open. The caller has locked it.
+/// Removes the leftovers of dead processes below `tmp/`, and returns how many processes have the store open. The caller has
+/// locked it.
 fn sweep(dir: &Path) -> Result<usize, Error> {
     let tmp = dir.join("tmp");
     let mut open = 0;
@@ -459,7 +461,7 @@ fn sweep(dir: &Path) -> Result<usize, Error> {
         match File::open(path.join("lock")) {
             Ok(marker) if flock(&marker, FlockOperation::NonBlockingLockExclusive).is_err() => open += 1,
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {}
-            // Without a marker it is the rest of a removal that failed.
+            // Without a marker it is the leftover of a failed removal.
             _ => scratch::discard(&path),
         }
     }

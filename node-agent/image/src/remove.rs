@@ -8,7 +8,7 @@ use crate::{
     name, size_of, sweep,
 };
 
-/// So many characters of a layer's name tell it from all others.
+/// Length of the prefix of a layer's name that identifies it.
 const SHORT_NAME: usize = 12;
 
 impl ImageStore {
@@ -50,9 +50,8 @@ impl ImageStore {
         })
     }
 
-    /// Removes images that nobody has used since `before`, the longest unused first, until so many bytes are free or no such
-    /// image is left; blocks. Before them go the layers of pulls that did not come to their end. Returns the bytes freed. Imported images
-    /// stay, and so do those in use.
+    /// Removes images unused since `before`, least recently used first, until `bytes` are freed or no such image is left; blocks. The
+    /// layers of unfinished pulls are removed first. Returns the bytes freed. Imported images stay, and so do those in use.
     pub fn free(&self, bytes: u64, before: SystemTime) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
         let mut freed = if bytes > 0 { self.remove_left()? } else { 0 };
@@ -62,7 +61,7 @@ impl ImageStore {
             }
             let lock = index::lock(dir)?;
             let index = Index::read(dir)?;
-            // The one before may have taken long: somebody may have imported this one since.
+            // The previous removal may have taken long, and this image may have been imported since.
             if !index.unused(before).contains(&id) {
                 continue;
             }
@@ -82,7 +81,7 @@ impl ImageStore {
     fn remove_left(&self) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
         let lock = index::lock(dir)?;
-        // Another process may be importing what they are of.
+        // Another process may be importing their image.
         if sweep(dir)? > 1 {
             return Ok(0);
         }
@@ -136,7 +135,7 @@ impl ImageStore {
         Ok(bytes)
     }
 
-    /// Moves layers to where they can be removed bit by bit; none if somebody holds one of them.
+    /// Moves layers to where they can be deleted gradually; `None` if one of them is held.
     fn take_away(&self, layers: &[PathBuf]) -> Result<Option<Vec<PathBuf>>, Error> {
         let held = self.inner.held.lock();
         let mut held = held.iter().filter_map(Weak::upgrade);
@@ -239,7 +238,7 @@ mod tests {
         let before = SystemTime::now() - Duration::from_secs(100);
         assert_eq!(store.free(0, before).unwrap(), 0);
         assert_eq!(names(&store).len(), 5);
-        // The layer of the first one is others' too, so that another image has to go.
+        // The first image shares its layer, so another image has to go too.
         assert_eq!(store.free(50, before).unwrap(), 100);
         assert_eq!(names(&store), ["imported", "new", "young"]);
         assert_eq!(store.free(u64::MAX, before).unwrap(), 100);
@@ -277,7 +276,7 @@ mod tests {
         };
         let (left, coming) = (unpacked("test-left"), unpacked("test-coming"));
         let hold = store.hold(vec![coming.clone()]);
-        // Who else has the store open may be importing.
+        // Another process that has the store open may be importing.
         let other = ImageStore::open(store.inner.config.clone()).unwrap();
         assert_eq!(store.free(1, SystemTime::UNIX_EPOCH).unwrap(), 0);
         drop(other);

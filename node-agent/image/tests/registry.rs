@@ -66,8 +66,8 @@ impl Drop for Registry {
     }
 }
 
-/// Whether a test can't run here, which it says; under CI it must. `unpacks`: layers are, with the owners of their files, which
-/// an ordinary user can set in the agent's user namespace only (and does, in the end-to-end tests).
+/// Whether a test cannot run here, which it reports; under CI it must run. `unpacks`: the test unpacks layers with their files'
+/// owners, which an unprivileged user can set only in the agent's user namespace (as the end-to-end tests do).
 fn is_skipped(unpacks: bool) -> bool {
     let is_missing = |tool: &&str| {
         !Command::new("sh")
@@ -126,7 +126,7 @@ async fn an_image_is_pulled_once_found_and_removed() {
     let store = store(dir.path());
     assert_eq!(store.find(&name).unwrap(), None);
 
-    // Many at once: the layers are unpacked once, everybody gets the image.
+    // Many at once: the layers are unpacked once, every caller gets the image.
     let pulls = (0..8).map(|_| store.pull(&name, &Credentials::Anonymous));
     let images = futures::future::try_join_all(pulls).await.unwrap();
     let image = images[0].clone();

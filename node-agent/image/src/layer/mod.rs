@@ -1,7 +1,7 @@
 //! Unpacking one layer (image-spec, layer.md) into a directory that an overlay mount uses as a lower layer.
 //!
-//! A layer comes from strangers: nothing in it may reach outside of its directory. Every path is resolved with
-//! `openat2(RESOLVE_IN_ROOT)`, so that a symbolic link made by an earlier entry leads nowhere but into the layer.
+//! A layer is untrusted: nothing in it may reach outside of its directory. Every path is resolved with
+//! `openat2(RESOLVE_IN_ROOT)`, so that a symbolic link made by an earlier entry stays within the layer.
 
 mod archive;
 
@@ -32,7 +32,7 @@ use self::archive::{Archive, Entry};
 /// The id that the kernel shows for owners that a user namespace does not map.
 const NOBODY: u32 = 65534;
 
-/// How to unpack.
+/// Unpacking options.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Overlay marks are written as `user.overlay.*`.
@@ -41,8 +41,8 @@ pub struct Options {
     pub squash_owners: bool,
 }
 
-/// Unpacks a layer, compressed or not (gzip and zstd are told by their magic numbers), into `dir`, which exists and
-/// is empty. Returns the digest of the uncompressed tar, `sha256:…` (the layer's diff id), and its length in bytes.
+/// Unpacks a layer, compressed or not (gzip and zstd are detected by their magic numbers), into `dir`, which exists and is
+/// empty. Returns the digest of the uncompressed tar, `sha256:…` (the layer's diff id), and its length in bytes.
 ///
 /// # Errors
 /// I/O errors with the entry's path; `InvalidData` for what is not a layer.
@@ -117,7 +117,7 @@ impl Unpacker<'_> {
                 self.directory_times.insert(path.to_owned(), entry.mtime.tv_sec);
             }
             EntryType::Symlink => symlinkat(OsStr::from_bytes(&entry.link), &parent, name)?,
-            // Owner and mode are those of the file it is another name of.
+            // A hard link shares its target's owner and mode.
             EntryType::Link => return self.hard_link(&relative(&entry.link), &parent, name),
             EntryType::Fifo => mknodat(&parent, name, FileType::Fifo, mode, 0)?,
             EntryType::Char | EntryType::Block => {
@@ -140,7 +140,7 @@ impl Unpacker<'_> {
             }
         }
         self.owner_and_mode(parent.as_fd(), name, entry)?;
-        // Attributes are set on what is open, and to open a device may do something.
+        // Attributes are set on an open file, and opening a device may have side effects.
         let is_special = matches!(
             entry.kind,
             EntryType::Symlink | EntryType::Fifo | EntryType::Char | EntryType::Block
@@ -196,7 +196,7 @@ impl Unpacker<'_> {
         if hidden.is_empty() || hidden == "." || hidden == ".." {
             return Err(invalid("a whiteout without a file name"));
         }
-        // A whiteout applies to lower layers only: what this layer has under the name stays.
+        // A whiteout applies to lower layers only: this layer's own entry of that name stays.
         match existing(parent, hidden)? {
             None => Ok(mknodat(
                 parent,
@@ -305,7 +305,7 @@ impl Unpacker<'_> {
     }
 }
 
-/// Calls `set` with `wanted`, or with nobody or root if the user namespace does not map it. Returns the id that was set.
+/// Calls `set` with `wanted`, or with `nobody` or root if the user namespace does not map it. Returns the id that was set.
 fn set_existing_id(wanted: u64, set: impl Fn(u32) -> Result<(), Errno>) -> Result<u32, Errno> {
     // To the kernel -1 means "no change".
     let wanted = u32::try_from(wanted).ok().filter(|id| *id != u32::MAX);
@@ -342,7 +342,7 @@ fn is_directory(stat: &Stat) -> bool {
     FileType::from_raw_mode(stat.st_mode).is_dir()
 }
 
-/// Removes what an earlier entry of the same name made.
+/// Removes an earlier entry of the same name.
 fn remove(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
@@ -408,7 +408,7 @@ pub fn decompress<'r>(mut reader: impl Read + 'r) -> io::Result<Box<dyn Read + '
     })
 }
 
-/// A reader that hashes and counts what passes.
+/// A reader that hashes and counts the bytes read.
 pub struct Hashing<R> {
     inner: R,
     hash: Sha256,
@@ -425,7 +425,7 @@ impl<R: Read> Hashing<R> {
         }
     }
 
-    /// `sha256:…` of what has passed, and its length.
+    /// Returns the `sha256:…` digest and the length of the bytes read.
     pub fn finish(self) -> (String, u64) {
         (
             format!("sha256:{}", hex::encode(self.hash.finalize())),

@@ -168,7 +168,7 @@ fn devices_are_made_and_not_opened() {
     let mut layer = Layer::new();
     let attribute = [("SCHILY.xattr.user.a", &b"b"[..])];
     layer.0.append_pax_extensions(attribute).unwrap();
-    // Of the drivers with this number none has the second one: opening it is an error of its own kind.
+    // No driver with this major number has this minor: opening it fails with a distinct error.
     let (dir, result) = unpack_to(layer.device("device", (10, 0xf_ffff)));
     result.unwrap();
     let made = std::fs::symlink_metadata(dir.path().join("layer/device")).unwrap();

@@ -75,7 +75,7 @@ impl Location {
             Ok(range) => self.address().is_some_and(|address| range.contains(&address)),
             Err(_) => Self::parse(entry).is_ok_and(|entry| entry.host == self.host),
         };
-        // Nobody can listen in on the loopback interface.
+        // Loopback traffic cannot be intercepted.
         let is_insecure = self.is_loopback() || insecure_registries.iter().any(is_listed);
         let schemes = match &self.scheme {
             Some(scheme) => vec![scheme.as_str()],

@@ -154,7 +154,7 @@ fn redirect_target(response: &Response) -> Option<Url> {
         .ok()
 }
 
-/// Pauses that double, for a limited number of retries.
+/// Exponential backoff with a limited number of retries.
 #[derive(Default)]
 pub struct Backoff(u32);
 
