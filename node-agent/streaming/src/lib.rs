@@ -1,4 +1,5 @@
-//! Logs, exec, attach and port-forward of the node.
+//! Logs, exec, attach and port-forward of the node. The main path starts at `run` in `tunnel.rs`; `serve` in `server/mod.rs` handles each
+//! stream.
 //!
 //! A node needs no inbound port. The agent dials the API server (`GET /skiff/v1/nodes/{name}/tunnel`,
 //! `Upgrade: skiff-tunnel/1`, its client certificate) and, after the 101, both sides speak yamux over that
@@ -24,7 +25,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Bytes both ways.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Duplex for T {}
 
@@ -38,7 +39,7 @@ pub struct NodeError {
     pub message: String,
 }
 
-/// What to run with exec.
+/// The command and streams of an exec or attach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecRequest {
     /// argv; empty for attach.
@@ -81,7 +82,7 @@ pub struct LogFiles {
     /// The current log file in CRI format (`<RFC 3339 nano> stdout|stderr F|P <text>`); rotated ones are beside it
     /// with a suffix (`.1` is the youngest).
     pub path: PathBuf,
-    /// Resolves when that instance stops writing, which ends a follow. `None`: it has.
+    /// Resolves when that instance stops writing, which ends a follow. `None` if it has already stopped.
     pub stopped: Option<BoxFuture<'static, ()>>,
 }
 
@@ -97,10 +98,10 @@ pub enum Destination {
     },
 }
 
-/// What this crate needs from the agent.
+/// The operations that this crate needs from the agent.
 #[async_trait]
 pub trait Node: Send + Sync + 'static {
-    /// Admits a reader of a log in this namespace, who keeps the returned guard while the files are open.
+    /// Admits a log reader in this namespace. The reader keeps the returned guard while the files are open.
     fn admit_log(&self, _ns: &str) -> Result<Box<dyn Send>, NodeError> {
         Ok(Box::new(()))
     }
@@ -144,6 +145,6 @@ pub trait Node: Send + Sync + 'static {
     async fn usage(&self, format: monitoring::UsageFormat) -> Result<String, NodeError>;
     /// The listeners and routes of the built-in Ingress.
     async fn ingress(&self) -> serde_json::Value;
-    /// What the node's proxy has done for each port of each service, for people.
+    /// The proxy's counters for each port of each service, for display.
     async fn services(&self) -> serde_json::Value;
 }

@@ -16,9 +16,9 @@ use tokio_util::{
 
 use crate::{Node, server};
 
-/// What the upgrade is called.
+/// The tunnel's `Upgrade` protocol name.
 pub const PROTOCOL: &str = "skiff-tunnel/1";
-/// What the upgrade of a stream of packets to another node is called.
+/// The `Upgrade` protocol name of a packet stream to another node.
 pub const PACKETS: &str = "skiff-packets/1";
 /// Streams at once: each `kubectl logs -f` or `exec` is one.
 const MAX_STREAMS: usize = 1024;
@@ -26,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// Where to dial, and as whom.
+/// The server to dial, and the node's identity.
 #[derive(Clone)]
 pub struct Config {
     /// The `Host` of the requests, `host:port`.
@@ -50,14 +50,14 @@ pub enum TunnelError {
     Connect {
         /// `host:port`.
         server: String,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },
-    /// HTTP broke down.
+    /// The HTTP exchange failed.
     #[error("request the tunnel")]
     Http(#[from] hyper::Error),
-    /// The server does not want it.
+    /// The server refused the upgrade.
     #[error("the server rejected the tunnel request with {0}")]
     Refused(StatusCode),
     /// The connection broke.
@@ -65,7 +65,7 @@ pub enum TunnelError {
     Broken(#[from] yamux::ConnectionError),
 }
 
-/// Keeps a tunnel open until `stop`: reconnects with growing pauses, at once after one that had worked.
+/// Keeps a tunnel open until `stop`: reconnects with exponential backoff, which a working tunnel resets.
 pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
     let mut pause = SHORTEST_PAUSE;
     loop {

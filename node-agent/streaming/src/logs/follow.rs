@@ -1,4 +1,4 @@
-//! Noticing that a log file grew or was rotated, without polling (inotify(7)).
+//! Detects that a log file grew or was rotated, without polling (inotify(7)).
 
 use std::{io, mem::MaybeUninit, os::fd::OwnedFd, path::Path};
 
@@ -26,7 +26,7 @@ impl Changes {
         Ok(Self { inotify })
     }
 
-    /// Resolves after one or more changes. Cancel safe: what was not read yet is read next time.
+    /// Resolves after one or more changes. Cancel safe: unread events are read next time.
     pub async fn next(&mut self) -> io::Result<()> {
         loop {
             let mut ready = self.inotify.readable().await?;

@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 
-/// A line taken apart.
+/// A parsed line.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     /// As written.
@@ -15,7 +15,7 @@ pub struct Line<'a> {
 }
 
 impl<'a> Line<'a> {
-    /// `None` for what is no log line.
+    /// Returns `None` if `bytes` are not a log line.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut fields = bytes.splitn(4, |b| *b == b' ');
         let timestamp = std::str::from_utf8(fields.next()?).ok()?;

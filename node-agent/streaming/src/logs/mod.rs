@@ -37,14 +37,14 @@ const QUEUE: usize = 16;
 /// Chunks are about this long.
 const CHUNK: usize = 32 * 1024;
 
-/// What was asked for (core/v1 PodLogOptions).
+/// The request's options (core/v1 PodLogOptions).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Options {
     follow: bool,
     timestamps: bool,
     /// Last lines only.
     tail: Option<usize>,
-    /// Lines from then on.
+    /// Only lines since this time.
     since: Option<Timestamp>,
     /// No more bytes than this.
     limit: Option<usize>,
@@ -138,7 +138,7 @@ pub async fn answer(
     Ok(response)
 }
 
-/// Where the text goes.
+/// The sink for log text.
 struct Output {
     sender: mpsc::Sender<Result<Bytes, io::Error>>,
     buffer: Vec<u8>,
@@ -158,7 +158,7 @@ impl Output {
         }
     }
 
-    /// `BrokenPipe` when the client has gone or has enough.
+    /// Fails with `BrokenPipe` when the client has gone or its limit is reached.
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let wanted = self.left.map_or(bytes.len(), |left| left.min(bytes.len()));
         self.buffer.extend_from_slice(&bytes[..wanted]);
@@ -187,14 +187,14 @@ impl Output {
     }
 }
 
-/// Copies what is there and, when following, what comes until `stopped`.
+/// Copies the existing lines and, when following, new ones until `stopped`.
 async fn copy(
     path: &Path,
     options: &Options,
     stopped: Option<BoxFuture<'static, ()>>,
     output: &mut Output,
 ) -> io::Result<()> {
-    // Watched before the first read: what is written in between is seen by one of the two.
+    // Watch before the first read, so that a write in between is seen by one of the two.
     let changes = match stopped {
         Some(stopped) => {
             let path = path.to_owned();
@@ -231,7 +231,7 @@ async fn copy(
 struct Files(VecDeque<BufReader<File>>);
 
 impl Files {
-    /// Opens what is younger than the last one.
+    /// Opens the files that are newer than the last open one.
     async fn look(&mut self, path: &Path) -> io::Result<()> {
         let mut last = None;
         if let Some(file) = self.0.back() {
@@ -240,7 +240,8 @@ impl Files {
         let mut seen = Vec::new();
         let mut younger = VecDeque::new();
         let mut is_missing = false;
-        // A rotation that is under way moves files the same way as we go: none is missed, one may be seen twice, and one name is free.
+        // A rotation in progress moves files in the direction of this scan: none is missed, one may be seen twice, and one name is
+        // free.
         for number in 0.. {
             let file = match File::open(rotated(path, number)).await {
                 Ok(file) => BufReader::with_capacity(CHUNK, file),
@@ -343,7 +344,7 @@ async fn copy_lines(reader: &mut BufReader<File>, options: &Options, output: &mu
     }
 }
 
-/// Where the last `left` lines of a file begin; `left` is how many more are wanted from older ones then.
+/// Returns the offset of the last `left` lines of a file, and leaves in `left` how many more are needed from older files.
 async fn begin_of_last(file: &mut BufReader<File>, left: &mut usize) -> io::Result<u64> {
     let mut end = file.get_ref().metadata().await?.len();
     if *left == 0 {

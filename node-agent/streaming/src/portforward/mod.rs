@@ -1,5 +1,5 @@
-//! Port-forward, in its three forms: SPDY/3.1 (kubectl before 1.31), SPDY inside a WebSocket (kubectl now), and two
-//! WebSocket channels per port (kube-rs, older browsers).
+//! Port-forward, in its three forms: SPDY/3.1 (kubectl before 1.31), SPDY inside a WebSocket (current kubectl), and two WebSocket
+//! channels per port (kube-rs, older browsers).
 //!
 //! A connection that breaks ends its own streams only; the session goes on.
 
@@ -27,7 +27,7 @@ const PROTOCOL: &str = "portforward.k8s.io";
 const TUNNELLED: [&str; 2] = ["SPDY/3.1+portforward.k8s.io", "v2.portforward.k8s.io"];
 /// Error streams of one session that may wait for their data streams. A client that opens more is disconnected.
 const MAX_UNPAIRED: usize = 1024;
-/// Read at once from the pod.
+/// Size of one read from the pod.
 const CHUNK: usize = 32 * 1024;
 
 /// A pod to connect to.
@@ -149,7 +149,7 @@ async fn forward(data: Stream, error: Stream, pod: Pod) {
     let _ = errors.send(&[], true).await;
 }
 
-/// Moves bytes until the pod has said everything, or the client breaks the stream off.
+/// Moves bytes until the pod's output ends, or the client resets the stream.
 pub async fn carry(mut data: Stream, connected: impl Duplex) {
     let (writer, broken) = (data.writer(), data.broken());
     let (mut from_pod, mut to_pod) = tokio::io::split(connected);
@@ -163,8 +163,8 @@ pub async fn carry(mut data: Stream, connected: impl Duplex) {
     };
     let down = async {
         let mut buffer = vec![0; CHUNK];
-        // A pod that resets its connection ends this stream, not the session. Writing is not broken off: all streams share what half a
-        // frame would spoil.
+        // A pod that resets its connection ends this stream, not the session. Writes are not cancelled: half a frame would corrupt the
+        // connection that all streams share.
         while let Some(Ok(length @ 1..)) = broken.run_until_cancelled(from_pod.read(&mut buffer)).await {
             if writer.send(&buffer[..length], false).await.is_err() {
                 return;
@@ -172,7 +172,7 @@ pub async fn carry(mut data: Stream, connected: impl Duplex) {
         }
         let _ = writer.send(&[], true).await;
     };
-    // When the pod has said everything it is over: kubectl before 1.28 keeps its end open until this stream ends.
+    // The end of the pod's output ends the stream: kubectl before 1.28 keeps its end open until then.
     let mut down = std::pin::pin!(down);
     tokio::select! {
         () = &mut down => {}

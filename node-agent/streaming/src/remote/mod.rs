@@ -24,38 +24,38 @@ use crate::{
     server::{Body, bad_request, empty},
 };
 
-/// Read at once from a process.
+/// Size of one read from a process.
 const CHUNK: usize = 16 * 1024;
-/// A process that has ended may have left others that hold its output open: not waited for when they say nothing for this long.
+/// An exited process may have left children that hold its output open. They are abandoned after this much silence.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// What a client sends.
+/// Input from a client.
 pub(crate) enum Input {
     /// Bytes for stdin.
     Stdin(Bytes),
-    /// No more of them.
+    /// End of stdin.
     StdinEnd,
     /// The terminal's size, columns and rows.
     Resize(u16, u16),
 }
 
-/// Which output.
+/// An output stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Channel {
     Stdout,
     Stderr,
 }
 
-/// Where output goes.
+/// The sink for a session's output.
 #[async_trait]
 pub(crate) trait Output: Send {
     /// Sends some output.
     async fn write(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()>;
-    /// Sends how it ended (a `Status`) and closes.
+    /// Sends the exit `Status` and closes.
     async fn finish(&mut self, status: &Value) -> io::Result<()>;
 }
 
-/// What the query asks for (core/v1 PodExecOptions).
+/// Parses the query's options (core/v1 PodExecOptions).
 pub fn wanted(query: &Query) -> ExecRequest {
     // The kubelet's names, and those of the API.
     let is_set = |kubelet: &str, api: &str| query.is_set(kubelet) || query.is_set(api);
@@ -69,14 +69,14 @@ pub fn wanted(query: &Query) -> ExecRequest {
     }
 }
 
-/// What is spoken after an upgrade.
+/// The protocol after an upgrade.
 pub enum Protocol {
     WebSocket(websocket::Protocol),
-    /// By its name.
+    /// With the sub-protocol's name.
     Spdy(&'static str),
 }
 
-/// The answer to a handshake, and what it agrees on.
+/// Returns the handshake response and the negotiated protocol.
 pub fn handshake(headers: &HeaderMap) -> Result<(Response<Body>, Protocol), NodeError> {
     let is = |name: &str| {
         let value = headers.get(header::UPGRADE).and_then(|v| v.to_str().ok());
@@ -139,7 +139,7 @@ pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut
         while let Some(input) = inputs.recv().await {
             match input {
                 Input::Stdin(bytes) => {
-                    // A process that no longer reads is no reason to end: it may still write.
+                    // A process that stops reading may still write, so the session continues.
                     if let Some(pipe) = &mut stdin
                         && (pipe.write_all(&bytes).await.is_err() || pipe.flush().await.is_err())
                     {
@@ -177,8 +177,8 @@ async fn close(stdin: Option<Box<dyn AsyncWrite + Send + Unpin>>) {
 
 type Source = Option<Box<dyn AsyncRead + Send + Unpin>>;
 
-/// Copies both outputs until both have ended, or the process has and nothing more comes; returns how it ended. The client may take
-/// its time: only reading is ever broken off.
+/// Copies both outputs until both have ended, or the process has exited and no more output comes; returns the exit result. The
+/// client may be slow: only reads are ever cancelled.
 async fn copy_out<T>(
     mut stdout: Source,
     mut stderr: Source,
@@ -221,7 +221,7 @@ async fn read(source: &mut Source, buffer: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-/// How it ended, as clients expect it on the error channel.
+/// Formats the exit result as clients expect it on the error channel.
 fn outcome(exit: &Result<i32, NodeError>) -> Value {
     match exit {
         Ok(0) => json!({"metadata": {}, "status": "Success"}),

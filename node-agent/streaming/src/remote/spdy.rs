@@ -16,7 +16,7 @@ use crate::{
 };
 
 const VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// The best first; the first has no name on the wire.
+/// In order of preference; the first has no name on the wire.
 const PROTOCOLS: &[&str] = &[
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",

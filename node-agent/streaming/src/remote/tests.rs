@@ -5,7 +5,7 @@ use tokio::io::duplex;
 use super::*;
 use crate::SessionControl;
 
-/// A process that ends with 3 once `end` is called, and remembers what was asked of it.
+/// A process that exits with 3 once `end` is called, and records its calls.
 #[derive(Default)]
 struct Process {
     ended: tokio::sync::Notify,
@@ -30,7 +30,7 @@ impl SessionControl for Arc<Process> {
     }
 }
 
-/// What the client has received: stdout, stderr, the final status.
+/// The data that the client has received: stdout, stderr, the final status.
 type Received = (Vec<u8>, Vec<u8>, Option<Value>);
 
 #[derive(Clone, Default)]
@@ -67,7 +67,7 @@ async fn all_output_arrives_before_the_exit_code() {
         control: Box::new(process.clone()),
     };
     let (sender, inputs) = mpsc::channel(4);
-    // One that reads slowly: its output takes many times as long as a silent one is waited for.
+    // A slow reader: its output takes many times the drain timeout.
     let client = Client(Arc::default(), DRAIN * 2);
     let running = tokio::spawn(run(session, inputs, client.clone()));
     sender
@@ -125,7 +125,7 @@ async fn errors_overtake_output_that_is_there_as_well() {
         }
     }
 
-    // An order that is left to chance would be the right one now and then.
+    // A random order would sometimes be the right one.
     for _ in 0..20 {
         let mut order = Order(Vec::new());
         let [stdout, stderr]: [Source; 2] = [b"out", b"err"].map(|text| Some(Box::new(&text[..]) as _));

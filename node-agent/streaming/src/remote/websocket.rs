@@ -1,4 +1,4 @@
-//! `v5.channel.k8s.io` and its elders over WebSocket: the first byte of a message is its channel.
+//! `v5.channel.k8s.io` and its predecessors over WebSocket: the first byte of a message is its channel.
 //!
 //! 0 stdin, 1 stdout, 2 stderr, 3 the final Status, 4 resize; v5 adds 255: the channel named in the next byte is closed.
 //! The `base64` forms send text: a digit and base64.
@@ -29,9 +29,9 @@ use crate::{
     server::{Body, bad_request},
 };
 
-/// How long a client of v5 that says nothing is given until the first message. kubectl 1.30 to 1.33 and what else is built on
-/// their library begin to read before they have made their streams, and throw away what comes for one that is not there yet
-/// (Kubernetes issue 131189); our processes answer faster than that takes. A terminal's client speaks first, so it loses nothing.
+/// Delay of the first message to a silent v5 client. kubectl 1.30 to 1.33, and other clients built on their library, start
+/// reading before they have created their streams, and discard data for a stream that does not exist yet (Kubernetes issue
+/// 131189); our processes answer faster than that. A terminal client sends first, so it is not delayed.
 const SETTLING: Duration = Duration::from_millis(25);
 
 /// How long a client may take to close a connection that we have closed.
@@ -62,7 +62,7 @@ const fn protocol(name: &'static str, is_base64: bool, has_status: bool, has_clo
     }
 }
 
-/// The best first.
+/// In order of preference.
 pub const PROTOCOLS: &[Protocol] = &[
     protocol("v5.channel.k8s.io", false, true, true),
     protocol("v4.channel.k8s.io", false, true, false),
@@ -86,7 +86,7 @@ pub fn offered(headers: &HeaderMap) -> Vec<String> {
         .collect()
 }
 
-/// Our choice: the first offer that we know, since clients put the best first.
+/// Chooses the first supported offer, since clients list their preference first.
 fn choose(offers: &[String]) -> Option<Protocol> {
     if offers.is_empty() {
         return PROTOCOLS.iter().find(|p| p.name == "channel.k8s.io").copied();
@@ -157,7 +157,7 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
                 255 if protocol.has_close && bytes.first() == Some(&0) => Input::StdinEnd,
                 _ => continue,
             };
-            // What a process is told after its end is lost, but read: see below.
+            // Input after the process has exited is discarded, but still read: see below.
             let _ = sender.send(input).await;
         }
     });
@@ -170,8 +170,8 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
         return;
     }
     run(session, inputs, output).await;
-    // The client closes the connection when it has read everything. Dropping it before would reset it, and what is on its way
-    // would be lost.
+    // The client closes the connection when it has read everything. Dropping it before would reset it, and data in transit would
+    // be lost.
     if tokio::time::timeout(FAREWELL, &mut reader).await.is_err() {
         reader.abort();
     }

@@ -48,7 +48,7 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
             logs::answer(ns, pod, container, &query, node).await
         }
         [what @ ("exec" | "attach"), ns, pod, container] => {
-            // First: nothing may run for a client that can't be talked to.
+            // Handshake first: nothing may run for a client without a common protocol.
             let (response, protocol) = remote::handshake(request.headers())?;
             let wanted = remote::wanted(&query);
             let session = if what == "attach" {
@@ -77,7 +77,7 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
     }
 }
 
-/// Packets of another node, carried for it.
+/// Serves a stream of packets from another node.
 fn packets(request: Request<Incoming>, from: &str, node: Arc<dyn Node>) -> Result<Response<Body>, NodeError> {
     let upgrade = request.headers().get(header::UPGRADE);
     if upgrade.is_none_or(|value| value != tunnel::PACKETS) {

@@ -18,7 +18,7 @@ pub const MAX_DATA: usize = 32 * 1024;
 /// No control frame of these clients comes near it.
 const MAX_CONTROL: usize = 64 * 1024;
 
-/// What a client sends.
+/// A frame from a client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
     /// Opens a stream; `fin`: without data.
@@ -27,7 +27,7 @@ pub enum Frame {
     Headers { block: Bytes },
     /// Data; `fin`: the last.
     Data { id: u32, fin: bool, bytes: Bytes },
-    /// Breaks a stream off.
+    /// Resets a stream.
     Reset { id: u32 },
     /// To be echoed.
     Ping { payload: [u8; 4] },
@@ -97,7 +97,7 @@ pub async fn read(io: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Frame>
     }))
 }
 
-/// Grows with what arrives, not with what is announced.
+/// Reads a payload. The buffer grows with the bytes received, not with the announced length.
 async fn payload(io: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
     let mut bytes = Vec::new();
     io.take(length as u64).read_to_end(&mut bytes).await?;
@@ -122,7 +122,7 @@ pub fn ping(payload: &[u8; 4]) -> Vec<u8> {
     frame(control(PING), 0, &[payload])
 }
 
-/// Goodbye; `last` is the last stream that was accepted.
+/// A GOAWAY frame; `last` is the last stream that was accepted.
 pub fn goaway(last: u32) -> Vec<u8> {
     frame(control(GOAWAY), 0, &[&last.to_be_bytes(), &0_u32.to_be_bytes()])
 }
@@ -145,7 +145,7 @@ fn frame(first: [u8; 4], flags: u8, parts: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// As a client would open a stream.
+/// Builds the frame with which a client opens a stream.
 #[cfg(test)]
 pub fn syn_stream(id: u32, block: &[u8]) -> Vec<u8> {
     frame(control(SYN_STREAM), 0, &[&id.to_be_bytes(), &[0; 6], block])

@@ -14,7 +14,7 @@ const WORDS: &str = "options head post put delete trace accept accept-charset ac
     user-agent vary via warning www-authenticate method get status 200_OK version HTTP/1.1 url public set-cookie \
     keep-alive origin";
 
-/// What follows the words, without lengths.
+/// The dictionary's text after the words, without lengths.
 const TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 \
     Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden404 \
     Not Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug Sept \
@@ -39,11 +39,11 @@ fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("SPDY headers: {what}"))
 }
 
-/// Their direction.
+/// Decompresses the client's header blocks.
 pub struct Decompressor(Decompress);
 
 impl Decompressor {
-    /// At the start of a connection.
+    /// Creates the state for a new connection.
     pub fn new() -> Self {
         Self(Decompress::new(true))
     }
@@ -110,14 +110,14 @@ fn parse(plain: &[u8]) -> io::Result<HashMap<String, String>> {
     Ok(headers)
 }
 
-/// Our direction.
+/// Compresses the server's header blocks.
 pub struct Compressor {
     stream: Compress,
     has_dictionary: bool,
 }
 
 impl Compressor {
-    /// At the start of a connection.
+    /// Creates the state for a new connection.
     pub fn new() -> Self {
         Self {
             stream: Compress::new(Compression::fast(), true),

@@ -60,7 +60,7 @@ impl Connection {
         loop {
             tokio::select! {
                 () = self.ended.cancelled() => return,
-                // Streams nobody expects are not left in the way.
+                // Unexpected streams are dropped so that they do not block the connection.
                 stream = self.accepted.recv() => if stream.is_none() { return },
             }
         }
@@ -104,7 +104,8 @@ impl Stream {
         self.writer.clone()
     }
 
-    /// Cancelled when the client breaks the stream off, or the connection ends. That it has closed its side is neither.
+    /// Returns a token that is cancelled when the client resets the stream or the connection ends, but not on a
+    /// half-close.
     pub fn broken(&self) -> CancellationToken {
         self.broken.token().clone()
     }
@@ -140,7 +141,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Says goodbye and closes our side of the connection.
+    /// Sends GOAWAY and closes our side of the connection.
     pub async fn close_connection(&self) -> io::Result<()> {
         let mut out = self.shared.lock().await;
         out.write(&frame::goaway(self.id)).await?;
@@ -194,7 +195,7 @@ where
                 }
             }
             Frame::Headers { block } => {
-                // Its content is not used, but the compression goes on from it.
+                // Its content is unused, but the compression state depends on it.
                 decompressor.decompress(&block)?;
             }
             Frame::Data { id, fin, bytes } => {

@@ -7,7 +7,7 @@ fn open(compressor: &mut Compressor, id: u32, kind: &str) -> Vec<u8> {
     frame::syn_stream(id, &compressor.compress(&[("streamType", kind)]).unwrap())
 }
 
-/// Breaks off stream 1.
+/// Resets stream 1.
 const RESET_1: [u8; 16] = [0x80, 3, 0, 3, 0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 5];
 
 #[tokio::test]
