@@ -43,7 +43,7 @@ pub(crate) struct App {
     pub(crate) stop: CancellationToken,
     pub(crate) shards: Shards,
     pub(crate) timeouts: Timeouts,
-    /// The first objects are there.
+    /// Whether the bootstrap objects exist.
     pub(crate) ready: tokio::sync::watch::Receiver<bool>,
 }
 
@@ -66,7 +66,7 @@ impl App {
         self.openapi.get(self.registry.catalog(), |_| true, OpenApi::new)
     }
 
-    /// Resolves when a certificate is refused from now on; never for connections without one.
+    /// Resolves when a certificate is revoked; never for connections without one.
     pub(crate) async fn revoked(&self, certificate: &Certificate) {
         let (Some(members), false) = (&self.members, certificate.key.is_empty()) else {
             return std::future::pending().await;

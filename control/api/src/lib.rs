@@ -1,6 +1,6 @@
-//! The Kubernetes API server: HTTP over TLS in, transactions on the store out.
+//! The Kubernetes API server: serves HTTP over TLS, and turns requests into transactions on the store.
 //!
-//! The way of a request, each step importing only later ones:
+//! The main path starts at `handle` in `filters/mod.rs`. Each step of a request imports only later ones:
 //!
 //! 1. `listener`: accept, TLS, HTTP.
 //! 2. `filters`: audit, authentication, authorization.
@@ -62,23 +62,23 @@ pub use server::{Server, StartError, Timeouts};
 pub use status::Status;
 pub use storage::{Catalog, FORMER_SECRETS_KEYS};
 
-/// How to serve.
+/// The configuration of the server.
 pub struct Config {
-    /// The store, open.
+    /// The open store.
     pub store: Store,
     /// Addresses to listen on with TLS.
     pub listen: Vec<std::net::TcpListener>,
-    /// TLS certificate and key of the server: swapped when renewed, so asked for at each handshake.
+    /// The server's TLS certificate and key. They are swapped on renewal, so each handshake reads them.
     pub tls: Arc<rustls::ServerConfig>,
     /// Signs and checks service-account tokens: PEM of EC P-256 private keys; the first one signs.
     pub service_account_keys: Vec<String>,
     /// `iss` of tokens and of the discovery document, e.g. `https://kubernetes.default.svc.cluster.local`.
     pub issuer: String,
-    /// Service addresses are given out from here, e.g. `10.96.0.0/16`; the first is the service `kubernetes`.
+    /// The range of service addresses, e.g. `10.96.0.0/16`; the first is the service `kubernetes`.
     pub service_cidr: DualRange,
-    /// Node ports are given out from here. Kubernetes: 30000-32767.
+    /// The range of node ports. Kubernetes: 30000-32767.
     pub node_ports: std::ops::RangeInclusive<u16>,
-    /// Where other machines and pods reach this server: endpoint of the service `kubernetes`.
+    /// The address at which other machines and pods reach this server: the endpoint of the service `kubernetes`.
     pub advertise: SocketAddr,
     /// Key file for secrets at rest.
     pub secrets_key: PathBuf,
@@ -86,7 +86,7 @@ pub struct Config {
     pub join: Option<Arc<dyn Join>>,
     /// The other members; `None`: there will never be any.
     pub members: Option<Arc<dyn Members>>,
-    /// What is written down of requests; `None`: nothing.
+    /// The audit log; `None` disables it.
     pub audit: Option<audit::Config>,
     /// The OpenID Connect issuer whose tokens are accepted; `None`: none.
     pub oidc: Option<oidc::Config>,
@@ -99,29 +99,29 @@ pub struct Config {
 /// Signs the certificates of nodes that join or renew.
 #[async_trait]
 pub trait Join: Send + Sync + 'static {
-    /// A node with a valid join token asks for its client certificate. Returns PEM of the certificate chain.
+    /// Signs the client certificate of a node with a valid join token. Returns the chain in PEM.
     async fn sign_node(&self, token: &str, node: &str, csr_pem: &str) -> Result<String, JoinError>;
-    /// A node known by its certificate renews it.
+    /// Renews the certificate of a node that has authenticated with it.
     async fn renew_node(&self, node: &str, csr_pem: &str) -> Result<String, JoinError>;
-    /// PEM of the CAs that a node is to believe.
+    /// Returns the CAs that a node must trust, in PEM.
     fn authorities(&self) -> String;
-    /// What names the key of a request: the same for every request with it, as nodes say in [`NODE_KEY`].
+    /// Returns the identifier of a request's key, as in [`NODE_KEY`]. It is the same for every request with that key.
     fn key(&self, csr_pem: &str) -> Result<String, JoinError>;
-    /// What every node must know of the cluster.
+    /// Returns the cluster settings that every node needs.
     fn facts(&self) -> ClusterFacts;
 }
 
-/// Annotation of a Node: what names the key it has joined with. Another key does not get its name.
+/// Annotation of a Node: the identifier of the key with which it joined. No other key gets its name.
 pub const NODE_KEY: &str = "skiff.dev/key";
 
-/// Annotation of the EndpointSlices of the service `kubernetes`: which CAs are to be believed, by the hex SHA-256 of their
-/// certificates, with commas between them; the first one signs. A node that knows others renews its certificate.
+/// Annotation of the EndpointSlices of the service `kubernetes`: the trusted CAs, as the comma-separated hex SHA-256 of
+/// their certificates. The first one signs. A node that trusts a different set renews its certificate.
 pub const AUTHORITIES: &str = "skiff.dev/authorities";
 
 /// Annotation of a Node: the CA that has signed the certificate it uses, as in [`AUTHORITIES`].
 pub const AUTHORITY: &str = "skiff.dev/authority";
 
-/// What a node that joins is told.
+/// The cluster settings that a joining node receives.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct ClusterFacts {
     /// Addresses of pods.

@@ -1,5 +1,5 @@
-//! What members of the control plane say to each other through the API port, and what an administrator asks about
-//! them: `/skiff/v1/raft`, `/skiff/v1/members`. Who may is decided here; what it means, by [`Members`].
+//! The protocol between control plane members on the API port, and the administrator's requests about them: `/skiff/v1/raft`,
+//! `/skiff/v1/members`. This crate authorizes the requests, and [`Members`] implements them.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::status::Status;
 
-/// An open connection, whatever it runs over.
+/// An open connection over any transport.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
@@ -21,7 +21,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 /// A stream between members, or to a node.
 pub type BoxStream = Box<dyn Duplex>;
 
-/// The header by which a member says where it is reached now.
+/// The header in which a member publishes its current address.
 pub const ADDRESS_HEADER: &str = "skiff-address";
 /// The header in which a member publishes its release and the newest log format that it supports.
 pub const VERSION_HEADER: &str = "skiff-version";
@@ -35,7 +35,7 @@ pub struct Announcement {
     pub version: Option<String>,
 }
 
-/// What a member opens a stream for.
+/// The purpose of a stream that a member opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKind {
     /// Raft messages.
@@ -45,7 +45,7 @@ pub enum StreamKind {
 }
 
 impl StreamKind {
-    /// The path it is asked for at.
+    /// Returns the request path of this kind of stream.
     pub fn path(self) -> &'static str {
         match self {
             Self::Raft => "/skiff/v1/raft",
@@ -62,19 +62,19 @@ impl StreamKind {
     }
 }
 
-/// Where a member asks another one for a stream to a node that is connected there.
+/// The path at which a member requests a stream to a node that is connected to another member.
 pub const NODE_PATH: &str = "/skiff/v1/members/nodes/";
-/// The protocol of such a stream: bytes, as if the node were connected to the one who asks.
+/// The protocol of such a stream: raw bytes, as if the node were connected to the requesting member.
 pub const NODE_PROTOCOL: &str = "skiff-node/1";
-/// A server that wants to become a member, with its token in the body.
+/// The path at which a server joins as a member, with its token in the body.
 pub const JOIN_PATH: &str = "/skiff/v1/members/join";
-/// Everything else about members is below.
+/// The prefix of all other paths about members.
 pub const MEMBERS_PATH: &str = "/skiff/v1/members";
 
-/// Who asks about members.
+/// The sender of a request about members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
-    /// Somebody without an identity: only a token can help.
+    /// An unauthenticated client, which needs a token.
     Anyone,
     /// An administrator.
     Administrator,
@@ -82,12 +82,12 @@ pub enum Asker {
     Member(u64),
 }
 
-/// What a connection's certificate is known by; empty without one.
+/// The identifiers of a connection's certificate; empty without one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificate {
     /// Hex SHA-256 of its key.
     pub key: String,
-    /// What names the key that signed it; empty if it does not say so.
+    /// The identifier of the key that signed it; empty if the certificate has none.
     pub issuer: String,
     /// Set if it is a node's.
     pub node: Option<Arc<NodeCertificate>>,
@@ -131,10 +131,10 @@ impl Revocation {
 /// The other members, as the API server needs them.
 #[async_trait]
 pub trait Members: Send + Sync + 'static {
-    /// The id of a member, when a connection's certificate is that of one: name and key must be the known ones.
+    /// Returns the member ID of a connection's certificate. Both name and key must match the member's.
     fn member_of(&self, user: &User, key: &str) -> Option<u64>;
 
-    /// Why a certificate that was taken when its connection began is not taken any more, if so.
+    /// Returns why a certificate that was accepted at the handshake is refused since, if it is.
     fn refused(&self, certificate: &Certificate) -> Option<String>;
 
     /// Checks that a node's key holds its name, and registers it if it is due the name. `is_connected` tells whether the name has a
@@ -157,7 +157,7 @@ pub trait Members: Send + Sync + 'static {
     /// If the Node exists with another key, or this key was displaced or revoked.
     async fn register_node(&self, node: &str, key: &str) -> Result<(), Status>;
 
-    /// Changes whenever a certificate may be refused from now on.
+    /// Changes whenever a certificate may have been revoked.
     fn revocations(&self) -> tokio::sync::watch::Receiver<u64>;
 
     /// Takes over a stream that a member has opened.

@@ -1,4 +1,4 @@
-//! What Prometheus sees, under the names Kubernetes uses.
+//! The Prometheus metrics, under the names that Kubernetes uses.
 
 use std::{borrow::Cow, fmt, sync::Arc, time::Duration};
 
@@ -177,7 +177,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Notes an answered request. Only resources and sub-resources that exist become labels: clients must not make up series.
+    /// Records an answered request. Only existing resources and subresources become labels, so clients cannot create series.
     pub(crate) fn answered(&self, info: &RequestInfo, row: Option<&Resource>, code: u16, took: Duration) {
         let verb = Verb(info.verb);
         let (group, version, resource) = row
@@ -224,7 +224,7 @@ impl Metrics {
         add(&mut self.inner.prometheus.write());
     }
 
-    /// The text form.
+    /// Returns the text exposition.
     pub(crate) fn text(&self, stats: &StoreStats) -> String {
         self.inner.store.show(stats);
         let mut out = String::new();

@@ -1,6 +1,7 @@
 //! OpenID Connect: discovers the issuer, keeps its keys current, and authenticates its tokens.
 //!
-//! One task makes all requests to the issuer. Only a token with an unknown key waits for it, so an issuer that is down delays nobody else.
+//! One task makes all requests to the issuer. Only a token with an unknown key waits for it, so an issuer that is down delays no other
+//! request.
 
 use std::{
     path::PathBuf,
@@ -40,7 +41,7 @@ const MAX_DOCUMENT: usize = 1 << 20;
 /// The issuer whose ID tokens are accepted.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Which tokens, and as which users.
+    /// The accepted tokens and their mapping to users.
     pub rules: Rules,
     /// The CAs of the issuer's HTTPS certificate, in PEM; `None`: those of this host.
     pub ca_file: Option<PathBuf>,

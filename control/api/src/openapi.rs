@@ -1,4 +1,4 @@
-//! `/openapi/v2` and `/openapi/v3`: documents of `skiff-schema`, built when first asked for and kept.
+//! `/openapi/v2` and `/openapi/v3`: the documents of `skiff-schema`, built on first use and cached.
 
 use std::{
     collections::BTreeMap,

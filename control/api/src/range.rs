@@ -1,22 +1,22 @@
-//! A range of addresses that may have a second one, of the other family, beside it.
+//! A single-stack or dual-stack address range.
 
 use std::{fmt, str::FromStr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-/// An IPv4 range, and in a cluster of two families an IPv6 one. In words as Kubernetes has it: `10.42.0.0/16,fd00:42::/56`.
+/// An IPv4 range and, in a dual-stack cluster, an IPv6 one. Written as in Kubernetes: `10.42.0.0/16,fd00:42::/56`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct DualRange {
-    /// The first family.
+    /// The primary range.
     pub v4: Ipv4Net,
-    /// The second one.
+    /// The secondary range.
     pub v6: Option<Ipv6Net>,
 }
 
 impl DualRange {
-    /// The same with network addresses.
+    /// Returns the ranges with their host bits cleared.
     pub fn trunc(self) -> Self {
         Self {
             v4: self.v4.trunc(),
@@ -39,7 +39,7 @@ impl From<Ipv4Net> for DualRange {
     }
 }
 
-/// What is wrong with the text of a [`DualRange`].
+/// Why a text is not a [`DualRange`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0:?} is not an IPv4 CIDR, or an IPv4 and an IPv6 CIDR separated by a comma")]
 pub struct ParseRangeError(String);

@@ -51,7 +51,7 @@ async fn dispatch(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> 
     Box::pin(plain(app, call)).await
 }
 
-/// Paths that are not for a resource.
+/// Answers a non-resource path.
 async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     let path = call.info.path.trim_end_matches('/').to_owned();
     if join::is_open(&call.info) || join::is_renewal(&call.info) {

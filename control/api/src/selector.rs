@@ -80,7 +80,7 @@ impl Selector {
         self.labels.is_everything() && self.fields.is_empty()
     }
 
-    /// Whether an object could be selected, of which only namespace and name are known.
+    /// Whether an object could be selected, judging only by its namespace and name.
     pub fn may_match(&self, namespace: &str, name: &str) -> bool {
         self.fields.requirements.iter().all(|r| match r.field.as_str() {
             "metadata.name" => (r.value == name) == r.equals,

@@ -26,7 +26,7 @@ use crate::{
     usage::Usage,
 };
 
-/// How long open requests may take to end at a shutdown.
+/// The time that open requests get to finish at shutdown.
 const DRAIN: Duration = Duration::from_secs(10);
 
 /// Why the server did not start.
@@ -47,7 +47,7 @@ pub enum StartError {
     /// A listener.
     #[error("listen")]
     Listen(#[source] io::Error),
-    /// A thread, or what it waits with.
+    /// A thread or its runtime.
     #[error("start the threads that serve connections")]
     Threads(#[source] io::Error),
 }
@@ -64,12 +64,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts to serve, and creates what every cluster has (namespaces, roles, the service `kubernetes`) when it is
-    /// missing: returns when that is done, or after a few seconds without quorum (it then goes on in the
-    /// background, and `/readyz` says so).
+    /// Starts serving, and creates the missing bootstrap objects (namespaces, roles, the service `kubernetes`). Returns
+    /// when that is done, or after a few seconds without quorum; it then continues in the background, and `/readyz`
+    /// reports that.
     ///
     /// # Errors
-    /// When a key can't be used, a listener is broken, or there is no thread to be had.
+    /// When a key is unusable, a listener is broken, or a thread cannot be created.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let oidc = config.oidc.map(Oidc::new).transpose()?.map(Arc::new);
         let tokens = Tokens::new(&config.service_account_keys, &config.issuer)?;

@@ -31,11 +31,11 @@ pub struct Status {
     pub code: u16,
     /// `NotFound`, `AlreadyExists`, `Conflict`, `Invalid`, …; empty for none.
     pub reason: &'static str,
-    /// Text for people.
+    /// The human-readable message.
     pub message: String,
-    /// What it is about.
+    /// The object concerned.
     pub details: Option<Box<Details>>,
-    /// A token to go on with after an expired list.
+    /// The token that resumes an expired list.
     pub continue_token: Option<Box<str>>,
 }
 
@@ -50,9 +50,9 @@ pub struct Details {
     pub kind: String,
     /// Uid.
     pub uid: String,
-    /// Single problems.
+    /// The individual errors.
     pub causes: Vec<Cause>,
-    /// When to try again, in seconds; 0: not said.
+    /// The seconds to wait before a retry; 0: unspecified.
     pub retry_after_seconds: u32,
 }
 
@@ -254,7 +254,7 @@ impl Status {
         Self::new(410, "Expired", message)
     }
 
-    /// 504 for a revision that lies ahead.
+    /// 504 for a future revision.
     pub fn too_large_version(requested: u64, current: u64) -> Self {
         let mut status = Self::new(
             504,
@@ -418,7 +418,7 @@ impl From<skiff_store::Error> for Status {
     fn from(error: skiff_store::Error) -> Self {
         use skiff_store::Error;
         match error {
-            // Writers look at conflicts themselves; one that gets here lost a race it could not resolve.
+            // Writers handle conflicts themselves; one that gets here lost a race that it could not resolve.
             Error::Conflict { .. } => Self::new(
                 409,
                 "Conflict",
@@ -433,7 +433,7 @@ impl From<skiff_store::Error> for Status {
                 "RequestEntityTooLarge",
                 format!("Request entity too large: {size} bytes, limit is {limit}"),
             ),
-            // As a quota: trying again does not help, deleting something does.
+            // Reported like an exceeded quota: a retry does not help, but a deletion does.
             full @ Error::Full { .. } => Self::new(507, "InsufficientStorage", full.to_string()),
             Error::Unavailable(why) => {
                 Self::unavailable(format!("the store is unavailable: {why}")).retry_after(1)

@@ -1,4 +1,4 @@
-//! `meta.k8s.io Table` and `PartialObjectMetadata`: what `kubectl get` and metadata informers ask for.
+//! `meta.k8s.io Table` and `PartialObjectMetadata`, the views for `kubectl get` and metadata informers.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use crate::{
     storage::{List, Object, Storage, api_version_of, meta},
 };
 
-/// What each row carries of its object.
+/// The part of its object that each row includes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Include {
     /// Nothing.
@@ -38,7 +38,7 @@ impl Include {
     }
 }
 
-/// How objects are to be shown.
+/// The representation of the objects in a response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct View {
     pub(crate) shape: Shape,

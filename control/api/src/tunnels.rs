@@ -1,7 +1,7 @@
-//! `GET /skiff/v1/nodes/{name}/tunnel`, `Upgrade: skiff-tunnel/1`: after the 101 both sides speak yamux, and this
-//! side opens the streams. A node may hold several tunnels for a moment (it dials a new one before it gives the old
-//! one up): the newest is used. One whose address has changed needs some seconds for that, and till then its tunnel leads nowhere, which
-//! nothing tells: who wants a stream waits for the new one.
+//! Node tunnels: `GET /skiff/v1/nodes/{name}/tunnel`, `Upgrade: skiff-tunnel/1`. After the 101 both sides speak yamux, and the server
+//! opens the streams. A node may briefly hold several tunnels, because it dials a new one before it closes the old one; the newest is
+//! used. A node whose address has changed takes some seconds to redial, and its old tunnel is silently dead meanwhile, so a request for
+//! a stream waits for the new one.
 
 use std::{
     collections::HashMap,
@@ -47,29 +47,29 @@ pub(crate) fn holding(stream: impl Duplex + 'static, guard: impl Send + Unpin + 
 
 type Open = oneshot::Sender<Result<yamux::Stream, yamux::ConnectionError>>;
 
-/// For so long after its last answer a node is taken to be where it was.
-const FRESH: Duration = Duration::from_secs(1);
+/// A tunnel is assumed to be alive for this long after the node's last answer.
+const LIVENESS_TTL: Duration = Duration::from_secs(1);
 
-/// How long a node may take to say that it is there, or to dial a new tunnel.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The time for a node to prove that it is alive, or to dial a new tunnel.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A live tunnel.
 #[derive(Clone)]
 struct Tunnel {
     id: u64,
-    /// Where to ask for streams.
+    /// The channel for stream requests.
     requests: mpsc::Sender<Open>,
     /// When its node answered last.
     heard: Arc<Mutex<Instant>>,
-    /// The streams that it has room for.
+    /// The permits for its streams.
     room: Arc<Semaphore>,
 }
 
 impl Tunnel {
-    /// A stream that leads to the node; `None` when the tunnel is full or has ended, or nobody answers.
+    /// Opens a stream to the node; `None` when the tunnel is full or closed, or the node does not answer.
     async fn open(&self) -> Option<BoxStream> {
-        if self.heard.lock().elapsed() > FRESH {
-            let answers = tokio::time::timeout(PATIENCE, self.answers()).await;
+        if self.heard.lock().elapsed() > LIVENESS_TTL {
+            let answers = tokio::time::timeout(LIVENESS_TIMEOUT, self.answers()).await;
             if answers != Ok(Some(())) {
                 return None;
             }
@@ -182,7 +182,7 @@ pub(crate) async fn drive<T>(
                 && let Poll::Ready(opened) = connection.poll_new_outbound(cx)
             {
                 if let Some(reply) = waiting.take() {
-                    // Whoever asked may have gone away: then the stream ends here.
+                    // If the requester is gone, the stream is dropped here.
                     let _ = reply.send(opened);
                 }
                 continue;

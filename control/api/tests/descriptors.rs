@@ -1,4 +1,5 @@
-//! A server that is about to run out of descriptors. It is a process of its own, since all its threads share them.
+//! A server that is about to run out of file descriptors. This is a separate target, because the limit applies to the
+//! whole process.
 
 mod support;
 

@@ -1,4 +1,5 @@
-//! The way to a node: a node of this test's own dials in and answers what the server sends through the tunnel.
+//! Streams to nodes: a mock node dials in and answers the requests that the server sends through the tunnel. This is a
+//! separate target, because one test raises the process's limit of open files.
 
 mod support;
 
@@ -18,7 +19,7 @@ use tokio_util::compat::{FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt};
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 
-/// What the node answers: the path it was asked for; two pieces for logs that follow; an echo after an upgrade.
+/// Answers as the node: with the requested path, two chunks for a followed log, or an echo after an upgrade.
 async fn node_answer(
     request: Request<hyper::body::Incoming>,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
@@ -106,7 +107,7 @@ async fn cluster_with_pod() -> anyhow::Result<(Cluster, Client)> {
     let made = admin.post(&format!("{DEFAULT}/pods"), &pod).await?;
     anyhow::ensure!(made.code == 201, "{:?}", made.body);
     connect_node(&node, "n1").await?;
-    // The tunnel is there when the node's end is: the server adds it right after the 101.
+    // The server registers the tunnel right after the 101.
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(10);
     while admin.get("/api/v1/nodes/n1/proxy/healthz").await?.code == 503 {
         anyhow::ensure!(tokio::time::Instant::now() < deadline, "the tunnel never came up");
@@ -203,7 +204,7 @@ async fn logs_and_the_node_proxy_go_through_the_tunnel() -> anyhow::Result<()> {
     );
     let proxied = admin.get("/api/v1/nodes/n1/proxy/metrics/cadvisor?a=b").await?;
     assert_eq!(&proxied.body[..], b"/metrics/cadvisor?a=b");
-    // A log that is followed arrives piece by piece, and its end is the client's.
+    // A followed log arrives in chunks, and ends for the client when the node ends it.
     let followed = admin
         .open("GET", &format!("{DEFAULT}/pods/p/log?follow=true"), &[], "")
         .await?;
@@ -281,10 +282,10 @@ async fn an_upgrade_is_passed_through_and_bytes_go_both_ways() -> anyhow::Result
         io.read_exact(&mut back).await?;
         assert_eq!(&back, word.as_bytes());
     }
-    // Without an upgrade the node decides what to say; without rights it is not asked.
+    // Without an upgrade the node chooses the response; an unauthorized request does not reach it.
     let viewer = cluster.client(Some(&cluster.identity("bob", &[])?))?;
     assert_eq!(viewer.open("GET", &path, &headers, "").await?.status(), 403);
-    // Who may read what a node tells gets into no pod by that.
+    // Read access to a node's proxy gives no access to pods.
     let rbac = "/apis/rbac.authorization.k8s.io/v1";
     let role = json!({"metadata": {"name": "r"},
         "rules": [{"apiGroups": [""], "resources": ["nodes/proxy"], "verbs": ["get"]}]});
@@ -351,13 +352,13 @@ async fn packets_are_carried_for_nodes_only() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Its address has changed: the connection stands, and nobody is at its other end.
+/// The node's address has changed: the old connection stays open, but its peer is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_waits_for_the_new_tunnel_of_a_node_that_has_moved() -> anyhow::Result<()> {
     let (cluster, admin) = cluster_with_pod().await?;
     let node = cluster.client(Some(&cluster.identity("system:node:n1", &["system:nodes"])?))?;
     let _silent = dial(&node, "n1").await?;
-    // What was heard a second ago needs no proof.
+    // A tunnel that answered within the last second is not probed.
     tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
     let asked = admin.get("/api/v1/nodes/n1/proxy/pods");
     let moved = async {

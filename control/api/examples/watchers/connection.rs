@@ -16,7 +16,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-/// Where the server is, and who asks.
+/// The server's address and the client's credentials.
 #[derive(Clone)]
 pub struct Api {
     address: String,
@@ -27,7 +27,7 @@ pub struct Api {
 impl Api {
     pub fn new(url: &str, token: &str) -> anyhow::Result<Self> {
         let mut provider = default_provider();
-        // The order of Go's clients, which most clients of Kubernetes are, on processors that can AES.
+        // The order of Go clients, which most Kubernetes clients are, on CPUs with AES instructions.
         provider.cipher_suites = vec![
             cipher_suite::TLS13_AES_128_GCM_SHA256,
             cipher_suite::TLS13_AES_256_GCM_SHA384,
@@ -61,14 +61,14 @@ impl Api {
     }
 }
 
-/// One connection for one request after the other.
+/// A connection for sequential requests.
 pub struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
     token: String,
 }
 
 impl Connection {
-    /// Sends a request; `kind` is what a body is, or else what is accepted.
+    /// Sends a request. `kind` is the media type of the body or, without one, the accepted type.
     async fn send(
         &mut self,
         method: &str,
@@ -105,7 +105,7 @@ impl Connection {
         Ok(response.into_body().collect().await?.to_bytes())
     }
 
-    /// Begins to watch.
+    /// Starts a watch.
     pub async fn watch(
         &mut self,
         path: &str,
@@ -116,7 +116,7 @@ impl Connection {
     }
 }
 
-/// For a server of this benchmark's own, on loopback.
+/// Accepts any certificate: the server is the benchmark's own, on loopback.
 #[derive(Debug)]
 struct AnyCertificate;
 

@@ -1,22 +1,22 @@
-//! Many watchers of all pods while the pods' status changes, and how late each change arrives.
+//! Benchmarks the delivery latency of pod status changes to many watchers of all pods.
 //!
 //! ```text
 //! watchers URL TOKEN NAMESPACE json|protobuf|json-plain|protobuf-plain WATCHERS CHANGES_PER_SECOND SECONDS
 //! ```
-//! Watchers take gzip, as Go's clients do by themselves, or not (`plain`).
+//! Watchers accept gzip, as Go clients do by default, unless the form is `plain`.
 //!
 //! Fifty pods are created in the namespace, as `kubectl run` makes them and a kubelet reports them (nothing is padded); then the
 //! status of one after the other changes, sent over 25 connections, and a change says when it was sent.
 //!
-//! A sample of 20 watchers is decrypted and read event by event: each must see every change once, and those of a pod in order; the
-//! delays are theirs, from before a change is sent until the watcher has it. The others only take the bytes from their
-//! connections, as encrypted as they are, and the kernel drops them: machines of their own would bear the cost of reading, and here
-//! they share the processors with the server. That each of them receives as many bytes as a sampled watcher, and no more
-//! than framing adds, is checked, and how long after the last change the slowest had them is told.
+//! A sample of 20 watchers is decrypted and read event by event: each must see every change once, and those of a pod in order. Latency
+//! is measured on them, from before a change is sent until the watcher has it. The other watchers have the kernel discard their
+//! encrypted bytes, because real ones would read on their own machines, whereas here they share CPUs with the server. The benchmark
+//! checks that each receives as many bytes as a sampled watcher, and no more than framing adds, and reports how long after the last
+//! change the slowest finished.
 //!
-//! Prints `watchers EVENTS P50_MS P99_MS LAST_MS RATE EVENT_BYTES SENT_BYTES`, where `RATE` is the changes per second that were really
-//! made, and `SENT_BYTES` what an event has when it is sent, compressed or not.
-//! `tests/bench/store` runs it; the server's certificate is not looked at.
+//! Prints `watchers EVENTS P50_MS P99_MS LAST_MS RATE EVENT_BYTES SENT_BYTES`, where `RATE` is the achieved changes per second, and
+//! `SENT_BYTES` the size of an event on the wire, compressed or not. `tests/bench/store` runs it. The server's certificate is not
+//! verified.
 
 mod connection;
 mod pods;
@@ -39,8 +39,8 @@ use receive::{Accept, Counted, Form, Sampled, Wanted, count};
 const SAMPLE: usize = 20;
 /// Connections that changes are sent over; divides the number of pods, so that one pod's come from one connection.
 const WRITERS: usize = 25;
-/// What may be left to arrive when the last change is made.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for the outstanding events after the last change.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -71,7 +71,7 @@ async fn main() -> anyhow::Result<()> {
     let version = list["metadata"]["resourceVersion"].as_str().context("a list")?;
     let path = format!(
         "{pods}?watch=true&resourceVersion={version}&timeoutSeconds={}",
-        u64::from(seconds) + 2 * PATIENCE.as_secs()
+        u64::from(seconds) + 2 * DRAIN_TIMEOUT.as_secs()
     );
 
     let started = Instant::now();
@@ -93,7 +93,7 @@ async fn main() -> anyhow::Result<()> {
 
     let mut late = Vec::new();
     let mut wanted = Wanted::default();
-    while let Some(seen) = timeout(PATIENCE, sampled.join_next()).await? {
+    while let Some(seen) = timeout(DRAIN_TIMEOUT, sampled.join_next()).await? {
         let seen = seen??;
         seen.check(changes)?;
         late.extend(seen.late);
@@ -106,7 +106,7 @@ async fn main() -> anyhow::Result<()> {
     }
     tell.send_replace(Some(wanted));
     let mut last = Duration::ZERO;
-    for count in timeout(PATIENCE, counting).await??? {
+    for count in timeout(DRAIN_TIMEOUT, counting).await??? {
         count.check(wanted)?;
         last = last.max(count.last.saturating_duration_since(ended));
     }

@@ -60,7 +60,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// Carries it out. One pod's changes must come from one connection, so that they are made in order.
+    /// Sends the change. One pod's changes must use one connection, so that they are applied in order.
     pub async fn send(self, connection: &mut Connection, pods: &str) -> anyhow::Result<()> {
         let patch = format!(
             r##"{{"status":{{"message":"#{}#{}#"}}}}"##,
@@ -72,7 +72,7 @@ impl Change {
         Ok(())
     }
 
-    /// Finds it in an event, whatever the event's form.
+    /// Extracts the change from an event in any encoding.
     pub fn of(event: &[u8]) -> anyhow::Result<Self> {
         let mark = memchr::memchr(b'#', event).context("an event without a mark")?;
         let mut parts = event[mark + 1..].split(|byte| *byte == b'#');

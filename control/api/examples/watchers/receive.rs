@@ -22,15 +22,15 @@ use crate::{
     pods::{Change, PODS},
 };
 
-/// `MSG_TRUNC` of tcp(7): what is received is dropped and not copied.
+/// `MSG_TRUNC` of tcp(7): discards received data instead of copying it.
 const MSG_TRUNC: i32 = 0x20;
-/// Most that is dropped with one call.
-const ROOM: usize = 256 << 10;
-/// How often connections are looked at.
-const LOOK: Duration = Duration::from_millis(25);
-/// How long after everything has come.
+/// The most bytes to discard in one call.
+const DISCARD_BYTES: usize = 256 << 10;
+/// The polling interval of the connections.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How long to keep polling after everything has arrived.
 const LINGER: Duration = Duration::from_millis(300);
-/// What a connection holds between two looks, at the highest rate.
+/// Holds the data of one polling interval at the highest rate.
 const RECEIVE_BUFFER: usize = 200 << 10;
 
 /// The form of events.
@@ -40,11 +40,11 @@ pub enum Form {
     Protobuf,
 }
 
-/// What a watcher asks for.
+/// The representation that a watcher requests.
 #[derive(Clone, Copy)]
 pub struct Accept {
     pub form: Form,
-    /// Takes gzip, as Go's clients do unless they are told not to.
+    /// Accepts gzip, as Go clients do by default.
     pub gzip: bool,
 }
 
@@ -72,7 +72,7 @@ impl Form {
     }
 }
 
-/// What a sampled watcher saw.
+/// The observations of a sampled watcher.
 #[derive(Default)]
 pub struct Seen {
     /// Numbers of the changes, as they came.
@@ -80,12 +80,12 @@ pub struct Seen {
     pub late: Vec<Duration>,
     /// Bytes of the events.
     pub bytes: usize,
-    /// Bytes that came for them, if they came in gzip.
+    /// The compressed bytes, if gzip was used.
     pub packed: Option<usize>,
 }
 
 impl Seen {
-    /// Each of `changes` once, and those of a pod in order.
+    /// Checks that each of `changes` arrived once, and those of a pod in order.
     pub fn check(&self, changes: usize) -> anyhow::Result<()> {
         let mut next: Vec<usize> = (0..PODS).collect();
         for &number in &self.order {
@@ -188,7 +188,7 @@ impl Counted {
     }
 }
 
-/// What a counted watcher got, and when the last of it.
+/// The bytes that a counted watcher received, and the time of the last.
 pub struct Count {
     bytes: usize,
     gzip: bool,
@@ -199,7 +199,7 @@ pub struct Count {
 #[derive(Clone, Copy, Default)]
 pub struct Wanted {
     pub plain: usize,
-    /// In gzip: about. What is compressed together is not the same for all.
+    /// Approximate with gzip, because watchers differ in which events are compressed together.
     pub packed: usize,
 }
 
@@ -212,7 +212,7 @@ impl Count {
         }
     }
 
-    /// Nothing came twice. Records, chunks and their frames add some parts in a hundred.
+    /// Checks that nothing arrived twice. TLS records and chunk framing add a few percent.
     pub fn check(&self, wanted: Wanted) -> anyhow::Result<()> {
         let wanted = if self.gzip {
             wanted.packed + wanted.packed / 10
@@ -228,8 +228,8 @@ impl Count {
     }
 }
 
-/// Looks at all connections in turn until each has got as many bytes as `wanted` says once it is known, and a moment longer: what
-/// comes twice would come right behind. Nobody waits for a single connection, so that the server's kernel wakes nobody.
+/// Polls all connections until each has received `wanted` bytes, once that is known, and a moment longer, because duplicates
+/// would follow at once. Nothing blocks on a connection, so the server's sends cause no wakeups.
 pub fn count(watchers: Vec<Counted>, wanted: &watch::Receiver<Option<Wanted>>) -> anyhow::Result<Vec<Count>> {
     let now = Instant::now();
     let count = |watcher: &Counted| Count {
@@ -258,14 +258,14 @@ pub fn count(watchers: Vec<Counted>, wanted: &watch::Receiver<Option<Wanted>>) -
                 "nobody will say how much"
             );
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(counts)
 }
 
 impl Counted {
     fn drop_what_came(&self) -> anyhow::Result<usize> {
-        let room: &mut [MaybeUninit<u8>] = &mut [MaybeUninit::uninit(); ROOM];
+        let room: &mut [MaybeUninit<u8>] = &mut [MaybeUninit::uninit(); DISCARD_BYTES];
         let mut dropped = 0;
         loop {
             match SockRef::from(&self.stream).recv_with_flags(room, MSG_TRUNC) {
@@ -274,8 +274,8 @@ impl Counted {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(dropped),
                 Err(error) => return Err(error.into()),
             }
-            if dropped % ROOM != 0 {
-                // Less than there was room for: nothing is left.
+            if dropped % DISCARD_BYTES != 0 {
+                // A short read: the socket is drained.
                 return Ok(dropped);
             }
         }

@@ -1,5 +1,5 @@
-//! A Secret that is noted to be of a service account holds a token of it (Kubernetes, "Manually create a long-lived API token for a
-//! ServiceAccount").
+//! Fills a Secret that is annotated with a ServiceAccount with a token of that account (Kubernetes, "Manually create a long-lived
+//! API token for a ServiceAccount").
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
@@ -10,10 +10,10 @@ use crate::{
     storage::{Storage, meta},
 };
 
-/// Longer than anybody waits: what ends such a token is the end of its Secret, its account or its key.
-const SECONDS: i64 = 1 << 32;
+/// Effectively unlimited: such a token ends with its Secret, its account or its signing key.
+const LIFETIME_SECONDS: i64 = 1 << 32;
 
-/// Puts a token into the Secret unless it has one that is good, and of the key that signs now.
+/// Puts a token into the Secret, unless it has a valid one signed by the current key.
 pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> {
     if secret["type"] != "kubernetes.io/service-account-token" || secret["immutable"] == true {
         return Ok(());
@@ -33,7 +33,7 @@ pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> 
         namespace: namespace.to_owned(),
         service_account: account.to_owned(),
         service_account_uid: noted("uid").to_owned(),
-        expiration_seconds: SECONDS,
+        expiration_seconds: LIFETIME_SECONDS,
         secret: Some((meta::name(secret).to_owned(), meta::uid(secret).to_owned())),
         ..Request::default()
     };

@@ -35,7 +35,7 @@ impl Operation {
 #[derive(Clone, Copy)]
 pub(crate) struct Payload<'a> {
     pub(crate) subresource: &'a str,
-    /// The name of the object that it is about.
+    /// The name of the parent object.
     pub(crate) name: &'a str,
     /// Its group, version and kind.
     pub(crate) kind: (&'a str, &'a str, &'a str),

@@ -1,4 +1,4 @@
-//! Nobody grants what they do not hold (Kubernetes, "Privilege escalation prevention and bootstrapping").
+//! Prevents users from granting permissions that they do not hold (Kubernetes, "Privilege escalation prevention and bootstrapping").
 
 use serde_json::{Value, json};
 use skiff_auth::Attributes;
@@ -22,7 +22,7 @@ pub(super) fn check(
     if resource.group != GROUP
         || resource.custom.is_some()
         || ctx.user.is_in("system:masters")
-        || old.is_some_and(|old| only_ends(new, old))
+        || old.is_some_and(|old| changes_only_gc_fields(new, old))
     {
         return Ok(());
     }
@@ -36,7 +36,7 @@ pub(super) fn check(
                 .flatten()
                 .any(|role| role["aggregationRule"].is_object())
             {
-                // What will be aggregated is not known now: only who holds everything may say so.
+                // The aggregated rules are not known yet, so the author must hold every permission.
                 rules.push(json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}));
                 rules.push(json!({"nonResourceURLs": ["*"], "verbs": ["*"]}));
             }
@@ -66,7 +66,7 @@ pub(super) fn check(
         return Ok(());
     }
     let Some(wanted) = wanted else {
-        // What a role that is not there yet will allow, nobody knows.
+        // A role that does not exist yet could come to allow anything.
         let (plural, name) = &asked;
         let role = storage.resource(GROUP, "v1", plural).unwrap_or(resource);
         return Err(Status::not_found(role, name));
@@ -84,9 +84,9 @@ pub(super) fn check(
     Err(Status::forbidden(resource, meta::name(new), &why))
 }
 
-/// Whether a change is only what garbage collection needs. Anything else may grant something, a label too: by it a role is taken in by
-/// others. Source: `IsOnlyMutatingGCFields` in Kubernetes.
-fn only_ends(new: &Value, old: &Value) -> bool {
+/// Whether a change touches only the fields of garbage collection. Any other may grant something, even a label, which aggregates a
+/// role into others. Source: `IsOnlyMutatingGCFields` in Kubernetes.
+fn changes_only_gc_fields(new: &Value, old: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
         for field in ["finalizers", "ownerReferences", "managedFields"] {

@@ -113,7 +113,7 @@ async fn mutate_built_in(attributes: &Attributes<'_>, object: &mut Value) -> Res
         .await
 }
 
-/// Refuses an eviction by someone who may not delete the pod.
+/// Refuses an eviction by a user who may not delete the pod.
 pub(crate) fn check_eviction(ctx: &RequestContext, resource: &Resource, pod: &Value) -> Result<(), Status> {
     node::check_delete(ctx, resource, pod)
 }

@@ -1,4 +1,4 @@
-//! Nothing is created in a namespace that is not there or is going (Kubernetes, `NamespaceLifecycle`).
+//! Refuses creates in a missing or terminating namespace (Kubernetes, `NamespaceLifecycle`).
 
 use serde_json::Value;
 use skiff_resources::Resource;
@@ -45,7 +45,7 @@ pub(crate) fn guard(
     Ok(Some(Compare::At(key, entry.mod_revision)))
 }
 
-/// Refuses to delete the namespaces the cluster stands on.
+/// Refuses to delete the namespaces that the cluster depends on.
 pub(crate) fn check_delete(resource: &Resource, object: &Value) -> Result<(), Status> {
     let name = meta::name(object);
     if resource.is("", "namespaces") && IMMORTAL.contains(&name) {

@@ -1,4 +1,4 @@
-//! A node changes itself and its own pods, nothing else (Kubernetes, `NodeRestriction`).
+//! Restricts a node to changing its own Node and pods (Kubernetes, `NodeRestriction`).
 
 use std::collections::HashMap;
 
@@ -12,10 +12,10 @@ use skiff_resources::{
 use super::attributes::name_or_prefix;
 use crate::{NODE_KEY, request::RequestContext, status::Status, storage::meta};
 
-/// Labels by which administrators keep nodes apart.
+/// Labels that administrators use to isolate nodes.
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
-/// Labels of Kubernetes that a node says of itself. Source: `k8s.io/kubelet/pkg/apis/well_known_labels.go`.
-const OWN: [&str; 11] = [
+/// Kubernetes labels that a node may set on itself. Source: `k8s.io/kubelet/pkg/apis/well_known_labels.go`.
+const NODE_LABELS: [&str; 11] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
     "kubernetes.io/arch",
@@ -28,8 +28,8 @@ const OWN: [&str; 11] = [
     "failure-domain.beta.kubernetes.io/region",
     "failure-domain.beta.kubernetes.io/zone",
 ];
-/// All labels under these are a node's own, too.
-const OWN_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
+/// A node may also set every label in these domains.
+const NODE_LABEL_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
 /// With an owner that does not exist a node would have its Node collected, and could register again without its taints and labels.
 const NODE_FIELDS: [&str; 1] = ["metadata.ownerReferences"];
@@ -58,7 +58,7 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
             return refuse(format!("node \"{node}\" is not allowed to set {field}"));
         }
     }
-    // Whatever its role says: it could read what a pod of its own making refers to.
+    // Refused regardless of RBAC: a node could read every object that a pod it created refers to.
     if resource.is("", "pods") {
         return refuse(format!("node \"{node}\" is not allowed to create pods"));
     }
@@ -88,7 +88,7 @@ fn changed_field(fields: &[&'static str], new: &Value, old: &Value) -> Option<&'
         .find(|field| !same(get(new, field), get(old, field)))
 }
 
-/// Which key a node has is for its certificate to say: whoever could name another one would have that refused in place of its own.
+/// Takes a node's key from its certificate. A node that could name another key could have that one revoked instead of its own.
 pub(super) fn fill_key(ctx: &RequestContext, resource: &Resource, object: &mut Value) {
     if resource.is("", "nodes") && ctx.user.node().is_some() && !ctx.key.is_empty() {
         object["metadata"]["annotations"][NODE_KEY] = ctx.key.as_str().into();
@@ -108,7 +108,7 @@ pub(super) fn keep_key(ctx: &RequestContext, resource: &Resource, new: &mut Valu
     }
 }
 
-/// Pods tolerate a taint for a time, which begins when the taint is there.
+/// Timestamps new taints, because a toleration's period starts when the taint is added.
 pub(super) fn date_taints(resource: &Resource, new: &mut Value, old: &Value) {
     if !resource.is("", "nodes") {
         return;
@@ -194,7 +194,7 @@ pub(super) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Valu
     check_lease(node, resource, old)
 }
 
-/// Labels that nodes may not give themselves and that differ.
+/// Returns the changed labels that a node may not set on itself.
 fn restricted_labels(new: &Value, old: &Value) -> Vec<String> {
     let labels = |v: &Value| v["metadata"]["labels"].as_object().cloned().unwrap_or_default();
     let (new, old) = (labels(new), labels(old));
@@ -211,7 +211,7 @@ fn is_restricted(label: &str) -> bool {
         let before = domain.strip_suffix(of);
         before.is_some_and(|before| before.is_empty() || before.ends_with('.'))
     };
-    let is_own = OWN.contains(&label) || OWN_DOMAINS.into_iter().any(is_in);
+    let is_own = NODE_LABELS.contains(&label) || NODE_LABEL_DOMAINS.into_iter().any(is_in);
     is_in(RESTRICTED) || ((is_in("kubernetes.io") || is_in("k8s.io")) && !is_own)
 }
 

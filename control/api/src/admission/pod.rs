@@ -14,7 +14,7 @@ const CRITICAL: [(&str, i64); 2] = [
     ("system-node-critical", 2_000_001_000),
 ];
 
-/// Pods leave a node that is gone after five minutes unless they say otherwise.
+/// Adds the tolerations that evict a pod from a lost node after five minutes, unless it has its own.
 pub(super) fn add_default_tolerations(pod: &mut Value) {
     let tolerations = meta::child(pod, "spec")
         .entry("tolerations")

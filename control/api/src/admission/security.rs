@@ -1,4 +1,4 @@
-//! Pods keep to what the labels of their namespace ask for (Kubernetes, "Pod Security Admission").
+//! Enforces the Pod Security labels of a namespace (Kubernetes, "Pod Security Admission").
 
 use serde_json::Value;
 use skiff_resources::{Resource, security::Policy};
@@ -8,7 +8,7 @@ use crate::{
     storage::{Storage, meta},
 };
 
-/// Refuses a pod that breaks what is enforced; returns warnings about pods, and about what makes them.
+/// Refuses a pod that violates the enforced level. Returns warnings about pods and pod templates.
 pub(super) fn check(
     storage: &Storage,
     resource: &Resource,
@@ -28,7 +28,7 @@ pub(super) fn check(
         ("batch", "cronjobs") => &new["spec"]["jobTemplate"]["spec"]["template"],
         _ => &new["spec"]["template"],
     };
-    // Of a pod that is there little changes that matters here.
+    // Few changes to an existing pod are relevant here.
     let is_known = is_pod && old.is_some_and(|old| images(old) == images(new));
     if !pod["spec"].is_object() || is_known {
         return Ok(Vec::new());
@@ -48,7 +48,7 @@ pub(super) fn check(
         .collect())
 }
 
-/// The containers of a pod and what they run.
+/// Returns the containers of a pod with their images.
 fn images(pod: &Value) -> Vec<(&Value, &Value)> {
     ["initContainers", "containers", "ephemeralContainers"]
         .iter()
@@ -58,7 +58,7 @@ fn images(pod: &Value) -> Vec<(&Value, &Value)> {
         .collect()
 }
 
-/// Refuses labels that mean nothing; warns about pods that would be refused from now on.
+/// Refuses invalid labels, and warns about existing pods that violate the new level.
 fn check_namespace(
     storage: &Storage,
     resource: &Resource,
@@ -67,7 +67,7 @@ fn check_namespace(
 ) -> Result<Vec<String>, Status> {
     let (policy, errors) = Policy::of(new);
     let (before, known) = old.map_or_else(|| (policy.clone(), Vec::new()), Policy::of);
-    // Labels that were wrong already keep nobody from changing others.
+    // Labels that were already invalid do not block other changes.
     if !errors.is_empty() && errors != known {
         return Err(Status::invalid(resource, meta::name(new), &errors));
     }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Kubernetes asks for an hour and seven seconds, so that such tokens can be told from others.
+/// Kubernetes requests an hour and seven seconds, which distinguishes these tokens from others.
 const TOKEN_SECONDS: i64 = 3607;
 
 pub(super) fn admit(storage: &Storage, resource: &Resource, pod: &mut Value) -> Result<(), Status> {

@@ -14,17 +14,17 @@ use std::{
 
 use serde_json::Value;
 
-/// Events that wait for the disk; more are lost, and counted, rather than holding up requests.
+/// The capacity of the event queue. Further events are dropped and counted, so that requests never wait for the disk.
 const QUEUE: usize = 10_000;
 
-/// When the log is rotated, and how long old ones stay.
+/// The rotation and retention settings of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// Megabytes before a new file is begun.
+    /// The size at which the file is rotated, in megabytes.
     pub max_size: u64,
-    /// How many old files stay; 0: all.
+    /// The number of rotated files to keep; 0: all.
     pub max_backups: usize,
-    /// How many days old files stay; 0: for ever.
+    /// The days to keep rotated files; 0: forever.
     pub max_age: u64,
 }
 
@@ -39,7 +39,7 @@ impl Log {
         if path == Path::new("-") {
             start(move || write_all(&events, &mut io::stdout().lock()))?;
         } else {
-            let mut file = Rotated::open(path, rotation)?;
+            let mut file = RotatingFile::open(path, rotation)?;
             start(move || write_all(&events, &mut file))?;
         }
         Ok(Self {
@@ -48,9 +48,9 @@ impl Log {
         })
     }
 
-    /// One that leaves its events to a test.
+    /// Returns a log that sends its events to a test.
     #[cfg(test)]
-    pub(super) fn told() -> (Self, Receiver<Value>) {
+    pub(super) fn capturing() -> (Self, Receiver<Value>) {
         let (queue, events) = mpsc::sync_channel(QUEUE);
         let lost = AtomicU64::new(0);
         (Self { queue, lost }, events)
@@ -79,13 +79,13 @@ fn start(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         .map(drop)
 }
 
-/// Until the server is gone.
+/// Writes events until the server is dropped.
 fn write_all(events: &Receiver<Value>, out: &mut impl Write) {
     let mut failing = false;
     while let Ok(event) = events.recv() {
         let mut line = event.to_string();
         line.push('\n');
-        // What queued up meanwhile goes out with one write.
+        // Batch the queued events into one write.
         while line.len() < 64 << 10
             && let Ok(event) = events.try_recv()
         {
@@ -104,15 +104,15 @@ fn write_all(events: &Receiver<Value>, out: &mut impl Write) {
     }
 }
 
-/// A file that makes room for a new one when it is full.
-struct Rotated {
+/// A log file that is rotated when it is full.
+struct RotatingFile {
     path: PathBuf,
     rotation: Rotation,
     file: File,
     size: u64,
 }
 
-impl Rotated {
+impl RotatingFile {
     fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let file = append(path)?;
         let size = file.metadata()?.len();
@@ -130,7 +130,7 @@ impl Rotated {
         let (stem, extension) = self.parts();
         let old = self.path.with_file_name(format!("{stem}-{stamp}{extension}"));
         match fs::rename(&self.path, old) {
-            // The last time it went no further than this.
+            // The previous rotation stopped after this step.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -139,7 +139,7 @@ impl Rotated {
         self.clean(SystemTime::now())
     }
 
-    /// After a write that failed: of a line that is there in part, the next one would become the end.
+    /// Truncates a partial line after a failed write, or the next event would be appended to it.
     fn cut_back(&mut self, lines: &[u8]) -> io::Result<()> {
         let there = self.file.metadata()?.len().saturating_sub(self.size) as usize;
         let there = &lines[..there.min(lines.len())];
@@ -151,7 +151,7 @@ impl Rotated {
         self.file.set_len(self.size)
     }
 
-    /// The name without its extension, and that, with its dot.
+    /// Returns the file's stem and its extension, with the dot.
     fn parts(&self) -> (String, String) {
         let text = |part: Option<&std::ffi::OsStr>| part.map(|p| p.to_string_lossy().into_owned());
         let stem = text(self.path.file_stem()).unwrap_or_default();
@@ -175,7 +175,7 @@ impl Rotated {
                 old.push((entry.path(), entry.metadata()?.modified()?));
             }
         }
-        // The newest first; stamps sort like the times they are.
+        // Newest first; the timestamps sort chronologically.
         old.sort_by(|a, b| b.0.cmp(&a.0));
         let longest = Duration::from_secs(self.rotation.max_age * 24 * 3600);
         for (index, (path, modified)) in old.into_iter().enumerate() {
@@ -190,7 +190,7 @@ impl Rotated {
     }
 }
 
-impl Write for Rotated {
+impl Write for RotatingFile {
     /// Writes all of these lines, or as many as there is space for.
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
         if self.size > 0 && self.size + lines.len() as u64 > self.rotation.max_size << 20 {
@@ -209,7 +209,7 @@ impl Write for Rotated {
     }
 }
 
-/// The time in the name of a rotated file.
+/// The timestamp format in the name of a rotated file.
 const STAMP: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 fn is_stamp(text: &str) -> bool {
@@ -237,7 +237,7 @@ mod tests {
             max_backups: 0,
             max_age: 0,
         };
-        let mut log = Rotated::open(&path, rotation).unwrap();
+        let mut log = RotatingFile::open(&path, rotation).unwrap();
         log.write_all(b"first\n").unwrap();
         log.file.write_all(b"second\nthi").unwrap();
         log.cut_back(b"second\nthird\n").unwrap();
@@ -255,7 +255,7 @@ mod tests {
             max_backups: 2,
             max_age: 3,
         };
-        let mut log = Rotated::open(&path, rotation).unwrap();
+        let mut log = RotatingFile::open(&path, rotation).unwrap();
         let line = vec![b'x'; 600 << 10];
         for _ in 0..5 {
             log.write_all(&line).unwrap();
@@ -269,10 +269,10 @@ mod tests {
                 .map(|e| e.unwrap().file_name().to_string_lossy().into_owned())
                 .collect()
         };
-        // The present one, two old ones, and what only looks like one.
+        // The current file, two rotated ones, and one with a similar name.
         assert_eq!(names().len(), 4, "{:?}", names());
         assert_eq!(fs::metadata(&path).unwrap().len(), line.len() as u64);
-        // A rotation that was cut short, or somebody else's.
+        // An interrupted or external rotation.
         fs::remove_file(&path).unwrap();
         log.write_all(&line).unwrap();
         log.flush().unwrap();

@@ -1,8 +1,7 @@
-//! The audit log: who did what, as the policy says (Kubernetes, "Auditing"; audit.k8s.io/v1), one JSON line per event.
+//! The audit log (Kubernetes, "Auditing"; audit.k8s.io/v1): one JSON line per event, filtered by the policy.
 //!
-//! The way of an event: `Audit::begin` when a request comes → `Trail::identified` when it is known whose it is (the
-//! policy is asked then) → `Trail::ended` with the answer, or the drop of the trail when nobody waits for one → `log` (a thread that
-//! writes and rotates).
+//! The main path: `Audit::begin` when a request arrives → `Trail::identified` after authentication, which evaluates the policy →
+//! `Trail::ended` with the response, or the trail's drop if the client has disconnected → `log` (a thread that writes and rotates).
 
 mod log;
 mod policy;
@@ -26,34 +25,34 @@ use crate::{
 use log::Log;
 use policy::{Level, Policy, Verdict};
 
-/// What to write, and where.
+/// The audit policy and the log's destination.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// `audit.k8s.io/v1` Policy, YAML or JSON.
     pub policy: PathBuf,
     /// The log; `-`: standard output.
     pub path: PathBuf,
-    /// When it is rotated, and how long old ones stay.
+    /// The rotation and retention of the log.
     pub rotation: Rotation,
 }
 
-/// Why there can't be an audit log.
+/// Why audit logging cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {
-    /// The policy.
+    /// The policy is unusable.
     #[error("audit policy {path:?}")]
     Policy {
-        /// Its file.
+        /// The policy file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: PolicyError,
     },
-    /// The log.
+    /// The log cannot be written.
     #[error("audit log {path:?}")]
     Log {
-        /// Its file.
+        /// The log file.
         path: PathBuf,
-        /// Why it can't be written.
+        /// The cause.
         source: std::io::Error,
     },
 }
@@ -108,7 +107,7 @@ impl Audit {
     }
 }
 
-/// Where the body of a request is left for the audit log, if it wants it.
+/// Receives the body of a request, if the policy logs it.
 #[derive(Clone, Default)]
 pub(crate) struct Tap(Arc<Mutex<Option<Bytes>>>);
 
@@ -118,14 +117,14 @@ impl Tap {
     }
 }
 
-/// What is known of a request whose sender is known.
-struct Known {
+/// The audit state of a request after authentication.
+struct UserAudit {
     verdict: Verdict,
     user: Value,
     impersonated: Option<Value>,
 }
 
-/// One request on its way, of which the end is always written down: that the client has gone undoes nothing.
+/// The audit trail of one request. Its end is always logged, because a client's disconnect does not undo the request.
 pub(crate) struct Trail {
     audit: Arc<Audit>,
     info: RequestInfo,
@@ -134,15 +133,15 @@ pub(crate) struct Trail {
     peer: SocketAddr,
     id: String,
     received: String,
-    known: Mutex<Option<Known>>,
+    known: Mutex<Option<UserAudit>>,
     body: Tap,
     annotations: AuditAnnotations,
-    /// What came of the request if nothing more is heard of it; gone when that is written.
+    /// The outcome to log if the trail is dropped; `None` once it is logged.
     end: Option<Value>,
 }
 
 impl Trail {
-    /// The request's id: clients get it with the answer.
+    /// Returns the audit ID, which clients get in the response.
     pub(crate) fn id(&self) -> &str {
         &self.id
     }
@@ -152,9 +151,9 @@ impl Trail {
         self.annotations.clone()
     }
 
-    /// It is known who asks. Returns where to leave the body, if it is wanted.
+    /// Records the authenticated user. Returns the receiver of the body, if the policy logs it.
     pub(crate) fn identified(&self, user: &User) -> Option<Tap> {
-        let known = self.know(user, value(user));
+        let known = self.audit_of(user, value(user));
         if known.verdict.wants("RequestReceived") {
             let event = self.event(&known, "RequestReceived");
             self.audit.log.write(event);
@@ -164,27 +163,27 @@ impl Trail {
         (level >= Level::Request).then(|| self.body.clone())
     }
 
-    /// The user is treated as another one, and may be.
+    /// Records an authorized impersonation.
     pub(crate) fn acts_as(&self, user: &User) {
         if let Some(known) = &mut *self.known.lock() {
             known.impersonated = Some(value(user));
         }
     }
 
-    fn know(&self, user: &User, shown: Value) -> Known {
-        Known {
+    fn audit_of(&self, user: &User, shown: Value) -> UserAudit {
+        UserAudit {
             verdict: self.audit.policy.judge(user, &self.info),
             user: shown,
             impersonated: None,
         }
     }
 
-    /// Nobody knows who it was: that is worth knowing.
-    fn nobody(&self) -> Known {
-        self.know(&User::default(), json!({}))
+    /// Returns the audit state of a request that failed authentication, which is logged too.
+    fn unauthenticated(&self) -> UserAudit {
+        self.audit_of(&User::default(), json!({}))
     }
 
-    /// The request is answered, or, for what goes on, begins to be: a watch keeps the trail until it ends.
+    /// Records the response, or its start if it is long-running: a watch keeps the trail until it ends.
     pub(crate) fn ended(mut self, mut response: Response<Body>) -> Response<Body> {
         let stage = self.answered(&response);
         self.end = None;
@@ -200,10 +199,10 @@ impl Trail {
         response
     }
 
-    /// Writes what there is to say at the head of the answer; returns its stage.
+    /// Logs the event for the response head, and returns its stage.
     fn answered(&self, response: &Response<Body>) -> &'static str {
         let mut known = self.known.lock();
-        let known = known.get_or_insert_with(|| self.nobody());
+        let known = known.get_or_insert_with(|| self.unauthenticated());
         let goes_on = self.info.verb == "watch" || response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let stage = if goes_on {
             "ResponseStarted"
@@ -241,7 +240,7 @@ impl Trail {
         stage
     }
 
-    fn event(&self, known: &Known, stage: &str) -> Value {
+    fn event(&self, known: &UserAudit, stage: &str) -> Value {
         let mut event = json!({
             "kind": "Event", "apiVersion": "audit.k8s.io/v1",
             "level": known.verdict.level.name(), "auditID": self.id, "stage": stage,
@@ -282,10 +281,10 @@ impl Trail {
 }
 
 impl Drop for Trail {
-    /// A watch has ended, or a request whose client has gone.
+    /// Logs the end of a watch, or of a request whose client has disconnected.
     fn drop(&mut self) {
         let Some(end) = self.end.take() else { return };
-        let known = self.known.lock().take().unwrap_or_else(|| self.nobody());
+        let known = self.known.lock().take().unwrap_or_else(|| self.unauthenticated());
         if known.verdict.wants("ResponseComplete") {
             let mut event = self.event(&known, "ResponseComplete");
             event["responseStatus"] = end;
@@ -298,7 +297,7 @@ fn value(user: &User) -> Value {
     serde_json::to_value(user).unwrap_or_default()
 }
 
-/// JSON and YAML; protobuf is left out, which its media type in the request says.
+/// Parses a JSON or YAML body. Protobuf is omitted; the request's media type identifies it.
 fn parse(body: &Bytes) -> Option<Value> {
     skiff_schema::parse_json(body)
         .ok()
@@ -311,7 +310,7 @@ fn parse(body: &Bytes) -> Option<Value> {
 }
 
 fn now() -> String {
-    // Microseconds, as MicroTime has them.
+    // MicroTime has microsecond precision.
     let now = jiff::Timestamp::try_from(SystemTime::now()).unwrap_or_default();
     now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }
@@ -335,7 +334,7 @@ rules:
 ";
 
     fn begin(path: &str) -> (Trail, Receiver<Value>) {
-        let (log, events) = Log::told();
+        let (log, events) = Log::capturing();
         let policy = Policy::parse(POLICY).unwrap();
         let info = RequestInfo::parse(&Method::POST, path, &Query::parse(""));
         let peer = ([127, 0, 0, 1], 1).into();

@@ -1,4 +1,4 @@
-//! The policy: the first rule that matches a request says how much of it is written down.
+//! The audit policy: the first rule that matches a request sets its level.
 
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use skiff_auth::User;
 
 use crate::request::RequestInfo;
 
-/// How much of a request is written down; each more than the one before.
+/// The audit level of a request. Each includes the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(super) enum Level {
     None,
@@ -26,34 +26,34 @@ impl Level {
     }
 }
 
-/// Why a policy is no policy.
+/// Why a policy is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
-    /// Its file.
+    /// The file cannot be read.
     #[error("read the file")]
     Read(#[source] std::io::Error),
-    /// It is not YAML of that form.
+    /// The YAML is malformed or does not match the schema.
     #[error("invalid policy: {0}")]
     Syntax(String),
-    /// It is something else.
+    /// The document is of another kind.
     #[error("it is {0:?}, not audit.k8s.io/v1 Policy")]
     Kind(String),
-    /// It says nothing.
+    /// The policy has no rules.
     #[error("it has no rules")]
     Empty,
-    /// A rule that can't be meant.
+    /// A rule is invalid.
     #[error("rule {number}: {reason}")]
     Rule {
         /// Counted from 1.
         number: usize,
-        /// What is wrong.
+        /// The reason.
         reason: String,
     },
 }
 
 const STAGES: [&str; 4] = ["RequestReceived", "ResponseStarted", "ResponseComplete", "Panic"];
 
-/// As in Kubernetes, fields that are not known are refused: a rule without the condition that was meant matches everything.
+/// An audit policy. Unknown fields are refused, as in Kubernetes: a rule with a misspelled condition would match everything.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Policy {
@@ -61,7 +61,7 @@ pub(super) struct Policy {
     api_version: String,
     #[serde(default, deserialize_with = "or_default")]
     kind: String,
-    /// As every object may have; it says nothing here.
+    /// Accepted as in every object, and ignored.
     #[serde(default, rename = "metadata")]
     _metadata: IgnoredAny,
     #[serde(default, deserialize_with = "or_default")]
@@ -109,7 +109,7 @@ fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(source: 
     Option::deserialize(source).map(Option::unwrap_or_default)
 }
 
-/// What the policy says about one request.
+/// The policy's decision for one request.
 pub(super) struct Verdict {
     pub(super) level: Level,
     omit_stages: Vec<String>,
@@ -117,12 +117,12 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    /// Whether a stage is written down.
+    /// Whether a stage is logged.
     pub(super) fn wants(&self, stage: &str) -> bool {
         self.level > Level::None && !self.omit_stages.iter().any(|omitted| omitted == stage)
     }
 
-    /// An object without what is to be left out.
+    /// Returns an object without the fields that the policy omits.
     pub(super) fn trimmed(&self, mut object: Value) -> Value {
         if self.omit_managed_fields {
             let trim = |object: &mut Value| {
@@ -186,7 +186,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// What the first rule that matches says; nothing, when none does.
+    /// Returns the verdict of the first matching rule, if any.
     pub(super) fn judge(&self, user: &User, info: &RequestInfo) -> Verdict {
         let Some(rule) = self.rules.iter().find(|rule| rule.matches(user, info)) else {
             return Verdict {
@@ -195,8 +195,8 @@ impl Policy {
                 omit_managed_fields: false,
             };
         };
-        // A rule for everything is not meant to put passwords into a log: only one that names them does. What is no resource can't be named,
-        // and may be the keys of the cluster; Kubernetes writes down bodies of resources only.
+        // A catch-all rule must not log secrets: only a rule that names their resource does. A non-resource path cannot be named that way,
+        // and may return the cluster's keys; Kubernetes logs only the bodies of resources.
         let level = if !info.is_resource || holds_secrets(info) && !rule.names(info) {
             rule.level.min(Level::Metadata)
         } else {
@@ -215,7 +215,7 @@ impl Policy {
     }
 }
 
-/// Requests whose bodies, or whose answers, are secret.
+/// Whether the body of a request or of its response is secret.
 fn holds_secrets(info: &RequestInfo) -> bool {
     match (info.group.as_str(), info.resource.as_str()) {
         ("", "secrets") | ("authentication.k8s.io", "tokenreviews") => true,
@@ -248,7 +248,7 @@ impl Rule {
         self.non_resource_urls.is_empty() || self.non_resource_urls.iter().any(|url| is_url(url, &info.path))
     }
 
-    /// Whether the rule names this kind, rather than matching whatever comes.
+    /// Whether the rule names this resource explicitly, and not by a wildcard.
     fn names(&self, info: &RequestInfo) -> bool {
         self.resources.iter().any(|entry| {
             entry.group == info.group
@@ -286,7 +286,7 @@ impl Resources {
     }
 }
 
-/// `*` at the end stands for anything.
+/// Matches a path. A trailing `*` is a wildcard.
 fn is_url(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(start) => path.starts_with(start),
@@ -370,7 +370,7 @@ rules:
             policy.judge(&User::anonymous(), &info).level
         };
         assert_eq!(level("/api/v1/namespaces/a/pods"), Level::RequestResponse);
-        // Answers with all private keys.
+        // Its response contains all private keys.
         assert_eq!(level(crate::members::JOIN_PATH), Level::Metadata);
     }
 

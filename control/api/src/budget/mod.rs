@@ -1,7 +1,7 @@
 //! Per-tenant budgets for the memory and connections that requests hold.
 //!
 //! Flow control bounds how many requests run. It does not bound their size, nor how long a client takes to read a response. A tenant
-//! is a user, or all ServiceAccounts of one namespace, because whoever may edit a namespace can create any number of those.
+//! is a user, or all ServiceAccounts of one namespace, because a user who may edit a namespace can create any number of those.
 //!
 //! A [`Reservation`] is granted while its pool is not full, so a pool holds at most its limit plus one request, and no request is too
 //! large to run. The pools are separate, so that a large list on a slow link delays no write and no watch.
@@ -168,7 +168,7 @@ impl Budget {
         self.0.is_none()
     }
 
-    /// Returns a reservation of nothing yet.
+    /// Returns an empty reservation.
     pub(crate) fn reservation(&self, pool: Pool) -> Reservation {
         let account = self.0.as_ref().map(|(budgets, user)| {
             let tenant = match user.service_account() {

@@ -20,10 +20,10 @@ use crate::{members::BoxStream, status::Status};
 /// Binary messages, whose first byte is the channel.
 const PROTOCOL: &str = "v4.channel.k8s.io";
 const DATA: u8 = 0;
-/// On its way at once, each way.
+/// The bytes in flight in each direction.
 const CHUNK: usize = 32 << 10;
 
-/// Why the node could not connect, once it has said so: the stream then just ends.
+/// The node's reason for a failed connect, once it has sent one. The stream itself only ends.
 #[derive(Clone, Default)]
 pub(crate) struct Refusal(Arc<Mutex<Option<String>>>);
 
@@ -34,7 +34,7 @@ impl Refusal {
     }
 }
 
-/// Connects. That the pod takes the connection is only known from the stream: it ends, and the refusal has the reason.
+/// Opens the port-forward. If the pod refuses the connection, the stream ends later and the [`Refusal`] has the reason.
 ///
 /// # Errors
 /// As [`Dialer::node_for`], and 502 when the node does not take the port-forward.
@@ -73,7 +73,7 @@ async fn pump(socket: WebSocketStream<BoxStream>, far: DuplexStream, refusal: Re
         while let Ok(length @ 1..) = read.read(&mut buffer[1..]).await {
             let message = Message::binary(buffer[..=length].to_vec());
             if sink.send(message).await.is_err() {
-                // It listens no more, but what it has said may still be on its way.
+                // The peer has stopped reading, but its output may still be in flight.
                 std::future::pending::<()>().await;
             }
         }

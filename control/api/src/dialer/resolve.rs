@@ -1,4 +1,4 @@
-//! From a Service's port to one of its ready endpoints.
+//! Resolves a Service's port to one of its ready endpoints.
 
 use std::fmt;
 

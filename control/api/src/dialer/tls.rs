@@ -27,7 +27,7 @@ pub(crate) enum Trust {
     System,
     /// One of these, in PEM.
     Bundle(Arc<[u8]>),
-    /// Anybody, as Kubernetes has it for the proxy subresources and `insecureSkipTLSVerify`.
+    /// Any certificate, as in Kubernetes for the proxy subresources and `insecureSkipTLSVerify`.
     Anyone,
 }
 
@@ -35,7 +35,7 @@ static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
 impl Trust {
-    /// From a `caBundle`, which is base64.
+    /// Parses a `caBundle`, which is base64.
     pub(crate) fn of(ca_bundle: &str) -> Self {
         match ca_bundle {
             "" => Self::System,

@@ -1,4 +1,4 @@
-//! What is served: `/version`, `/api` and `/apis` in the old form and aggregated (`APIGroupDiscoveryList`), with
+//! Discovery: `/version`, and `/api` and `/apis` in the legacy and the aggregated form (`APIGroupDiscoveryList`), with
 //! entity tags. Built once per catalog and state of the APIServices.
 
 mod extension;
@@ -66,7 +66,7 @@ impl Document {
     }
 }
 
-/// The documents.
+/// The discovery documents.
 pub(crate) struct Discovery {
     catalog: Arc<Catalog>,
     pub(crate) extensions: Arc<Vec<Extension>>,
@@ -214,7 +214,7 @@ impl Discovery {
     }
 }
 
-/// Which aggregated form the client prefers to the old one, as an index of [`AGGREGATED`].
+/// Returns the aggregated form that the client prefers to the legacy one, as an index of [`AGGREGATED`].
 fn wanted_form(headers: &HeaderMap) -> Option<usize> {
     for range in accept::ranges(accept::header(headers)) {
         match range.media {
@@ -281,7 +281,7 @@ fn group_version(group: &str, version: &str) -> String {
     }
 }
 
-/// `APIResourceList`, the old form.
+/// Builds the legacy form, an `APIResourceList`.
 fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Value {
     let mut resources = Vec::new();
     for row in rows(catalog, group, version) {

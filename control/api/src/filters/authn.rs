@@ -1,4 +1,4 @@
-//! Who is it? The certificate of the connection, a bearer token, or nobody; then impersonation.
+//! Authentication by client certificate, by bearer token or as anonymous, followed by impersonation.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -15,18 +15,18 @@ use crate::{
     storage::{Storage, meta},
 };
 
-/// Tokens whose signature was checked: checking one costs more than the rest of a small request. They are kept whole, since a digest that stands
-/// for one costs as much as a tenth of such a request.
+/// Caches tokens with a verified signature, because verifying costs more than the rest of a small request. The key is the whole token: hashing
+/// it would cost a tenth of such a request.
 #[derive(Default)]
 pub(crate) struct TokenCache {
     known: Mutex<HashMap<Box<[u8]>, Arc<Verified>>>,
 }
 
-/// How many tokens are remembered.
-const REMEMBERED: usize = 4096;
+/// The capacity of the token cache.
+const MAX_CACHED_TOKENS: usize = 4096;
 
 impl TokenCache {
-    /// Verifies a token: signature, times, and that what it is bound to still exists.
+    /// Verifies a token's signature and validity period, and that its bound objects still exist.
     pub(crate) async fn verify(&self, storage: &Storage, token: &[u8]) -> Result<Arc<Verified>, Status> {
         let now = meta::now();
         let known = self.known.lock().get(token).cloned();
@@ -41,17 +41,17 @@ impl TokenCache {
                 })?;
                 let verified = Arc::new(verified);
                 let mut known = self.known.lock();
-                if known.len() >= REMEMBERED {
+                if known.len() >= MAX_CACHED_TOKENS {
                     known.clear();
                 }
                 known.insert(token.into(), verified.clone());
                 verified
             }
         };
-        if !still_there(storage, &verified) {
-            // Another member may have made it a moment ago.
+        if !bound_objects_exist(storage, &verified) {
+            // Another member may have just created the object.
             storage.fresh(None).await?;
-            if !still_there(storage, &verified) {
+            if !bound_objects_exist(storage, &verified) {
                 tracing::debug!(user = verified.user.name, "what a token is bound to is gone");
                 return Err(Status::unauthorized());
             }
@@ -60,9 +60,9 @@ impl TokenCache {
     }
 }
 
-/// Whether the service account, and the pod, secret or node a token is bound to, exist with the same uid. The node of a token that is
-/// bound to a pod is only told.
-fn still_there(storage: &Storage, verified: &Verified) -> bool {
+/// Whether the service account, and the pod, secret or node that a token is bound to, exist with the same uid. The node in a pod-bound token is
+/// only informational.
+fn bound_objects_exist(storage: &Storage, verified: &Verified) -> bool {
     let request = &verified.request;
     let check = |plural: &str, namespace: &str, name: &str, uid: &str| {
         let found = storage.peek("", plural, namespace, name);
@@ -141,10 +141,10 @@ pub(crate) async fn id_token(app: &App, token: &[u8]) -> Option<Result<User, Str
     Box::pin(app.oidc.as_ref()?.verify(token)).await
 }
 
-/// The user a request is to be treated as (`Impersonate-*`).
+/// Returns the effective user after `Impersonate-*`.
 ///
 /// # Errors
-/// 403 when the user may not impersonate, 400 when the headers make no sense.
+/// 403 when the user may not impersonate, 400 when the headers are invalid.
 pub(crate) fn impersonate(
     storage: &Storage,
     user: Arc<User>,

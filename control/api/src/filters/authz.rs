@@ -10,14 +10,14 @@ use crate::{
     storage::authz,
 };
 
-/// A member that has just started may not have heard yet of what was changed while it was off. Until it has, who may do what is judged by
-/// roles as new as what is asked for: reads of what is here by those that are here, everything else by those that hold now.
+/// Catches up on RBAC after a start, because roles may have changed while this member was down. Until then the roles must be as fresh as
+/// the request: local ones for a stale read, current ones for everything else.
 pub(super) async fn learn_roles(app: &App, info: &RequestInfo, query: &Query) -> Result<(), Status> {
     let is_read = matches!(info.verb, "get" | "list" | "watch") && info.subresource.is_empty();
     let at_least = match info.is_resource {
         true if is_read => query.number("resourceVersion")?,
         true => None,
-        // Health, and what members say to each other so that there is a majority again.
+        // Health checks, and the traffic between members that restores the quorum.
         false => Some(0),
     };
     app.registry.fresh(at_least).await?;

@@ -176,7 +176,7 @@ async fn admit(
         Certificate::default()
     };
     let user = acting_as;
-    // Joining nodes have no identity yet: the join token in the body is theirs.
+    // A joining node has no identity yet: the join token in the body authenticates it.
     let is_open = join::is_open(&info) || members::is_open(&info);
     if !is_open {
         authz::authorize(app, &user, &info, member)?;

@@ -16,10 +16,10 @@ use crate::{app::App, members::Certificate, status::Status};
 
 /// The client of a connection.
 pub(crate) struct Peer {
-    /// Where it is.
+    /// The remote address.
     pub(crate) address: SocketAddr,
-    /// The user of its certificate, if it has one. A certificate that verified but names nobody is no identity, and no
-    /// reason to treat its owner as anonymous.
+    /// The user of its certificate, if it has one. A verified certificate without a name is an error, and does not fall
+    /// back to anonymous.
     pub(super) user: Result<Option<Arc<User>>, Status>,
     /// The key and issuer of its certificate.
     pub(super) certificate: Certificate,
@@ -64,7 +64,7 @@ impl Peer {
         app.revoked(&self.certificate).await;
     }
 
-    /// Its id, if it is a member.
+    /// Returns its member ID, if it is a member.
     pub(crate) fn member(&self, app: &App) -> Option<u64> {
         let user = self.user.as_ref().ok()?.as_ref()?;
         app.members.as_ref()?.member_of(user, &self.certificate.key)

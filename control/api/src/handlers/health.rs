@@ -14,7 +14,7 @@ pub(crate) fn is_health(path: &str) -> bool {
     })
 }
 
-/// One check: its name, and what is wrong.
+/// A health check's name and its failure, if any.
 type Check = (&'static str, Result<(), String>);
 
 fn check(name: &'static str, holds: bool, otherwise: &str) -> Check {
@@ -28,7 +28,7 @@ fn checks(app: &App, root: &str) -> Vec<Check> {
         let store = app.registry.store();
         let has_leader = store.leadership().borrow().leader.is_some();
         checks.push(check("store", has_leader, "no leader is known"));
-        // Others may be able to write: who asks here for what must be written is sent there.
+        // Other members may still be writable, and this sends clients that need to write to them.
         checks.push(("disk", store.trouble().map_or(Ok(()), Err)));
         checks.push(check(
             "poststarthook/bootstrap",

@@ -1,7 +1,8 @@
-//! Nodes that join (`POST /skiff/v1/join`, with a token) and renew (`POST /skiff/v1/renew`, with their certificate).
+//! Node joins (`POST /skiff/v1/join`, with a token) and certificate renewals (`POST /skiff/v1/renew`, with the node's
+//! certificate).
 //!
-//! Bodies are JSON: `{"token", "node", "csr", "address"}` and `{"csr"}` in, `{"certificate", "authorities", "cluster"}` (PEM of
-//! its certificate and of the CAs to believe, and what a node must know) out.
+//! The JSON requests are `{"token", "node", "csr", "address"}` and `{"csr"}`. The response is
+//! `{"certificate", "authorities", "cluster"}`: the node's certificate and the CAs to trust in PEM, and the cluster's settings.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ struct JoinRequest {
     token: String,
     node: String,
     csr: String,
-    /// What the node would register with.
+    /// The address that the node would register.
     #[serde(default)]
     address: String,
 }
@@ -68,7 +69,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     let signed = if renewal {
         let request: RenewRequest = serde_json::from_slice(&bytes).map_err(broken)?;
         let node = node.ok_or_else(Status::unauthorized)?;
-        // Another one would outlive the revocation of this.
+        // A different key would outlive the revocation of this one.
         if join.key(&request.csr).map_err(refused)? != key {
             return Err(Status::bad_request(
                 "a certificate must be renewed with its current key",
@@ -83,7 +84,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
             )));
         }
         let signed = join.sign_node(&request.token, &request.node, &request.csr).await;
-        // Only who has a token learns about other nodes.
+        // Only a client with a valid token learns about other nodes.
         if signed.is_ok()
             && let Some(nodes) = app.registry.resource("", "v1", "nodes")
         {
@@ -106,7 +107,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     Ok(Answer::new(200, body, Accepted::default()).into_response(&head.headers, &call.query))
 }
 
-/// Why a node can't join beside these.
+/// Returns the conflict between a joining node and the existing ones.
 fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str) -> Option<String> {
     let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     let own = nodes.iter().find(|node| name(node) == request.node);
@@ -120,7 +121,7 @@ fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str) -> Option<Strin
             .filter(|address| address["type"] == "InternalIP")
             .any(|address| address["address"] == request.address.as_str())
     };
-    // One that has not been heard of lately may have lost the address to this one.
+    // A node without a recent heartbeat may have lost its address to this one.
     let is_ready = |node: &&Arc<Value>| {
         let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
         conditions

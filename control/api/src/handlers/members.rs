@@ -27,17 +27,17 @@ pub(crate) fn is_ours(info: &RequestInfo) -> bool {
     below(StreamKind::Raft.path()) || below(MEMBERS_PATH)
 }
 
-/// Whether a request brings its own proof: a token in its body.
+/// Whether a request authenticates with a token in its body.
 pub(crate) fn is_open(info: &RequestInfo) -> bool {
     info.path == JOIN_PATH && info.verb == "post"
 }
 
-/// Whether only members may ask for this.
+/// Whether a path is restricted to members.
 pub(crate) fn is_for_members(info: &RequestInfo) -> bool {
     info.path.starts_with(StreamKind::Raft.path()) || info.path.starts_with(NODE_PATH)
 }
 
-/// Answers a request whose sender may ask it; `member` is the sender's id if it is a member.
+/// Answers an authorized request. `member` is the sender's ID if it is a member.
 pub(crate) async fn answer(
     app: &Arc<App>,
     mut call: Call,
@@ -51,7 +51,7 @@ pub(crate) async fn answer(
         let stop = app.stop.clone();
         tokio::spawn(async move {
             let Ok(io) = upgraded.await else { return };
-            // Either end may go away at any moment: both see it by their stream ending.
+            // Either side may disconnect at any time, which the other sees as the end of its stream.
             stop.run_until_cancelled(relay(TokioIo::new(io), stream)).await;
         });
         return Ok(switching(NODE_PROTOCOL));

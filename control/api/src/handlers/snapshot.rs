@@ -1,4 +1,5 @@
-//! `/skiff/v1/snapshot`: the whole store as a file, from a member that runs. For administrators only: it holds everything.
+//! `/skiff/v1/snapshot`: the whole store of a running member as a file. Restricted to administrators, because it holds
+//! everything.
 
 use std::io::{self, BufWriter, Write};
 
@@ -10,18 +11,18 @@ use crate::{app::App, response, response::Body, status::Status};
 
 pub(crate) const PATH: &str = "/skiff/v1/snapshot";
 
-/// Bytes of a piece; a few are in memory at once, however large the store is.
-const PIECE: usize = 256 << 10;
+/// The chunk size. Only a few chunks are in memory at once, however large the store is.
+const CHUNK_BYTES: usize = 256 << 10;
 
-/// Everything acknowledged before the request, and one revision: writes go on beside it.
+/// Streams one revision that includes every write acknowledged before the request. Writes continue meanwhile.
 pub(crate) async fn answer(app: &App, headers: &http::HeaderMap) -> Result<Response<Body>, Status> {
     let store = app.registry.store();
     store.read_barrier().await?;
     let snapshot = store.snapshot();
     let (pieces, body) = mpsc::channel::<Bytes>(4);
     tokio::task::spawn_blocking(move || {
-        let mut out = BufWriter::with_capacity(PIECE, Pieces(pieces));
-        // It fails when the client is gone. A file that is cut short says so itself: it has no end.
+        let mut out = BufWriter::with_capacity(CHUNK_BYTES, Pieces(pieces));
+        // Fails when the client disconnects. A truncated file is detectable, because it lacks its end marker.
         if let Err(error) = snapshot.write(&mut out).and_then(|()| out.flush()) {
             tracing::debug!(%error, "a snapshot was not taken to its end");
         }

@@ -32,8 +32,8 @@ use crate::{
     tunnels::holding,
 };
 
-/// Clients and members that vanish without a word (no power, no network) are found out within a minute and their connections
-/// ended: who only reads would keep one for ever.
+/// Detects clients and members that lose power or network within a minute. A connection that is only read would otherwise stay open
+/// forever.
 const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
@@ -47,8 +47,8 @@ const HTTP2_HEADERS: u32 = HTTP1_BUFFER as u32;
 const TLS_BUFFER: usize = 64 << 10;
 /// Pause after an accept that failed, or found too few descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Descriptors that are left to the store, which can't write without one for its next file, and to what this server asks of others.
-const SPARE: u64 = 64;
+/// File descriptors reserved for the store, which needs one for its next file, and for this server's outgoing connections.
+const RESERVED_FDS: u64 = 64;
 /// Upper bound of [`connection_share`], for hosts whose descriptor limit would allow more connections than their memory.
 const MAX_CONNECTION_SHARE: u64 = 16_384;
 
@@ -68,7 +68,7 @@ pub(crate) async fn accept(listener: TcpListener, acceptor: TlsAcceptor, app: Ar
             accepted = listener.accept() => accepted,
         };
         match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
-            Ok((stream, peer)) if is_spare(&stream) => {
+            Ok((stream, peer)) if is_reserved(&stream) => {
                 drop(stream);
                 tracing::warn!(%peer, "refused a connection: too many open files; raise `ulimit -Hn`");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -88,11 +88,11 @@ pub(crate) async fn accept(listener: TcpListener, acceptor: TlsAcceptor, app: Ar
     }
 }
 
-/// Whether a connection has one of the last descriptors: the kernel gives out the lowest that is free.
-fn is_spare(stream: &std::net::TcpStream) -> bool {
+/// Whether a connection has one of the reserved descriptors. The kernel always allocates the lowest free one.
+fn is_reserved(stream: &std::net::TcpStream) -> bool {
     let number = u64::try_from(stream.as_raw_fd()).unwrap_or_default();
     let limit = getrlimit(Resource::Nofile).current;
-    limit.is_some_and(|limit| number + SPARE >= limit)
+    limit.is_some_and(|limit| number + RESERVED_FDS >= limit)
 }
 
 async fn connection(
@@ -111,7 +111,7 @@ async fn connection(
     if remote.member(&app).is_none() {
         return serve(tls, remote, slot, app).await;
     }
-    // Raft's messages are read by tasks of the shared runtime, and are not to wait behind clients.
+    // Tasks of the shared runtime read Raft's messages, which must not wait behind clients.
     let same = app.clone();
     let moved = async move {
         if let Err(error) = register_here(tls.get_mut().0) {
@@ -134,7 +134,7 @@ async fn handshake(
     tokio::time::timeout(timeout, handshake).await?
 }
 
-/// Has the caller's runtime poll a socket, instead of the one that did so far.
+/// Moves a socket from the runtime that polls it to the caller's runtime.
 fn register_here(stream: &mut TcpStream) -> io::Result<()> {
     *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
     Ok(())
@@ -152,7 +152,7 @@ async fn serve(tls: Box<TlsStream<TcpStream>>, remote: Arc<Peer>, slot: Slot, ap
         let (app, remote, responses) = (app.clone(), remote.clone(), responses.clone());
         let mut hold = Hold::new(requests.clone());
         async move {
-            // On its own: the room for it would stay with the connection, which a watch keeps for hours.
+            // Boxed, or its memory would stay with the connection, which a watch keeps open for hours.
             let answer = Box::pin(filters::handle(app, request, &remote, &mut hold)).await;
             Ok::<_, std::convert::Infallible>(responses.send(answer).map(|body| hold.until_end_of(body)))
         }
@@ -182,7 +182,7 @@ async fn serve(tls: Box<TlsStream<TcpStream>>, remote: Arc<Peer>, slot: Slot, ap
         };
         tokio::select! {
             ended = &mut connection => break ended,
-            // Watches that go on would tell more to whoever may know nothing any more.
+            // Open watches would keep sending data to a client whose access is revoked.
             () = key.revoked(&revoking) => return,
             () = backlogs.stalled_for(timeouts.unread) => {
                 return tracing::debug!(%peer, "closed a connection with an unread response");

@@ -1,7 +1,7 @@
 //! The threads that serve connections. Each has a runtime of its own and keeps a connection from its handshake to its end.
 //!
-//! A runtime whose workers steal from each other wakes a second one whenever a task becomes ready, in case there are more. For a
-//! client that waits for each answer there are none, and a tenth of its request's processor time went into that.
+//! A work-stealing runtime wakes a second worker whenever a task becomes ready, in case there are more. For a client that waits
+//! for each response there are none, and the wakeups cost a tenth of its request's CPU time.
 //!
 //! The price is that a shard's connections wait for each other. So work that grows with the cluster is done [`Shards::aside`].
 
@@ -10,8 +10,8 @@ use std::{io, num::NonZeroUsize, panic, sync::Arc, thread};
 use tokio::runtime::{Builder, Handle};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-/// Most shards. All writes meet in one log, which a few of them keep busy, and each thread costs memory.
-const MOST: usize = 4;
+/// The most shards. All writes go to one log, which a few shards saturate, and each thread costs memory.
+const MAX_SHARDS: usize = 4;
 
 /// A thread for each processor, and the runtime that the rest of the server shares.
 pub(crate) struct Shards {
@@ -24,10 +24,10 @@ impl Shards {
     /// Starts the threads, which drop their tasks and end at `end`. The caller's runtime is the shared one.
     ///
     /// # Errors
-    /// When there is no thread or descriptor to be had.
+    /// When a thread or file descriptor cannot be created.
     pub fn start(end: &CancellationToken) -> io::Result<Self> {
         let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        Self::with(processors.min(MOST), end)
+        Self::with(processors.min(MAX_SHARDS), end)
     }
 
     fn with(count: usize, end: &CancellationToken) -> io::Result<Self> {
@@ -50,7 +50,7 @@ impl Shards {
         });
     }
 
-    /// Has the shared runtime do `work`, which ends when this is dropped. None when that runtime has ended.
+    /// Runs `work` on the shared runtime, and aborts it if this future is dropped. Returns `None` if that runtime has ended.
     ///
     /// # Panics
     /// When `work` does.
@@ -66,17 +66,17 @@ impl Shards {
 }
 
 fn start_shard(number: usize, end: CancellationToken) -> io::Result<Handle> {
-    // Built on its thread: a runtime can't be dropped within another one, as it would be here if there were no thread.
-    let (tell, told) = std::sync::mpsc::channel();
+    // Built on its own thread: if the spawn failed, the runtime would be dropped here, inside another one, which is not allowed.
+    let (sender, receiver) = std::sync::mpsc::channel();
     let run = move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
-            drop(tell.send(Ok(runtime.handle().clone())));
+            drop(sender.send(Ok(runtime.handle().clone())));
             runtime.block_on(end.cancelled());
         }
-        Err(error) => drop(tell.send(Err(error))),
+        Err(error) => drop(sender.send(Err(error))),
     };
     thread::Builder::new().name(format!("api-{number}")).spawn(run)?;
-    told.recv().map_err(io::Error::other)?
+    receiver.recv().map_err(io::Error::other)?
 }
 
 #[cfg(test)]
@@ -91,18 +91,18 @@ mod tests {
     async fn connections_are_spread_evenly_and_dropped_at_the_end() {
         let end = CancellationToken::new();
         let shards = Shards::with(2, &end).unwrap();
-        let (tell, mut told) = mpsc::unbounded_channel();
+        let (sender, mut receiver) = mpsc::unbounded_channel();
         for expected in ["api-0", "api-1", "api-0", "api-1"] {
-            let tell = tell.clone();
+            let sender = sender.clone();
             shards.serve(async move {
-                tell.send(thread::current().name().unwrap().to_owned()).unwrap();
+                sender.send(thread::current().name().unwrap().to_owned()).unwrap();
                 pending().await
             });
-            assert_eq!(told.recv().await.unwrap(), expected);
+            assert_eq!(receiver.recv().await.unwrap(), expected);
         }
-        drop(tell);
+        drop(sender);
         end.cancel();
-        assert_eq!(told.recv().await, None);
+        assert_eq!(receiver.recv().await, None);
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! How long a client may keep a connection without using it.
+//! The timeouts of client connections.
 //!
 //! A connection has one deadline. It is suspended while an authorized request of a known user is open, and starts again
 //! when the last one ends. Nothing else moves it: not bytes, not pings, not anonymous or refused requests.

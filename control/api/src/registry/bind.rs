@@ -136,7 +136,7 @@ impl Registry {
             if !txn.ops.is_empty() {
                 match self.store().commit(txn).await {
                     Ok(_) => keys.iter().for_each(|(index, _)| results[*index] = Some(Ok(()))),
-                    // One of them changed: all are looked at again, and that one either still fits or fails.
+                    // One pod has changed. All are planned again, and that one either still binds or fails.
                     Err(skiff_store::Error::Conflict { .. }) => {}
                     Err(error) => {
                         let status = Status::from(error);

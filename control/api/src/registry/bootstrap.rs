@@ -1,4 +1,4 @@
-//! What every cluster starts with: namespaces, roles and bindings, priority classes, and the service `kubernetes`.
+//! The bootstrap objects of every cluster: namespaces, roles and bindings, priority classes, and the service `kubernetes`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,8 +25,8 @@ pub(super) fn context() -> RequestContext {
     )
 }
 
-/// Creates what is missing and brings roles up to date. Tries until it works: at a start without quorum that can
-/// take a while.
+/// Creates missing objects and reconciles roles. Retries until it succeeds, which can take a while at a start without
+/// quorum.
 pub(crate) async fn run(registry: &Registry, advertise: SocketAddr) {
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
     while let Err(error) = everything(registry, advertise).await {
@@ -63,7 +63,7 @@ fn priority_classes() -> Vec<Value> {
     .into()
 }
 
-/// Creates objects side by side, so that they share log writes.
+/// Creates objects concurrently, so that they share log writes.
 async fn ensure_all(registry: &Registry, objects: Vec<Value>, update: bool) -> Result<(), Status> {
     let writes = objects.into_iter().map(|object| ensure(registry, object, update));
     futures::future::try_join_all(writes).await.map(|_| ())
@@ -72,7 +72,7 @@ async fn ensure_all(registry: &Registry, objects: Vec<Value>, update: bool) -> R
 pub(super) async fn ensure(registry: &Registry, object: Value, update: bool) -> Result<(), Status> {
     let kind = object["kind"].as_str().unwrap_or_default();
     let Some(resource) = registry.kind(object["apiVersion"].as_str().unwrap_or_default(), kind) else {
-        // Not served: nothing to start with.
+        // The resource is not served, so there is nothing to create.
         return Ok(());
     };
     let namespace = meta::namespace(&object).to_owned();
@@ -122,7 +122,7 @@ pub(super) async fn ensure(registry: &Registry, object: Value, update: bool) -> 
     }
 }
 
-/// The service `kubernetes` at the first service address, and, on a member that is alone, its endpoint.
+/// Creates the service `kubernetes` at the first service address and, in a single-member cluster, its endpoint.
 async fn ensure_service(registry: &Registry, advertise: SocketAddr) -> Result<(), Status> {
     let cidr = registry.ranges.service_cidr.v4;
     let first = std::net::Ipv4Addr::from(u32::from(cidr.network()) + 1);
@@ -132,7 +132,7 @@ async fn ensure_service(registry: &Registry, advertise: SocketAddr) -> Result<()
         "spec": {"type": "ClusterIP", "clusterIP": first.to_string(), "sessionAffinity": "None",
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": advertise.port()}]}});
     ensure(registry, service, false).await?;
-    // With more members their leader says which of them are there.
+    // With several members, the leader publishes the endpoints.
     if registry.store().members().borrow().voters.len() > 1 {
         return Ok(());
     }
@@ -140,12 +140,12 @@ async fn ensure_service(registry: &Registry, advertise: SocketAddr) -> Result<()
 }
 
 impl Registry {
-    /// Writes where the API servers are: the endpoints of the service `kubernetes`. Servers on another port than the
-    /// first one have a slice of their own, since a slice has one list of ports. With them goes which CAs are to be believed
-    /// (see [`AUTHORITIES`]); none given: what is there stays.
+    /// Publishes the API servers as the endpoints of the service `kubernetes`. Servers on another port than the first get
+    /// their own slice, since a slice has one list of ports. Also publishes the trusted CAs (see [`AUTHORITIES`]), or keeps
+    /// the stored ones if none are given.
     ///
     /// # Errors
-    /// 503 without quorum; 409 when somebody else was faster, who may have written something else.
+    /// 503 without quorum; 409 after a concurrent write, which may have stored something else.
     pub async fn publish_servers(
         &self,
         servers: &[SocketAddr],
@@ -235,8 +235,8 @@ impl Registry {
     }
 }
 
-/// Writes an object of this server's own making, without validation: the address of a server on a machine without
-/// a network is a loopback address, which no client may set.
+/// Writes a server-generated object without validation: on a machine without a network the server has a loopback address,
+/// which no client may set.
 async fn put(registry: &Registry, target: &Target<'_>, mut object: Value) -> Result<(), Status> {
     let key = target.key();
     let live = registry.store().get(&key);

@@ -155,7 +155,7 @@ impl Written {
             });
         }
         let bytes = codec.bytes(resource, &entry, entry.mod_revision)?;
-        // Somebody will fill in its status soon, and what has been changed once is often changed again.
+        // A new object's status is usually written soon, and an object that has changed once often changes again.
         let is_kept = !created || resource.subresources.iter().any(|part| part.name == "status");
         let value = codec.stored(&entry, object, is_kept);
         Ok(Self {
@@ -187,8 +187,7 @@ impl Written {
     }
 }
 
-/// Whether nothing keeps a deleted object any more: no finalizer, no grace to wait for, and nothing that its
-/// strategy names.
+/// Whether a deleted object can be removed: it has no finalizer, no remaining grace period, and nothing that its strategy waits for.
 pub(super) fn is_to_be_removed(resource: &Resource, object: &Value) -> bool {
     let metadata = &object["metadata"];
     meta::deleting(object)

@@ -1,4 +1,4 @@
-//! Create: from a client's object to a transaction.
+//! Create: turns a client's object into a transaction.
 
 use std::borrow::Cow;
 

@@ -25,14 +25,14 @@ use crate::{
     },
 };
 
-/// What happens to the objects that an object owns.
+/// The propagation policy for the dependents of a deleted object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Propagation {
     /// They lose their owner and stay.
     Orphan,
-    /// They go later.
+    /// They are deleted after their owner.
     Background,
-    /// They go first.
+    /// They are deleted before their owner.
     Foreground,
 }
 
@@ -43,7 +43,7 @@ pub struct DeleteOptions {
     pub grace_seconds: Option<i64>,
     /// `propagationPolicy` (or the older `orphanDependents`).
     pub propagation: Option<Propagation>,
-    /// `orphanDependents: false`, the older way to ask for dependents to go.
+    /// `orphanDependents: false`, the legacy way to delete dependents.
     pub asks_dependents_deleted: bool,
     /// `preconditions`.
     pub preconditions: Preconditions,
@@ -69,10 +69,10 @@ impl DeleteOptions {
         value
     }
 
-    /// From the body of a request.
+    /// Parses the body of a request.
     ///
     /// # Errors
-    /// 422 for values that are not known.
+    /// 422 for unknown values.
     pub fn from_value(value: &Value) -> Result<Self, Status> {
         let invalid = |reason, field: &str, message: String| {
             let error = FieldError {
@@ -118,7 +118,7 @@ impl DeleteOptions {
     }
 }
 
-/// What a delete left.
+/// The result of a delete.
 #[derive(Clone, Debug)]
 pub struct Deleted {
     /// The body of the answer: the object, or a `Status`.
@@ -127,23 +127,23 @@ pub struct Deleted {
     pub gone: bool,
 }
 
-/// What the answer to a delete is made of.
+/// The data for the response to a delete.
 struct Change {
     old: Arc<Value>,
-    /// As it will be, or would have been.
+    /// The new state, which a dry run or a removal does not store.
     new: Value,
     gone: bool,
 }
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
-/// How many objects of a collection are deleted at a time: they share log writes.
-const SIDE_BY_SIDE: usize = 32;
+/// The number of objects of a collection that are deleted concurrently, sharing log writes.
+const DELETE_CONCURRENCY: usize = 32;
 /// Larger objects are deleted one at a time, because each is held in its parsed form.
 const LARGE_OBJECT: usize = 64 << 10;
 
 impl Registry {
-    /// Deletes an object, or begins to.
+    /// Deletes an object, or starts its deletion.
     ///
     /// # Errors
     /// 404, 409 when a precondition fails, 403 from admission.
@@ -176,7 +176,7 @@ impl Registry {
         Ok(answer(resource, &change.old, bytes, change.gone))
     }
 
-    /// What a delete comes to, as far as this member knows.
+    /// Plans a delete from this member's state.
     async fn plan_delete(
         &self,
         ctx: &RequestContext,
@@ -226,7 +226,7 @@ impl Registry {
             ops: Vec::new(),
         };
         if gone {
-            // Watchers see the object as it was; only one that was being deleted keeps the marks of that.
+            // Watchers see the object as it was, so only one that was already terminating has deletion metadata.
             let last = if meta::deleting(&old) { &new } else { &old };
             let last = codec.encode(resource, &object_key, last)?;
             txn.ops.push(Op::Delete(object_key, Some(last)));
@@ -262,7 +262,7 @@ impl Registry {
             warning = unreadable::warning(&page.unreadable);
         }
         let has_large = doomed.iter().any(|entry| entry.value.len() > LARGE_OBJECT);
-        for some in doomed.chunks(if has_large { 1 } else { SIDE_BY_SIDE }) {
+        for some in doomed.chunks(if has_large { 1 } else { DELETE_CONCURRENCY }) {
             let deletes = some
                 .iter()
                 .map(|entry| self.delete_listed(ctx, resource, entry, options));
@@ -303,7 +303,7 @@ fn answer(resource: &Resource, old: &Value, bytes: Bytes, gone: bool) -> Deleted
     Deleted { bytes, gone }
 }
 
-/// Puts the marks of a deletion on an object: finalizers of the propagation policy, the time and the grace period.
+/// Marks an object as terminating: sets the finalizers of the propagation policy, the timestamp and the grace period.
 fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
     let policy = options
         .propagation
@@ -317,7 +317,7 @@ fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
     let generation = object["metadata"]["generation"].as_i64().unwrap_or(0);
     let metadata = meta::metadata(object);
     if was_deleting {
-        // A second delete can only shorten the wait, and only when it says by what.
+        // A second delete can only shorten the grace period, and only with an explicit one.
         let shortens = |left| options.grace_seconds.is_some() && grace < left;
         if left.is_some_and(shortens) || (left.is_none() && !held) {
             metadata.insert("deletionGracePeriodSeconds".into(), json!(grace));
@@ -346,7 +346,7 @@ fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
     resource.strategy.begin_deletion(object);
 }
 
-/// How long the object is given. Only kinds with a default know grace at all.
+/// Returns the grace period. Only kinds with a default have one.
 fn grace(resource: &Resource, object: &Value, asked: Option<i64>) -> i64 {
     let Some(default) = resource.strategy.default_grace_seconds(object) else {
         return 0;

@@ -1,4 +1,4 @@
-//! Eviction: a delete that asks the disruption budgets first. Source: `pkg/registry/core/pod/storage/eviction.go`.
+//! Eviction: a delete that checks the disruption budgets first. Source: `pkg/registry/core/pod/storage/eviction.go`.
 
 use serde_json::{Value, json};
 use skiff_resources::{Part, selector::LabelSelector};
@@ -9,7 +9,7 @@ use crate::{
     status::{Cause, Status},
 };
 
-/// How often a pod is looked at again that changes while it is evicted.
+/// The attempts for a pod that changes during its eviction.
 const TRIES: usize = 32;
 
 impl Registry {
@@ -30,9 +30,9 @@ impl Registry {
                 .parse()
                 .unwrap_or_default();
             options.preconditions.check(target, &pod, revision)?;
-            // Before the budget is charged: who may not delete the pod takes nothing from it.
+            // Checked first, so that a user who may not delete the pod cannot charge the budget.
             admission::check_eviction(ctx, target.resource, &pod)?;
-            // Not another one of that name.
+            // Pin the uid, so that a new pod of the same name is not evicted.
             let uid = || meta::uid(&pod).to_owned();
             options.preconditions.uid.get_or_insert_with(uid);
             match self.evict_seen(ctx, target, &pod, &options).await {
@@ -43,10 +43,10 @@ impl Registry {
         Err(Status::modified(target.resource, target.name))
     }
 
-    /// Evicts a pod as it was seen.
+    /// Evicts the given revision of a pod.
     ///
     /// # Errors
-    /// 409 when it has changed since, and how it was seen is why it may go.
+    /// 409 when the pod has changed since, and the eviction was allowed because of its earlier state.
     async fn evict_seen(
         &self,
         ctx: &RequestContext,
@@ -57,21 +57,21 @@ impl Registry {
         let phase = meta::text(pod, "status.phase");
         let is_over = matches!(phase, "Succeeded" | "Failed") || meta::deleting(pod);
         let mut options = options.clone();
-        // One that goes because it is not ready may have become so meanwhile.
+        // A pod that is evicted because it is unready may have become ready meanwhile.
         if !is_over && (phase == "Pending" || !self.take_from_budget(ctx, target, pod).await?) {
             let seen = meta::text(pod, "metadata.resourceVersion");
             options.preconditions.resource_version = Some(seen.to_owned());
         }
         if !ctx.dry_run && !meta::deleting(pod) {
             self.mark_evicted(ctx, target, &options.preconditions).await?;
-            // What was to hold was checked with the mark. Whatever changes from here on, a pod that has it goes.
+            // Marking the pod has checked the preconditions. A marked pod is deleted regardless of later changes.
             options.preconditions.resource_version = None;
         }
         self.delete(ctx, target, &options).await?;
         Ok(())
     }
 
-    /// Notes on the pod why it goes: its controllers and Jobs count such an end apart.
+    /// Records the eviction on the pod, because controllers and Jobs count disruptions separately.
     async fn mark_evicted(
         &self,
         ctx: &RequestContext,
@@ -109,7 +109,7 @@ impl Registry {
         .map(drop)
     }
 
-    /// False when the pod may go without counting, since it is not ready.
+    /// Charges the disruption budget. Returns false if the pod is unready and may be evicted without a charge.
     async fn take_from_budget(
         &self,
         ctx: &RequestContext,
@@ -270,11 +270,11 @@ mod tests {
         let refused = registry.evict_seen(&ctx, &target, &seen, &options).await;
         assert_eq!(refused.unwrap_err().code, 409);
         assert!(!meta::deleting(&registry.get_value(&target).await.unwrap()));
-        // Looked at again it goes, since no budget wants it to stay.
+        // The retry evicts it, since no budget protects it.
         registry.evict(&ctx, &target, &options).await.unwrap();
         assert!(registry.get_value(&target).await.is_err());
 
-        // One that has the mark goes, whatever becomes of it meanwhile.
+        // A marked pod is deleted regardless of later changes.
         let seen = write("False").await;
         let revision = registry.store().revision();
         let mut evicting = std::pin::pin!(registry.evict_seen(&ctx, &target, &seen, &options));

@@ -40,8 +40,8 @@ impl Preconditions {
     }
 }
 
-/// Whether the object is the one that a PUT or a Binding means, if it says which; `stored` is none where there is none.
-/// Source: `InterpretUpdateError` makes a conflict of what the store of Kubernetes says.
+/// Checks the uid that a PUT or a Binding gives, if any. `stored` is `None` if the object does not exist. Source:
+/// `InterpretUpdateError` in Kubernetes turns the store's error into a conflict.
 pub(super) fn check_uid(target: &Target<'_>, wanted: &str, stored: Option<&Value>) -> Result<(), Status> {
     let uid = stored.map_or("", meta::uid);
     if wanted.is_empty() || wanted == uid {

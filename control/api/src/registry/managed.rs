@@ -6,12 +6,12 @@ use skiff_schema::Writer;
 
 use crate::{request::RequestContext, status::Status, storage::meta};
 
-/// Whether managed fields are still to be brought up to date, or the patch has done it.
+/// Whether managed fields still need updating, or the patch has updated them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tracking {
-    /// To be done.
+    /// They need updating.
     Needed,
-    /// To be done, under the name of a sub-resource that changes the object itself.
+    /// They need updating, under the name of a subresource that changes the object itself.
     Under(&'static str),
     /// Server-side apply has done it.
     Done,

@@ -1,7 +1,8 @@
 //! The generic registry: every write of every kind, for HTTP requests and for controllers in this process.
 //!
-//! The way of a write: `create`, `update` or `delete` (metadata, defaults, managed fields, mutating admission, strategy, validating
-//! admission) → `allocate` (service addresses and ports) → the codec of [`Storage`] → one transaction on the store, retried by `commit`.
+//! The main path of a write: `create`, `update` or `delete` (metadata, defaults, managed fields, mutating admission, strategy,
+//! validating admission) → `allocate` (service addresses and ports) → the codec of [`Storage`] → one transaction on the store, retried
+//! by `commit`.
 
 mod allocate;
 mod bind;
@@ -57,7 +58,7 @@ pub struct Registry {
     quota_locks: Arc<quota::Locks>,
 }
 
-/// Where Services get their addresses and ports.
+/// The ranges of Service addresses and node ports.
 struct Ranges {
     service_cidr: DualRange,
     node_ports: RangeInclusive<u16>,

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{request::body, status::Status};
 
-/// How a patch is to be read.
+/// The format of a patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatchFormat {
     /// `application/json-patch+json` (RFC 6902).
@@ -35,7 +35,7 @@ const ACCEPTED_BY_CUSTOM: &str =
     "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
 
 impl PatchFormat {
-    /// From the media type of the body.
+    /// Parses the media type of the body.
     ///
     /// # Errors
     /// 415.
@@ -72,7 +72,7 @@ fn from_storage<'a>(target: &Target<'_>, object: &'a Value) -> Cow<'a, Value> {
     Cow::Owned(object)
 }
 
-/// Makes a patched object one of its type, with unknown fields treated as the client asked; returns the warnings.
+/// Checks a patched object against its type, and treats unknown fields as the client asked. Returns the warnings.
 ///
 /// # Errors
 /// 422 for a value of the wrong type.
@@ -98,7 +98,7 @@ pub(super) fn check_fields(
     body::strict(problems, ctx.field_validation, &invalid)
 }
 
-/// Lets `check` see a patched object without those of its large parts that are as they were: they were checked before they were stored.
+/// Runs `check` on a patched object without its large unchanged parts, which were checked before they were stored.
 fn without_unchanged<T>(
     old: &Value,
     new: &mut Value,
@@ -228,8 +228,7 @@ impl Registry {
             .await
     }
 
-    /// What is applied may have declared fields only, whatever `fieldValidation` says: a field that nobody knows can't be
-    /// owned.
+    /// Refuses undeclared fields in an apply configuration, regardless of `fieldValidation`: an unknown field cannot be owned.
     fn declared(&self, target: &Target<'_>, applied: &mut Value) -> Result<(), Status> {
         let resource = target.resource;
         let api_version = api_version_of(resource);
@@ -295,7 +294,7 @@ impl Registry {
             let failed = Status::patch;
             let exists = || self.store().get(&target.key()).is_some();
             if !exists() {
-                // Perhaps another member has it already.
+                // Another member may have created it already.
                 self.fresh(None).await?;
             }
             let result = if exists() {
@@ -336,7 +335,7 @@ impl Registry {
                     .await
             };
             match result {
-                // Created or deleted by somebody else in between: what is to be done has changed.
+                // A concurrent create or delete has changed which operation is needed.
                 Err(status) if status.reason == "AlreadyExists" && exists() => continue,
                 Err(status)
                     if status.code == 404

@@ -1,4 +1,4 @@
-//! `/scale`: an `autoscaling/v1 Scale` seen through the paths a kind names.
+//! `/scale`: maps the replica fields of a kind to an `autoscaling/v1 Scale`.
 
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Part, ScalePaths, selector::LabelSelector};
@@ -11,7 +11,7 @@ use crate::{admission::Operation, request::body, status::Status};
 
 /// The sub-resource's name in managed fields.
 const SCALE: &str = "scale";
-/// A change of it, as admission sees it.
+/// The admission operation of a change to it.
 const UPDATE: (Operation, &str) = (Operation::Update(Part::Other(SCALE)), SCALE);
 
 /// The Scale of an object.
@@ -220,7 +220,7 @@ impl Registry {
     }
 }
 
-/// Refuses a number of replicas that can't be.
+/// Refuses an invalid number of replicas.
 fn check(target: &Target<'_>, replicas: Option<i64>) -> Result<(), Status> {
     if replicas.is_some_and(|r| r >= 0 && i32::try_from(r).is_ok()) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Update: from a stored object and a change to a transaction.
+//! Update: turns a stored object and a change into a transaction.
 
 use std::{borrow::Cow, collections::HashSet, sync::Arc};
 
@@ -98,7 +98,7 @@ impl Registry {
         .await
     }
 
-    /// Reads, changes and writes until nobody else was faster.
+    /// Reads, changes and writes, and retries on a conflict.
     pub(super) async fn modify(
         &self,
         ctx: &RequestContext,
@@ -261,7 +261,7 @@ fn check_metadata(target: &Target<'_>, old: &Value, entry: &Entry, new: &mut Val
     }
     let uid = meta::uid(new);
     if !uid.is_empty() && uid != meta::uid(old) {
-        // A patch: what a PUT says has been looked at.
+        // Only a patch gets here: the uid of a PUT was checked earlier.
         let error = FieldError {
             reason: "FieldValueInvalid",
             field: "metadata.uid".into(),

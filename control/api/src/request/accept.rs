@@ -1,14 +1,14 @@
-//! Which representation the client wants: `Accept`, in its order of preference.
+//! Content negotiation by the `Accept` header, in the client's order of preference.
 
 use http::{HeaderMap, header};
 
 use super::protobuf;
 use crate::status::Status;
 
-/// How objects are shown.
+/// The shape of the objects in a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Shape {
-    /// As they are.
+    /// The objects themselves.
     #[default]
     Object,
     /// `meta.k8s.io/v1 Table` (or v1beta1).
@@ -23,7 +23,7 @@ pub enum Shape {
     },
 }
 
-/// How bytes are written.
+/// The encoding of a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
     /// `application/json`.
@@ -35,7 +35,7 @@ pub enum Format {
     Protobuf,
 }
 
-/// The representation agreed on.
+/// The negotiated representation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Accepted {
     /// Shape.
@@ -88,10 +88,10 @@ pub fn header(headers: &HeaderMap) -> &str {
         .unwrap_or("*/*")
 }
 
-/// What an answer can be written as.
+/// The representations that a handler can produce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// Table and PartialObjectMetadata make sense here.
+    /// Whether Table and PartialObjectMetadata are available.
     pub transforms: bool,
     /// The kind has a protobuf form.
     pub protobuf: bool,
@@ -103,7 +103,7 @@ pub const PLAIN: Offer = Offer {
     protobuf: false,
 };
 
-/// Picks the first media range we can write.
+/// Picks the first supported media range.
 ///
 /// # Errors
 /// 406 when there is none.

@@ -83,7 +83,7 @@ pub fn media_type(headers: &HeaderMap) -> &str {
         .unwrap_or_default()
 }
 
-/// How a body is written.
+/// The encoding of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syntax {
     /// JSON.
@@ -98,7 +98,7 @@ pub enum Syntax {
 const ACCEPTED: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 
 impl Syntax {
-    /// From a media type.
+    /// Parses a media type.
     ///
     /// # Errors
     /// 415 for anything but JSON, YAML and protobuf.
@@ -112,8 +112,8 @@ impl Syntax {
     }
 }
 
-/// Parses an object of a type (`api_version`, `kind`), with unknown fields dropped and told (`Warn`), refused (`Strict`) or dropped
-/// (`Ignore`). Returns the object and the warnings.
+/// Parses an object of a type (`api_version`, `kind`). Unknown fields are dropped with a warning (`Warn`), refused (`Strict`) or
+/// dropped silently (`Ignore`). Returns the object and the warnings.
 ///
 /// # Errors
 /// 400, worded as Kubernetes words it.

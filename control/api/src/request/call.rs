@@ -9,7 +9,7 @@ use skiff_resources::Resource;
 use super::{RequestContext, RequestInfo, Warnings, body::RequestBody, query::Query};
 use crate::{budget::Budget, members::Certificate};
 
-/// A request with everything that was found out about it.
+/// A request with the results of parsing and authentication.
 pub(crate) struct Call {
     pub(crate) info: Arc<RequestInfo>,
     /// The row of the resource, if there is one of that name.

@@ -1,4 +1,4 @@
-//! [`RequestContext`]: who writes, and with which options.
+//! [`RequestContext`]: the user and options of a write.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ pub struct RequestContext {
     pub user: Arc<User>,
     /// `fieldManager`; empty: the first word of the user agent.
     pub field_manager: String,
-    /// Everything but the write.
+    /// Runs every step except the commit.
     pub dry_run: bool,
     /// The handling of unknown fields.
     pub field_validation: FieldValidation,
@@ -41,7 +41,7 @@ impl Warnings {
         Self(Some(Arc::default()))
     }
 
-    /// Adds those that are new.
+    /// Adds the warnings that are not yet present.
     pub(crate) fn extend<'a>(&self, warnings: impl IntoIterator<Item = &'a str>) {
         let Some(known) = &self.0 else { return };
         let mut known = known.lock();

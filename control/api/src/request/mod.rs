@@ -1,4 +1,4 @@
-//! What a request asks for: the path ([`RequestInfo`]), the query, the accepted representation and the body.
+//! The parts of a request: the path ([`RequestInfo`]), the query, the accepted representation and the body.
 
 pub mod accept;
 pub mod body;
@@ -13,7 +13,7 @@ pub use context::{AuditAnnotations, RequestContext, Warnings};
 
 use http::Method;
 
-/// What the path and method of a request mean. Source: apiserver `RequestInfoFactory`.
+/// The parsed path and method of a request. Source: apiserver `RequestInfoFactory`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestInfo {
     /// Whether this is `/api/v1/…` or `/apis/<group>/<version>/…` with a resource.
@@ -33,7 +33,7 @@ pub struct RequestInfo {
     pub subresource: String,
     /// Object name or empty.
     pub name: String,
-    /// What follows the sub-resource in the path (`proxy/…`), without the leading slash.
+    /// The path after the subresource (`proxy/…`), without the leading slash.
     pub rest: String,
     /// The name a list or watch is restricted to by `fieldSelector=metadata.name=…`, else empty: such a request
     /// is authorized like one for the object.
@@ -109,7 +109,7 @@ impl RequestInfo {
         info
     }
 
-    /// What the authorizer is asked.
+    /// Returns the attributes for the authorizer.
     pub fn attributes(&self) -> skiff_auth::Attributes<'_> {
         if self.is_resource {
             skiff_auth::Attributes {

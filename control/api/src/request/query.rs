@@ -37,19 +37,19 @@ impl Query {
             .map(|(_, v)| v.as_str())
     }
 
-    /// Whether a boolean parameter is on, if it is there: anything but `0` and `false`, however that is written, means yes.
-    /// Source: `Convert_Slice_string_To_bool` in Kubernetes; the Python client sends `False`.
+    /// Returns a boolean parameter, if present. Anything but `0` and `false`, in any case, is true. Source:
+    /// `Convert_Slice_string_To_bool` in Kubernetes; the Python client sends `False`.
     pub fn choice(&self, key: &str) -> Option<bool> {
         let (_, value) = self.0.iter().find(|(k, _)| k == key)?;
         Some(value != "0" && !value.eq_ignore_ascii_case("false"))
     }
 
-    /// Whether a boolean parameter is there and on.
+    /// Whether a boolean parameter is present and true.
     pub fn flag(&self, key: &str) -> bool {
         self.choice(key).unwrap_or_default()
     }
 
-    /// A number.
+    /// Parses a numeric parameter.
     ///
     /// # Errors
     /// 400 when it is not one.
@@ -63,7 +63,7 @@ impl Query {
     }
 }
 
-/// Decodes `%41` (and `+` as a space where `plus` says so). What does not decode stays as it is.
+/// Decodes `%41`, and `+` as a space if `plus`. Invalid escapes stay unchanged.
 pub fn percent_decode(text: &str, plus: bool) -> String {
     let decode = |text: &str| {
         percent_encoding::percent_decode_str(text)
@@ -79,9 +79,9 @@ pub fn percent_decode(text: &str, plus: bool) -> String {
 /// How unknown and duplicate fields are treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// Forgotten silently.
+    /// Dropped silently.
     Ignore,
-    /// Forgotten, with a `Warning` header each.
+    /// Dropped, with a `Warning` header each.
     #[default]
     Warn,
     /// Refused.
@@ -89,7 +89,7 @@ pub enum FieldValidation {
 }
 
 impl FieldValidation {
-    /// From the query parameter.
+    /// Parses the query parameter.
     pub fn from_query(query: &Query) -> Result<Self, Status> {
         match query.get("fieldValidation") {
             None | Some("Warn") => Ok(Self::Warn),
@@ -165,10 +165,10 @@ pub enum VersionMatch {
 }
 
 impl ListOptions {
-    /// From the query parameters.
+    /// Parses the query parameters.
     ///
     /// # Errors
-    /// 400 for values that can't be read, 422 for combinations that make no sense.
+    /// 400 for malformed values, 422 for invalid combinations.
     pub fn from_query(query: &Query, watch: bool) -> Result<Self, Status> {
         let resource_version = parse_version(query.get("resourceVersion"))?;
         let version_match = match query.get("resourceVersionMatch") {

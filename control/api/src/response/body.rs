@@ -10,15 +10,15 @@ use futures::Stream;
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 
-/// What goes out.
+/// The body of a response.
 pub(crate) enum Body {
-    /// Bytes that are there.
+    /// Buffered bytes.
     Full(Option<Bytes>),
-    /// Bytes as they come.
+    /// Streamed bytes.
     Stream(Pin<Box<dyn Stream<Item = Bytes> + Send>>),
-    /// What another server sends.
+    /// The body of another server's response.
     Incoming(Incoming),
-    /// Another server's body, changed on its way.
+    /// Another server's body, rewritten as it passes.
     Rewritten(Pin<Box<dyn Stream<Item = Result<Bytes, hyper::Error>> + Send>>),
 }
 

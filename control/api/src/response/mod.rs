@@ -1,4 +1,4 @@
-//! From results to HTTP responses: format, compression, warnings.
+//! Builds HTTP responses from results: format, compression, warnings.
 
 mod body;
 mod convert;
@@ -30,7 +30,7 @@ const GZIP_FROM: usize = 128 << 10;
 const WARNING_BYTES: usize = 6 << 10;
 const MOST_WARNINGS: usize = 64;
 
-/// An answer before it is written out.
+/// A result before it is encoded as a response.
 pub(crate) struct Answer {
     pub(crate) code: u16,
     /// JSON.
@@ -64,7 +64,7 @@ impl Answer {
     }
 }
 
-/// The response with warnings, which clients show to people.
+/// Adds warnings, which clients show to the user.
 pub(crate) fn warned(mut response: Response<Body>, warnings: &[String]) -> Response<Body> {
     let mut room = WARNING_BYTES;
     for (index, text) in warnings.iter().enumerate() {
@@ -90,7 +90,7 @@ fn quote(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// A response of some type, compressed if that pays.
+/// Builds a response with a media type, compressed if that is worthwhile.
 pub(crate) fn with_type(
     code: u16,
     bytes: Bytes,
@@ -113,7 +113,7 @@ fn say_gzip(response: &mut Response<Body>) {
     out.insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
 }
 
-/// What comes as it is made, in gzip or not.
+/// Builds a streaming response, with or without gzip.
 pub(crate) fn stream(
     pieces: impl Stream<Item = Bytes> + Send + 'static,
     content_type: &'static str,
@@ -137,7 +137,7 @@ fn plain(body: Body, content_type: &'static str) -> Response<Body> {
     response
 }
 
-/// JSON whose pieces are made while it is sent; `size` is what they are together.
+/// Builds a JSON response whose chunks are produced while it is sent. `size` is their total length.
 pub(crate) fn pieces(size: usize, pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Response<Body> {
     let mut response = plain(Body::stream(futures::stream::iter(pieces)), "application/json");
     response
@@ -146,7 +146,7 @@ pub(crate) fn pieces(size: usize, pieces: impl Iterator<Item = Bytes> + Send + '
     response
 }
 
-/// Whether JSON for this client goes out byte by byte as it is stored.
+/// Whether this client gets the stored JSON bytes unchanged.
 pub(crate) fn is_sent_as_it_is(headers: &HeaderMap, query: &Query) -> bool {
     !takes_gzip(headers) && !wants_pretty(headers, query)
 }
@@ -162,7 +162,7 @@ pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
 }
 
 fn compress(bytes: Bytes) -> (Bytes, bool) {
-    // The lowest level: it is for links that are slower than memory, and the server has better things to do.
+    // The lowest level: it suffices for a link that is slower than memory, and saves the server's CPU.
     let mut encoder =
         flate2::write::GzEncoder::new(Vec::with_capacity(bytes.len() / 4), flate2::Compression::fast());
     match encoder.write_all(&bytes).and_then(|()| encoder.finish()) {

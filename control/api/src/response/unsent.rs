@@ -1,4 +1,4 @@
-//! What waits for its client to be sent: old states, which nobody else may need any more.
+//! Holds the unsent part of a response, which may keep old revisions alive that nothing else needs.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,10 +6,11 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-/// A client that takes nothing for so long gets no more: else any number of them could hold any number of old states.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A client that reads nothing for this long gets no more. Otherwise stalled clients could pin any number of old
+/// revisions.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Something that is taken piece by piece, and let go of when that stops.
+/// A value that is consumed in chunks, and dropped when the consumer stalls.
 pub(crate) struct Unsent<T> {
     held: Arc<Mutex<Held<T>>>,
     _timer: AbortOnDropHandle<()>,
@@ -34,7 +35,7 @@ impl<T: Send + 'static> Unsent<T> {
         }
     }
 
-    /// Takes a piece; `None` when the rest was let go of.
+    /// Takes a chunk; `None` when the rest has been dropped.
     pub(crate) fn take<P>(&self, piece: impl FnOnce(&mut T) -> P) -> Option<P> {
         let mut held = self.held.lock();
         held.taken = Instant::now();
@@ -44,10 +45,10 @@ impl<T: Send + 'static> Unsent<T> {
 
 async fn let_go<T>(held: Arc<Mutex<Held<T>>>) {
     loop {
-        let end = held.lock().taken + PATIENCE;
+        let end = held.lock().taken + STALL_TIMEOUT;
         sleep_until(end).await;
         let mut held = held.lock();
-        if held.taken + PATIENCE <= Instant::now() {
+        if held.taken + STALL_TIMEOUT <= Instant::now() {
             held.rest = None;
             return;
         }
@@ -65,10 +66,10 @@ mod tests {
         let unsent = Unsent::new(rest);
         let take = || unsent.take(|(all, places)| places.next().map(|place| all[place]));
         for expected in [1, 2] {
-            tokio::time::sleep(PATIENCE * 9 / 10).await;
+            tokio::time::sleep(STALL_TIMEOUT * 9 / 10).await;
             assert_eq!(take(), Some(Some(expected)));
         }
-        tokio::time::sleep(PATIENCE * 11 / 10).await;
+        tokio::time::sleep(STALL_TIMEOUT * 11 / 10).await;
         assert_eq!(Arc::strong_count(&all), 1);
         assert_eq!(take(), None);
     }

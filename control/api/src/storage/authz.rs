@@ -1,4 +1,4 @@
-//! May this user do this? The Node authorizer for nodes, then RBAC; the index of roles follows the store.
+//! Authorization: the Node authorizer for nodes, then RBAC. The index of roles follows the store.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Authorizer {
     policy: ArcSwap<Policy>,
-    /// Held from reading what is stored until the policy is in force: none takes the place of a newer one.
+    /// Held from reading the roles until the policy is installed, so that an older policy never replaces a newer one.
     building: Mutex<()>,
 }
 
@@ -47,7 +47,7 @@ impl Storage {
         self.authorizer().policy.load().authorize(user, what)
     }
 
-    /// Refuses who may change an object, and by that would create it without the right to.
+    /// Refuses an update that would create the object, unless the user may also create it.
     pub(crate) fn check_may_create(&self, user: &User, target: &Target<'_>) -> Result<(), Status> {
         let what = Attributes {
             verb: "create",
@@ -63,7 +63,7 @@ impl Storage {
         }
     }
 
-    /// Builds the policy from what is stored now.
+    /// Builds the policy from the stored roles and bindings.
     pub(crate) fn rebuild_policy(&self) -> Result<(), Status> {
         let _building = self.authorizer().building.lock();
         let mut objects = Vec::new();
@@ -96,7 +96,7 @@ impl Storage {
     }
 }
 
-/// The 403 of a request that nobody allows.
+/// Returns the 403 for a request that no authorizer allows.
 pub(crate) fn refusal(user: &User, info: &RequestInfo, why: &str) -> Status {
     refusal_for(user, &info.attributes(), why)
 }

@@ -1,4 +1,4 @@
-//! Between objects and stored bytes.
+//! Converts between objects and stored bytes.
 //!
 //! The layout of stored bytes is fixed: `{"apiVersion":…,"kind":…,"metadata":{"resourceVersion":"<spliced>",…},…}`,
 //! so that the place of the revision is known without searching. Secrets are sealed: see `seal.rs`.
@@ -139,7 +139,7 @@ impl Codec {
         Ok(wire(resource, parse_stored(&plain)?))
     }
 
-    /// The object of an entry in the stored shape, parsed; shared by all who hold the same revision.
+    /// Returns the parsed object of an entry in the stored shape. All readers of a revision share it.
     pub(crate) fn value(&self, entry: &Entry, revision: Revision) -> Result<Arc<Value>, Status> {
         if let Some(value) = self.parsed.get(&entry.key, revision) {
             return Ok(value);
@@ -153,8 +153,8 @@ impl Codec {
         Ok(value)
     }
 
-    /// The same of an entry that has just been written: `object`, with its new revision. What is kept need not be parsed by who asks for
-    /// it next; but a thousand objects that nobody asks for are several megabytes, which don't stay in the processor's caches.
+    /// Returns the value of an entry that has just been written: `object`, with its new revision. Caching it spares the next reader a
+    /// parse, but a thousand unused objects take several megabytes, which do not stay in the CPU caches.
     pub(crate) fn stored(&self, entry: &Entry, mut object: Value, is_kept: bool) -> Arc<Value> {
         let revision = entry.mod_revision;
         meta::metadata(&mut object).insert("resourceVersion".into(), revision.to_string().into());
@@ -235,7 +235,7 @@ fn parse_stored(bytes: &[u8]) -> Result<Value, Status> {
         .map_err(|e| Status::internal(format!("a stored object does not parse: {e}")))
 }
 
-/// Whether its objects are sealed where they are stored.
+/// Whether a resource's objects are sealed in the store.
 pub(crate) fn is_secret(resource: &Resource) -> bool {
     resource.is("", "secrets")
 }

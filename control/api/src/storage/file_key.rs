@@ -1,6 +1,6 @@
-//! The keys that members have in files: `secrets.key`, which seals, and beside it those that did before.
+//! The key files of a member: `secrets.key`, which seals, and beside it the former keys.
 //!
-//! What was sealed with an earlier key stays readable: it is in the history, and in snapshots. The earlier keys are written
+//! Data sealed with a former key stays readable, because the history and snapshots contain it. The former keys are written
 //! first, so that a crash between the two files loses none.
 
 use std::{
@@ -15,7 +15,7 @@ use aes_gcm::{
 use parking_lot::RwLock;
 use skiff_atomic_file::AtomicFile;
 
-/// File of the keys before, 32 bytes each, the latest first; beside that of the present one.
+/// The file of former keys, beside that of the current key: 32 bytes each, newest first.
 pub const FORMER_SECRETS_KEYS: &str = "former-secrets.keys";
 
 pub(crate) type Key = [u8; LENGTH];
@@ -25,7 +25,7 @@ const NONCE: usize = 12;
 /// The key file of secrets at rest can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// Reading or making the file.
+    /// The file cannot be read or created.
     #[error("key file {path:?}")]
     Io {
         /// The file.
@@ -33,7 +33,7 @@ pub enum KeyError {
         /// Cause.
         source: io::Error,
     },
-    /// The file has another length than it should.
+    /// The file has the wrong length.
     #[error("key file {path:?} has {length} bytes, not 32 for each key")]
     Length {
         /// The file.
@@ -43,18 +43,18 @@ pub enum KeyError {
     },
 }
 
-/// The present key, then those before.
+/// The current key, followed by the former ones.
 pub(crate) struct FileKeys {
     path: PathBuf,
-    keys: RwLock<Vec<Known>>,
+    keys: RwLock<Vec<FileKey>>,
 }
 
-struct Known {
+struct FileKey {
     key: Key,
     cipher: Aes256Gcm,
 }
 
-impl Known {
+impl FileKey {
     fn new(key: Key) -> Self {
         Self {
             cipher: cipher(&key),
@@ -64,7 +64,7 @@ impl Known {
 }
 
 impl FileKeys {
-    /// Reads the files, or makes a first key (mode 0600) when there is none.
+    /// Reads the files, or generates a first key (mode 0600) if there is none.
     pub(crate) fn open(path: &Path) -> Result<Self, KeyError> {
         let mut keys = read(path)?;
         if keys.is_empty() {
@@ -85,11 +85,11 @@ impl FileKeys {
         }
         Ok(Self {
             path: path.to_owned(),
-            keys: RwLock::new(keys.into_iter().map(Known::new).collect()),
+            keys: RwLock::new(keys.into_iter().map(FileKey::new).collect()),
         })
     }
 
-    /// Takes over another key, which seals from now on; true if it was new here.
+    /// Makes `key` the current key. Returns whether it was new to this member.
     pub(crate) fn adopt(&self, key: Key) -> Result<bool, KeyError> {
         let mut keys = self.keys.write();
         if keys.iter().any(|known| known.key == key) {
@@ -98,11 +98,11 @@ impl FileKeys {
         let former: Vec<Key> = keys.iter().map(|known| known.key).collect();
         write(&self.path.with_file_name(FORMER_SECRETS_KEYS), &former.concat())?;
         write(&self.path, &key)?;
-        keys.insert(0, Known::new(key));
+        keys.insert(0, FileKey::new(key));
         Ok(true)
     }
 
-    /// Seals with the present key.
+    /// Seals with the current key.
     pub(crate) fn close(&self, aad: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         close(&self.keys.read().first()?.cipher, aad, plain)
     }
@@ -113,7 +113,7 @@ impl FileKeys {
         keys.iter().find_map(|known| open(&known.cipher, aad, sealed))
     }
 
-    /// Whether something was sealed with the present key.
+    /// Whether a value was sealed with the current key.
     pub(crate) fn is_present(&self, aad: &[u8], sealed: &[u8]) -> bool {
         let keys = self.keys.read();
         keys.first()
@@ -125,7 +125,7 @@ pub(crate) fn cipher(key: &Key) -> Aes256Gcm {
     Aes256Gcm::new(key.into())
 }
 
-/// Nonce and cipher text.
+/// Encrypts, and returns the nonce followed by the ciphertext.
 pub(crate) fn close(cipher: &Aes256Gcm, aad: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
     let nonce: [u8; NONCE] = rand::random();
     let sealed = cipher.encrypt(&nonce.into(), Payload { msg: plain, aad }).ok()?;
@@ -139,7 +139,7 @@ pub(crate) fn open(cipher: &Aes256Gcm, aad: &[u8], sealed: &[u8]) -> Option<Vec<
         .ok()
 }
 
-/// The keys in a file; none when it is not there.
+/// Reads the keys in a file; none if it does not exist.
 fn read(path: &Path) -> Result<Vec<Key>, KeyError> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -155,7 +155,7 @@ fn read(path: &Path) -> Result<Vec<Key>, KeyError> {
     Ok(keys.to_vec())
 }
 
-/// Writes a file of mode 0600 so that a crash leaves the one before or this one.
+/// Replaces a file atomically and durably, with mode 0600.
 fn write(path: &Path, bytes: &[u8]) -> Result<(), KeyError> {
     let written = AtomicFile::new(path).private().write(bytes);
     written.map_err(|source| failed(path, source))
@@ -182,7 +182,7 @@ mod tests {
         assert!(keys.adopt([7; 32]).unwrap() && !keys.adopt([7; 32]).unwrap());
         let new = keys.close(b"a", b"new").unwrap();
         assert!(keys.is_present(b"a", &new) && !keys.is_present(b"a", &old));
-        // Killed after the first of the two files: the key before, which is a former one as well.
+        // A crash between the two files: the old key is both the current and a former one.
         let half = tempfile::tempdir().unwrap();
         fs::copy(
             dir.path().join(FORMER_SECRETS_KEYS),

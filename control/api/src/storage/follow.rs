@@ -1,7 +1,7 @@
-//! Watches for parts of this process: first what exists, then changes; lists again by itself when left behind.
+//! In-process watches: a list followed by changes, with an automatic relist after falling behind.
 //!
-//! Objects are told as the JSON that is stored, which costs no memory of its own: of some 100 000 pods, those who follow them hold
-//! only what they have read out.
+//! Objects are delivered as their stored JSON, which costs no extra memory: of some 100 000 pods, a consumer holds only the fields that it
+//! extracts.
 
 use std::{time::Duration, vec};
 
@@ -15,13 +15,13 @@ use crate::status::Status;
 /// One change.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Everything that exists follows, up to [`Synced`](Self::Synced): at the start, and after having been left behind.
+    /// A list of all objects follows, up to [`Synced`](Self::Synced). Sent at the start and after falling behind.
     Listing,
     /// Created or changed, or listed.
     Applied(Bytes),
     /// Deleted, or no longer readable; the last state.
     Deleted(Bytes),
-    /// What was not listed does not exist.
+    /// The list is complete: an object that was not in it does not exist.
     Synced,
 }
 
@@ -30,22 +30,22 @@ pub struct Follower {
     storage: Storage,
     resource: Resource,
     wanted: fn(&str) -> bool,
-    /// What is still to be listed.
+    /// The rest of the current list.
     listed: vec::IntoIter<Entry>,
     watch: Option<Watch>,
 }
 
-/// Pause before the next try when the store can't be read.
+/// The delay before a retry when the store cannot be read.
 const RETRY: Duration = Duration::from_millis(100);
-/// Objects listed at once.
-const LISTED_AT_ONCE: usize = 256;
-/// Changes looked at in one go, but for the rest of the store's last batch.
-const SEEN_AT_ONCE: usize = 4096;
+/// The batch size of a list.
+const LIST_BATCH: usize = 256;
+/// The batch size of changes, exceeded only to finish the store's last batch.
+const EVENT_BATCH: usize = 4096;
 
 impl Storage {
-    /// Follows the objects of a resource, in all namespaces, whose JSON is `wanted`: it has no spaces between its parts, and quotes
-    /// within text are escaped, so that a member can be looked for as `"name":`. An object that is wanted no more is told once again. Those
-    /// that are stored encrypted, and deletions, are always told.
+    /// Follows the objects of a resource, in all namespaces, whose JSON satisfies `wanted`. The JSON is compact and quotes within strings
+    /// are escaped, so a member can be searched for as `"name":`. An object that stops matching is delivered once more. Encrypted objects
+    /// and deletions are always delivered.
     pub fn follow(&self, resource: &Resource, wanted: fn(&str) -> bool) -> Follower {
         Follower {
             storage: self.clone(),
@@ -58,7 +58,7 @@ impl Storage {
 }
 
 impl Follower {
-    /// The next changes, in order, as many as there are, or none if nothing wanted is among them; `None` when the store is closed. Cancel
+    /// Returns the next available changes in order, which may be none if `wanted` rejects them all; `None` when the store is closed. Cancel
     /// safe.
     pub async fn next(&mut self) -> Option<Vec<Change>> {
         loop {
@@ -78,8 +78,8 @@ impl Follower {
             match watch.changed().await {
                 Ok(()) => {
                     let mut events = Vec::new();
-                    // What goes wrong here does so again at the next call.
-                    while events.len() < SEEN_AT_ONCE
+                    // An error here recurs at the next call.
+                    while events.len() < EVENT_BATCH
                         && let Ok(more) = watch.read(usize::MAX)
                         && !more.is_empty()
                     {
@@ -93,7 +93,7 @@ impl Follower {
         }
     }
 
-    /// Begins to list.
+    /// Starts a list.
     fn list(&mut self) -> Result<(), Status> {
         let (store, prefix) = (self.storage.store(), prefix(&self.resource, ""));
         let page = store.range(&Range {
@@ -105,11 +105,11 @@ impl Follower {
         Ok(())
     }
 
-    /// Adds the next ones of the listing, and its end.
+    /// Appends the next batch of the list, and its end marker.
     fn listing(&mut self, mut changes: Vec<Change>) -> Vec<Change> {
         let wanted = self.wanted;
         let listed = self.listed.by_ref().filter(|entry| is_told(entry, wanted));
-        let next: Vec<_> = listed.take(LISTED_AT_ONCE).collect();
+        let next: Vec<_> = listed.take(LIST_BATCH).collect();
         let json = next
             .iter()
             .filter_map(|entry| self.json(entry, entry.mod_revision));
@@ -120,7 +120,7 @@ impl Follower {
         changes
     }
 
-    /// What an event is to whoever follows.
+    /// Converts a store event to a change.
     fn change(&self, event: &Event) -> Option<Change> {
         let is_told = |entry| is_told(entry, self.wanted);
         if !event.deleted && !is_told(&event.entry) && !event.previous.as_ref().is_some_and(is_told) {
@@ -138,7 +138,7 @@ impl Follower {
         })
     }
 
-    /// The object of an entry; none if it can't be read, which is no reason to miss the others.
+    /// Returns the object of an entry; `None` if it is unreadable, which must not hide the others.
     fn json(&self, entry: &Entry, revision: Revision) -> Option<Bytes> {
         self.storage.codec().plain(entry, revision).ok()
     }

@@ -1,4 +1,4 @@
-//! Where objects are in the store.
+//! The store keys of objects.
 
 use std::borrow::Cow;
 

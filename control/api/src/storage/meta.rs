@@ -1,4 +1,4 @@
-//! Small helpers over `metadata` and over time.
+//! Helpers for `metadata` and timestamps.
 
 use serde_json::{Map, Value};
 pub(crate) use skiff_json_path::text;
@@ -25,12 +25,12 @@ pub(crate) fn uid(object: &Value) -> &str {
     text(object, "metadata.uid")
 }
 
-/// `metadata`, made if it is not there.
+/// Returns `metadata`, creating it if absent.
 pub(crate) fn metadata(object: &mut Value) -> &mut Map<String, Value> {
     child(object, "metadata")
 }
 
-/// Leaves out what is empty, as all fields of `metadata` are declared in Kubernetes (`omitempty`).
+/// Drops empty fields, because Kubernetes declares all fields of `metadata` with `omitempty`.
 pub(crate) fn omit_empty(metadata: &mut Map<String, Value>) {
     metadata.retain(|_, value| match value {
         Value::Null => false,
@@ -41,7 +41,7 @@ pub(crate) fn omit_empty(metadata: &mut Map<String, Value>) {
     });
 }
 
-/// An object-valued field, made if it is not there.
+/// Returns an object-valued field, creating it if absent.
 pub(crate) fn child<'a>(object: &'a mut Value, key: &str) -> &'a mut Map<String, Value> {
     if !object.is_object() {
         *object = Value::Object(Map::new());

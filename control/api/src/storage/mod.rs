@@ -137,7 +137,7 @@ impl Storage {
         check()
     }
 
-    /// The store below.
+    /// The underlying store.
     pub fn store(&self) -> &Store {
         &self.inner.store
     }
@@ -158,10 +158,10 @@ impl Storage {
         &self.inner.tokens
     }
 
-    /// Signs service-account tokens with the first of these keys from now on, and takes those of all of them.
+    /// Replaces the service-account keys. The first one signs, and all of them verify.
     ///
     /// # Errors
-    /// When one is no key; nothing has changed then.
+    /// When a key is invalid; nothing has changed then.
     pub fn set_service_account_keys(&self, keys: &[String]) -> Result<(), TokenError> {
         self.tokens().set_keys(keys)?;
         self.derive_front_proxy(keys);
@@ -207,7 +207,7 @@ impl Storage {
         entry.map(|entry| self.parse(&entry)).transpose()
     }
 
-    /// The stored object parsed, shared between all who ask for the same revision of it.
+    /// Parses a stored object. All readers of a revision share the result.
     pub(crate) fn parse(&self, entry: &Entry) -> Result<Arc<Value>, Status> {
         self.inner.codec.value(entry, entry.mod_revision)
     }

@@ -1,4 +1,5 @@
-//! Parsed objects: as long as somebody holds one, everybody gets the same; the youngest are held here.
+//! The cache of parsed objects. An object is shared while any reader holds it, and the cache itself holds the most recent
+//! ones.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use skiff_store::Revision;
 
-/// How much JSON (not memory: that is several times more) the youngest may stand for.
+/// The size limit of the recent objects, as JSON. Their memory is several times more.
 const RECENT_BYTES: usize = 1 << 20;
 
 /// One revision for each key.
@@ -19,21 +20,21 @@ pub(crate) struct Parsed(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    known: HashMap<Bytes, Known>,
-    /// What was put, and its length as JSON, oldest first.
+    known: HashMap<Bytes, CacheEntry>,
+    /// The recent insertions with their lengths as JSON, oldest first.
     recent: VecDeque<(Bytes, Revision, usize)>,
     recent_bytes: usize,
     sweep_at: usize,
 }
 
-struct Known {
+struct CacheEntry {
     revision: Revision,
     value: Weak<Value>,
-    /// While it is among the youngest. It goes with the next revision of its key, when it is still in the processor's caches.
+    /// Set while the object is recent. The next revision of its key drops it, while it is still in the CPU caches.
     held: Option<Arc<Value>>,
 }
 
-impl Known {
+impl CacheEntry {
     fn is_alive(&self) -> bool {
         self.value.strong_count() > 0
     }
@@ -46,14 +47,14 @@ impl Parsed {
         (known.revision == revision).then(|| known.value.upgrade())?
     }
 
-    /// Notes an object of `size` bytes of JSON, unless a newer revision of it is known.
+    /// Caches an object of `size` bytes of JSON, unless a newer revision is cached.
     pub fn put(&self, key: Bytes, revision: Revision, value: &Arc<Value>, size: usize) {
         let mut inner = self.0.lock();
-        let is_newer = |known: &Known| known.revision > revision && known.is_alive();
+        let is_newer = |known: &CacheEntry| known.revision > revision && known.is_alive();
         if inner.known.get(&key).is_some_and(is_newer) {
             return;
         }
-        let known = Known {
+        let known = CacheEntry {
             revision,
             value: Arc::downgrade(value),
             held: Some(value.clone()),
@@ -62,14 +63,14 @@ impl Parsed {
         inner.recent.push_back((key, revision, size));
         inner.recent_bytes += size;
         let oldest = inner.make_room();
-        // They are taken apart when others may go on.
+        // Drop the evicted objects after releasing the lock.
         drop(inner);
         drop((replaced, oldest));
     }
 }
 
 impl Inner {
-    /// Returns the objects that are held no longer.
+    /// Returns the evicted objects.
     fn make_room(&mut self) -> Vec<Arc<Value>> {
         let mut oldest = Vec::new();
         while self.recent_bytes > RECENT_BYTES
@@ -104,7 +105,7 @@ mod tests {
         };
         let (first, second) = (put("a", 1), put("a", 2));
         assert_eq!((first.strong_count(), second.strong_count()), (0, 1));
-        // Neither an older one that comes late takes it away, nor the end of the first one's turn.
+        // Neither a late older revision nor the eviction of the first insertion removes it.
         put("a", 1);
         put("b", 3);
         let used = parsed.get(&"a".into(), 2).unwrap();

@@ -23,9 +23,9 @@ use crate::{
 /// An object that was read: its entry, and its wire form on demand.
 #[derive(Clone)]
 pub struct Object {
-    /// As stored.
+    /// The stored entry.
     pub entry: Entry,
-    /// As it goes on the wire.
+    /// The wire form.
     pub bytes: Bytes,
 }
 
@@ -59,12 +59,12 @@ struct DeletableMetadata {
     deletion_timestamp: Option<String>,
 }
 
-/// What a continue token says.
+/// The content of a continue token.
 #[derive(Serialize, Deserialize)]
 struct Continue {
     /// The revision of the first page; -1: the newest, whatever it is.
     rv: i64,
-    /// The key after which to go on, relative to the prefix.
+    /// The key after which to resume, relative to the prefix.
     start: String,
 }
 
@@ -85,8 +85,8 @@ impl Continue {
 
 /// A list lets other tasks run after this many objects, since it shares its threads with Raft and the controllers.
 const YIELD_EVERY: usize = 256;
-/// How long a reader waits for a revision that lies ahead. Kubernetes: 3 s.
-const AHEAD_WAIT: Duration = Duration::from_secs(3);
+/// How long a reader waits for a future revision. Kubernetes: 3 s.
+const FUTURE_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Storage {
     /// Reads one object. Without a revision the read is linearizable.
@@ -183,8 +183,9 @@ impl Storage {
                 self.store().read_barrier().await?;
             }
             Some(revision) if revision > self.store().revision() => {
-                // The revision comes from another member that is ahead of this one, or from nowhere.
-                let current = tokio::time::timeout(AHEAD_WAIT, self.store().read_barrier()).await;
+                // The revision comes from a member that is ahead of this one, or does not exist.
+                let current =
+                    tokio::time::timeout(FUTURE_REVISION_TIMEOUT, self.store().read_barrier()).await;
                 let current = current.unwrap_or(Ok(self.store().revision()))?;
                 if revision > current {
                     return Err(Status::too_large_version(revision, current));
@@ -248,7 +249,7 @@ impl Storage {
                 (limit, true) => limit,
                 (limit, false) => (limit - items.len()).max(500),
             };
-            // The index knows only the present.
+            // The index covers only the current revision.
             let mut page = match selected_node(resource, &selector) {
                 Some(node) if range.revision.is_none() && range.after.is_none() => {
                     self.store().indexed(&range.prefix, node)
@@ -352,7 +353,7 @@ fn next_token(prefix: &[u8], key: &[u8], revision: Revision) -> String {
     .encode()
 }
 
-/// The error of a page at a revision that is gone: with a token to go on at the newest revision.
+/// Returns the error for a page at a compacted revision, with a token that resumes at the newest one.
 fn expired_page(error: skiff_store::Error, range: &Range, prefix: &[u8], options: &ListOptions) -> Status {
     let skiff_store::Error::Compacted { .. } = error else {
         return error.into();
@@ -382,8 +383,8 @@ fn expired_page(error: skiff_store::Error, range: &Range, prefix: &[u8], options
     status
 }
 
-/// Bytes of a piece of a list that is sent piece by piece.
-const PIECE: usize = 128 << 10;
+/// The chunk size of a streamed list.
+const CHUNK_BYTES: usize = 128 << 10;
 
 impl List {
     /// The warning about unreadable objects, if any were left out.
@@ -391,7 +392,7 @@ impl List {
         unreadable::warning(&self.unreadable)
     }
 
-    /// The body of a list: the items' bytes side by side.
+    /// Returns the body of a list, concatenating the items' bytes.
     pub fn to_bytes(&self, api_version: &str, kind: &str) -> Bytes {
         let head = self.head(api_version, kind);
         let mut out = BytesMut::with_capacity(self.size(&head));
@@ -403,8 +404,8 @@ impl List {
         out.freeze()
     }
 
-    /// The same bytes in pieces, each made when it is asked for, and how many bytes they are together: the first is on its
-    /// way at once, and the list is never in memory twice.
+    /// Returns the same bytes as lazily built chunks, and their total length. The first chunk can be sent at once, and the list is
+    /// never in memory twice.
     pub(crate) fn into_pieces(
         self,
         api_version: &str,
@@ -416,11 +417,11 @@ impl List {
         let mut begun = Some(head);
         let pieces = std::iter::from_fn(move || {
             items.peek()?;
-            let mut out = BytesMut::with_capacity(PIECE + (PIECE >> 3));
+            let mut out = BytesMut::with_capacity(CHUNK_BYTES + (CHUNK_BYTES >> 3));
             if let Some(head) = begun.take() {
                 out.extend_from_slice(head.as_bytes());
             }
-            while out.len() < PIECE
+            while out.len() < CHUNK_BYTES
                 && let Some((index, item)) = items.next()
             {
                 append(&mut out, index, &item);

@@ -1,15 +1,16 @@
-//! Secrets at rest: AES-256-GCM, the key of the entry authenticated with it.
+//! Encryption of Secrets at rest: AES-256-GCM, with the entry's store key as associated data.
 //!
 //! ```text
 //! byte 1, with the key of the file:   1 | where the revision goes (4 bytes, big endian) | nonce (12) | cipher text
 //! byte 2, with a key of the cluster:  2 | number of the key (4) | where the revision goes (4) | nonce (12) | cipher text
 //! ```
-//! Keys of the cluster are in the store, sealed with the key of the file, which all members have: `/skiff/secrets-keys/<n>`.
-//! Being in the store, a key is there on every member before anything that is sealed with it. The newest seals;
-//! older ones stay, for what snapshots and the history hold.
+//! Cluster keys are stored at `/skiff/secrets-keys/<n>`, sealed with the file key, which all members have. The store's ordering
+//! delivers a key to every member before any value that is sealed with it. The newest key seals; older ones stay for snapshots
+//! and the history.
 //!
-//! Another key for the file comes by the store too: `/skiff/next-secrets-file`, sealed with the one before. It is there, on every
-//! member, before anything that it seals; each member takes it over into its file, and when all have, it goes from the store.
+//! A new file key is distributed through the store too, at `/skiff/next-secrets-file`, sealed with the previous one. It reaches
+//! every member before any value that it seals. Each member writes it to its file, and once all have, it is deleted from the
+//! store.
 
 use std::collections::HashMap;
 
@@ -30,7 +31,7 @@ const BY_NUMBER: u8 = 2;
 const KEYS: &str = "/skiff/secrets-keys/";
 const NEWEST: &[u8] = b"/skiff/newest-secrets-key";
 const NEXT_FILE: &[u8] = b"/skiff/next-secrets-file";
-/// How often all secrets are gone through: those that were written meanwhile may have the old key.
+/// The most passes over all Secrets: those written during a pass may have the old key.
 const PASSES: usize = 10;
 
 /// Seals and opens.
@@ -40,7 +41,7 @@ pub(crate) struct Seal {
     opened: Mutex<HashMap<u32, Aes256Gcm>>,
 }
 
-/// What was sealed: the plain text, and where the revision goes.
+/// An opened value: the plaintext, and the offset of the revision.
 pub(crate) type Opened = (usize, Vec<u8>);
 
 impl Seal {
@@ -57,14 +58,14 @@ impl Seal {
         matches!(value.first(), Some(&(BY_FILE | BY_NUMBER)))
     }
 
-    /// Number of the key that seals now; 0: that of the file.
+    /// Returns the number of the current key; 0: the file key.
     fn newest(&self) -> u32 {
         let entry = self.store.get(NEWEST);
         let number = entry.and_then(|entry| std::str::from_utf8(&entry.value).ok()?.parse().ok());
         number.unwrap_or(0)
     }
 
-    /// Seals with the key `number`; 0: that of the file.
+    /// Seals with the key `number`; 0: the file key.
     fn close(&self, number: u32, key: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         match number {
             0 => self.file.close(key, plain),
@@ -83,7 +84,7 @@ impl Seal {
         Some(cipher)
     }
 
-    /// With a key that this member has in a file, or is about to have.
+    /// Opens a value with one of this member's file keys, or with the pending one.
     fn open_by_file(&self, name: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let by_next = || open(&cipher(&self.next_file_key()?), name, sealed);
         self.file.open_any(name, sealed).or_else(by_next)
@@ -94,7 +95,7 @@ impl Seal {
         self.file.open_any(NEXT_FILE, &entry.value)?.try_into().ok()
     }
 
-    /// Whether the newest key is one of the cluster that the present key of the file seals.
+    /// Whether the newest key is a cluster key that is sealed with the current file key.
     fn is_of_present_file(&self) -> bool {
         let entry = self.store.get(key_of(self.newest()).as_ref());
         entry.is_some_and(|entry| self.file.is_present(&entry.key, &entry.value))
@@ -158,7 +159,7 @@ pub(crate) fn plain(bytes: impl Into<Bytes>) -> skiff_store::Value {
 }
 
 impl Storage {
-    /// Seals something for all members, with the key that they have in a file. `name` must be given again to open it.
+    /// Seals a value for all members, with the file key. Opening it takes the same `name`.
     ///
     /// # Errors
     /// When encryption fails.
@@ -167,7 +168,7 @@ impl Storage {
         sealed.ok_or_else(|| Status::internal("failed to encrypt data for the other members"))
     }
 
-    /// What was sealed under this name; `None` if it was with another key.
+    /// Opens a value that was sealed under this name; `None` if it was sealed with another key.
     pub fn open_for_members(&self, name: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         self.seal().open_by_file(name, sealed)
     }
@@ -176,7 +177,7 @@ impl Storage {
         &self.codec().seal
     }
 
-    /// The write that gives all members another key for their files: see [`Storage::take_file_key`].
+    /// Returns the write that distributes a new file key to all members: see [`Storage::take_file_key`].
     ///
     /// # Errors
     /// When encryption fails.
@@ -186,11 +187,11 @@ impl Storage {
         Ok(Op::Put(Bytes::from_static(NEXT_FILE), plain(sealed)))
     }
 
-    /// Takes over the key that the store has for the file, if there is one. It is on disk when this returns, and seals from
-    /// now on; what the keys before have sealed can still be opened.
+    /// Adopts the pending file key from the store, if there is one. It is on disk when this returns, and seals from then on.
+    /// Values sealed with former keys stay readable.
     ///
     /// # Errors
-    /// When it can't be opened here, or not be written.
+    /// When the key cannot be opened or written.
     pub fn take_file_key(&self) -> Result<(), Status> {
         if self.store().get(NEXT_FILE).is_none() {
             return Ok(());
@@ -204,12 +205,12 @@ impl Storage {
         Ok(())
     }
 
-    /// The write that ends the way of a key by the store, once all members have it in their files.
+    /// Returns the write that deletes the pending file key from the store, once all members have adopted it.
     pub fn drop_file_key(&self) -> Op {
         Op::Delete(Bytes::from_static(NEXT_FILE), None)
     }
 
-    /// Sees to it that no secret is sealed with a key that somebody with an earlier file could know.
+    /// Ensures that no Secret is sealed with a key that the holder of a former key file could know.
     ///
     /// # Errors
     /// As [`Storage::rotate_secrets_key`].
@@ -221,8 +222,8 @@ impl Storage {
         self.seal_secrets(self.seal().newest()).await.map(drop)
     }
 
-    /// Makes a new key for secrets at rest and seals all of them with it. Returns how many. Stopped half-way, the rest has the
-    /// old key, which still opens it; asked again, it goes on with another new one.
+    /// Generates a new cluster key and seals all Secrets with it. Returns their number. After an interruption the rest stay
+    /// readable with the old key, and the next call generates another key.
     ///
     /// # Errors
     /// 503 without quorum, or when secrets are written faster than they can be sealed.
@@ -277,7 +278,7 @@ impl Storage {
                 };
                 match self.store().commit(txn).await {
                     Ok(_) => count += 1,
-                    // Written meanwhile: looked at again in the next pass.
+                    // A concurrent write: the next pass retries it.
                     Err(skiff_store::Error::Conflict { .. }) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -332,7 +333,7 @@ mod tests {
             ..store.get(NEWEST).unwrap()
         };
         let read = |seal: &Seal, value: &Bytes| seal.open(&entry(value)).map(|(_, plain)| plain);
-        // One that has not taken it over yet knows it by the store.
+        // A member that has not adopted the key yet reads it from the store.
         assert_eq!(read(&second, &new).unwrap(), b"new");
         second.file.adopt(second.next_file_key().unwrap()).unwrap();
 

@@ -16,7 +16,7 @@ use crate::{NODE_KEY, status::Status};
 /// `Status.reason` of an unreadable object, as in Kubernetes.
 const REASON: &str = "StorageReadError";
 /// How many objects the warning of a list names.
-const NAMED: usize = 10;
+const MAX_NAMED: usize = 10;
 
 /// The parts of an object's key.
 pub(crate) struct Location<'a> {
@@ -86,8 +86,8 @@ pub(crate) fn error(key: &[u8], why: &str) -> Status {
 /// The warning of a list that has left these entries out.
 pub(crate) fn warning(entries: &[Entry]) -> Option<String> {
     let locations = entries.iter().filter_map(|entry| Location::of(&entry.key));
-    let names: Vec<String> = locations.take(NAMED).map(|at| at.qualified_name()).collect();
-    let more = match entries.len().saturating_sub(NAMED) {
+    let names: Vec<String> = locations.take(MAX_NAMED).map(|at| at.qualified_name()).collect();
+    let more = match entries.len().saturating_sub(MAX_NAMED) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::scrape::{Report, Span};
 
-/// What a counter is about. Services and Ingresses are `namespace/name`.
+/// The subject of a counter. Services and Ingresses are `namespace/name`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Subject {
     Service(String),

@@ -1,4 +1,4 @@
-//! How one watcher sees changes: selected, in some view, in JSON or protobuf.
+//! Renders changes for one watcher: applies its selectors and view, and encodes JSON or protobuf.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ impl Form {
         }
     }
 
-    /// The feed of everybody who sees the same, if others can: tables have ages in them.
+    /// Returns the feed of watchers with identical frames, if they can be shared. Tables cannot, because they contain
+    /// ages.
     pub(super) fn feed(&self, prefix: &Bytes, options: &ListOptions) -> Option<FeedKey> {
         (matches!(self.view.shape, Shape::Object) && !self.is_custom()).then(|| FeedKey {
             resource: self.row(),
@@ -80,7 +81,7 @@ impl Form {
         Arc::as_ptr(&self.resource).addr()
     }
 
-    /// Appends what is to be seen of an object that is there at the beginning.
+    /// Appends the frame for an object of the initial state.
     pub(super) fn initial(&mut self, out: &mut BytesMut, entry: &Entry) {
         let codec = self.storage.codec();
         let Ok(bytes) = codec.bytes(&self.resource, entry, entry.mod_revision) else {
@@ -97,7 +98,7 @@ impl Form {
         }
     }
 
-    /// Appends what is to be seen of a change, if anything. An unreadable object is in no selection.
+    /// Appends the frame for a change, if it is visible. An unreadable object matches no selector.
     pub(super) fn change(&mut self, out: &mut BytesMut, event: &Event) {
         let codec = self.storage.codec();
         let read = codec.bytes(&self.resource, &event.entry, event.revision);
@@ -141,7 +142,8 @@ impl Form {
             (false, false) => return,
         };
         if self.protobuf && self.view.is_plain() && value.is_none() {
-            // Feeds with other selectors or prefixes see the same; what left the selection is this feed's alone.
+            // Feeds with other selectors or prefixes share this frame. One for an object that left the selection is
+            // specific to this feed.
             let key = FrameKey {
                 resource: self.row(),
                 kind,
@@ -160,13 +162,13 @@ impl Form {
         self.frame(out, kind, &object);
     }
 
-    /// How far this watcher has come.
+    /// Builds a bookmark at this watcher's position.
     pub(super) fn bookmark(&self, revision: Revision, initial_end: bool) -> Bytes {
         let object = self.view.bookmark(&self.resource, revision, initial_end);
         frame(self.protobuf, "BOOKMARK", object.to_string().as_bytes())
     }
 
-    /// The last frame of a watch that can't go on.
+    /// Builds the last frame of a failed watch.
     pub(super) fn error(&self, status: &Status) -> Bytes {
         frame(self.protobuf, "ERROR", &status.to_bytes())
     }
@@ -182,7 +184,7 @@ fn frame(protobuf: bool, kind: &str, object: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Appends a frame with an object that is JSON here.
+/// Appends a frame for an object that is given as JSON.
 fn append_frame(protobuf: bool, out: &mut BytesMut, kind: &str, object: &[u8]) {
     if protobuf {
         let value = serde_json::from_slice(object).unwrap_or_default();

@@ -1,10 +1,10 @@
 //! Watches over HTTP: one frame per change, bookmarks in between.
 //!
-//! What is new is sent in one piece, whose bytes are shared by all who watch the same (`shared.rs`). A watcher has no more of its own
-//! than its position and the piece under way, also when its client is slow.
+//! New events are sent as one chunk, whose bytes are shared by all identical watches (`shared.rs`). A watcher owns only its position
+//! and the chunk in flight, even if its client is slow.
 
 mod form;
-mod packed;
+mod gzip;
 mod shared;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -20,7 +20,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use form::Form;
-use packed::Part;
+use gzip::Part;
 pub(crate) use shared::Shared;
 use shared::{Feed, Span};
 
@@ -34,21 +34,21 @@ use crate::{
     table::View,
 };
 
-/// How often a client hears how far it has come. Kubernetes: a minute.
-const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
+/// The interval between bookmarks. Kubernetes: a minute.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// A watch without a timeout ends after one to two of these, so that clients spread. Kubernetes: 30 minutes.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
-/// Events are sent in pieces of about this size: two records of TLS, so that a slow client holds on to little.
-const PIECE: usize = 32 << 10;
-/// The same of what is compressed then: a tenth of it is left.
-const PACKED_PIECE: usize = 256 << 10;
-/// Objects that are looked at before other connections of the thread have their turn: a selector may pass over nearly all there are.
-const LOOKED_AT: usize = 256;
+/// The approximate chunk size: two TLS records, so that a slow client pins little memory.
+const CHUNK_BYTES: usize = 32 << 10;
+/// The chunk size before compression, which shrinks it to a tenth.
+const GZIP_CHUNK_BYTES: usize = 256 << 10;
+/// The objects to scan before yielding to the thread's other connections: a selector may skip nearly all of them.
+const SCAN_BATCH: usize = 256;
 
 /// How long a watch outlives its resource, so that it still delivers the deletions that preceded that of the definition.
 const RETIRED_GRACE: Duration = Duration::from_secs(1);
 
-/// What to watch.
+/// The parameters of a watch.
 pub(crate) struct Request {
     pub(crate) resource: Arc<Resource>,
     pub(crate) namespace: String,
@@ -56,35 +56,35 @@ pub(crate) struct Request {
     pub(crate) view: View,
     /// Frames in protobuf, else lines of JSON.
     pub(crate) protobuf: bool,
-    /// The client takes gzip.
+    /// Whether the client accepts gzip.
     pub(crate) gzip: bool,
     pub(crate) budget: Budget,
 }
 
-/// A watch that has begun.
+/// A started watch.
 pub(crate) struct Started<S> {
-    /// Its frames, in pieces.
+    /// Its frames, in chunks.
     pub(crate) pieces: S,
-    /// They are in gzip.
+    /// Whether the chunks are compressed with gzip.
     pub(crate) gzip: bool,
 }
 
 struct Running {
     shared: Arc<Shared>,
     form: Form,
-    /// Who sees the same.
+    /// The watchers with identical frames.
     feed: Option<Arc<Feed>>,
-    /// What the pieces are put into, if they are compressed.
-    packed: Option<packed::Stream>,
+    /// The gzip stream, if the chunks are compressed.
+    compressed: Option<gzip::Stream>,
     bookmarks: bool,
-    /// What there was at the beginning, until it is sent.
+    /// The initial state, until it is sent.
     initial: Option<Unsent<(std::vec::IntoIter<Entry>, Reservation)>>,
     /// Bookmark to send after `initial`.
     initial_end: Option<Revision>,
     watch: Result<skiff_store::Watch, Status>,
     deadline: Instant,
     next_bookmark: Instant,
-    /// Until the next of both.
+    /// Fires at the deadline or the next bookmark, whichever is first.
     alarm: Pin<Box<Sleep>>,
     stopped: BoxFuture<'static, ()>,
     ended: bool,
@@ -94,8 +94,7 @@ struct Running {
 /// Starts a watch. Its frames end with the timeout, with an `ERROR` frame, or when the server stops.
 ///
 /// # Errors
-/// 400 for selectors that can't be read, 504 for a revision that lies ahead. A revision that is too old is an
-/// `ERROR` frame, as in Kubernetes.
+/// 400 for malformed selectors, 504 for a future revision. A revision that is too old is an `ERROR` frame, as in Kubernetes.
 pub(crate) async fn start(
     storage: &Storage,
     shared: &Arc<Shared>,
@@ -156,8 +155,8 @@ pub(crate) async fn start(
     );
     let feed = form.feed(&prefix, &options);
     let feed = feed.map(|key| shared.join(key));
-    // Lengths of what is compressed may tell of what is secret in it.
-    let gzip = gzip && !is_secret(resource) && feed.as_ref().is_some_and(Shared::is_packed);
+    // The compressed length could leak secret content.
+    let gzip = gzip && !is_secret(resource) && feed.as_ref().is_some_and(Shared::is_compressed);
     let watch = match &node {
         Some(node) => storage.store().watch_indexed(&prefix, node, after),
         None => storage.store().watch_in_rounds(&prefix, after),
@@ -166,14 +165,14 @@ pub(crate) async fn start(
     let mut running = Running {
         shared: shared.clone(),
         feed,
-        packed: gzip.then(packed::Stream::default),
+        compressed: gzip.then(gzip::Stream::default),
         form,
         bookmarks: options.bookmarks,
         initial: (!initial.is_empty()).then(|| Unsent::new((initial.into_iter(), reservation))),
         initial_end: (options.send_initial_events == Some(true) && options.bookmarks).then_some(after),
         watch: watch.map_err(Status::from),
         deadline: now + timeout,
-        next_bookmark: now + BOOKMARK_EVERY.mul_f64(0.9 + 0.2 * rand::random::<f64>()),
+        next_bookmark: now + BOOKMARK_INTERVAL.mul_f64(0.9 + 0.2 * rand::random::<f64>()),
         alarm: Box::pin(sleep_until(now)),
         stopped: stopped(storage, resource, stop),
         ended: false,
@@ -183,7 +182,7 @@ pub(crate) async fn start(
     let pieces = futures::stream::unfold(running, |mut running| async move {
         let piece = match running.next().await {
             Some(piece) => piece,
-            None => running.packed.take()?.end(),
+            None => running.compressed.take()?.end(),
         };
         Some((piece, running))
     });
@@ -237,7 +236,7 @@ impl Running {
                     self.ended = true;
                     return None;
                 }
-                // First: changes may come without an end.
+                // Polled first, because an endless flow of changes would starve it.
                 () = &mut self.alarm => {
                     let bookmark = self.alarmed()?;
                     return Some(self.own(bookmark));
@@ -268,9 +267,9 @@ impl Running {
         let mut out = BytesMut::new();
         if let Some(initial) = &self.initial {
             let left = initial.take(|(entries, _)| {
-                for entry in entries.take(LOOKED_AT) {
+                for entry in entries.take(SCAN_BATCH) {
                     self.form.initial(&mut out, &entry);
-                    if out.len() >= PIECE {
+                    if out.len() >= CHUNK_BYTES {
                         break;
                     }
                 }
@@ -294,52 +293,52 @@ impl Running {
         (!out.is_empty()).then(|| out.freeze())
     }
 
-    /// A piece that only this watcher gets.
+    /// Builds a chunk that is not shared with other watchers.
     fn own(&mut self, piece: Bytes) -> Bytes {
-        match &mut self.packed {
+        match &mut self.compressed {
             Some(stream) => stream.add_plain(&piece),
             None => piece,
         }
     }
 
-    /// The frames of what comes next, made here or by another watcher of the feed; none when nothing of it is to be seen.
+    /// Returns the next frames, built here or by another watcher of the feed; none if no change is visible.
     fn piece(&mut self) -> Result<Bytes, skiff_store::Error> {
         let Ok(watch) = &mut self.watch else {
             return Ok(Bytes::new());
         };
         let from = watch.position();
         let shared = &self.shared;
-        let packed = self.packed.is_some();
-        let known = || (self.feed.as_ref()).and_then(|feed| shared.span(feed, from, packed));
+        let compressed = self.compressed.is_some();
+        let known = || (self.feed.as_ref()).and_then(|feed| shared.span(feed, from, compressed));
         let mut span = known();
-        let mut packer = None;
-        if span.is_none() && packed {
-            packer = Some(shared.packer());
+        let mut compressor = None;
+        if span.is_none() && compressed {
+            compressor = Some(shared.compressor());
             span = known();
         }
         let span = if let Some(known) = span {
             watch.skip_to(known.until);
             known
         } else {
-            let next = (self.feed.as_ref()).and_then(|feed| shared.next_span(feed, from, packed));
-            let bytes = if packed { PACKED_PIECE } else { PIECE };
+            let next = (self.feed.as_ref()).and_then(|feed| shared.next_span(feed, from, compressed));
+            let bytes = if compressed { GZIP_CHUNK_BYTES } else { CHUNK_BYTES };
             let events = watch.read_until(next.unwrap_or(Revision::MAX), bytes)?;
             let mut out = BytesMut::new();
             for event in &events {
                 self.form.change(&mut out, event);
             }
             let until = watch.position();
-            let frames = match &mut packer {
-                Some(packer) => packer.pack(&out),
+            let frames = match &mut compressor {
+                Some(compressor) => compressor.compress(&out),
                 None => Part::plain(out.freeze()),
             };
             let span = Span { until, frames };
             if let Some(feed) = &self.feed {
-                shared.keep(feed, from, packed, &span);
+                shared.keep(feed, from, compressed, &span);
             }
             span
         };
-        Ok(match &mut self.packed {
+        Ok(match &mut self.compressed {
             Some(stream) => stream.add(&span.frames),
             None => span.frames.bytes,
         })
@@ -351,7 +350,7 @@ impl Running {
             .watch
             .as_mut()
             .map_err(|status| status.clone())?
-            .read(PIECE)?;
+            .read(CHUNK_BYTES)?;
         self.form.present(&mut events).await?;
         let mut out = BytesMut::new();
         for event in &events {
@@ -360,14 +359,14 @@ impl Running {
         Ok(out.freeze())
     }
 
-    /// The deadline has come, or it is time for a bookmark.
+    /// Handles the timer: ends the watch at its deadline, or sends a bookmark.
     fn alarmed(&mut self) -> Option<Bytes> {
         let now = Instant::now();
         self.ended = now >= self.deadline;
         if !self.bookmarks {
             return None;
         }
-        self.next_bookmark = now + BOOKMARK_EVERY;
+        self.next_bookmark = now + BOOKMARK_INTERVAL;
         self.set_alarm();
         let progress = self.watch.as_ref().map_or(0, skiff_store::Watch::progress);
         Some(self.form.bookmark(progress, false))

@@ -1,11 +1,11 @@
-//! What watchers share: those who see the same take the same bytes.
+//! Shares encoded frames between identical watches.
 //!
-//! A **feed** is all who watch the same prefix with the same selectors in the same form. What a feed sees of the changes after a revision
-//! is a **span**: the first of its watchers that wants it makes it, the others get the same bytes. They are told of changes
-//! in rounds, so that their positions are the same. The youngest spans are kept.
+//! A **feed** is the set of watchers with the same prefix, selectors and form. A **span** is a feed's frames for the changes after a
+//! revision: the first watcher that needs it builds it, and the others get the same bytes. Watchers are notified in rounds, which keeps
+//! their positions equal. The most recent spans are cached.
 //!
-//! Whoever is at a position of its own, being late or new, makes a span only up to where a kept one begins, and shares from there. Else
-//! it would stay out of step until it has caught up, and what it makes for itself alone would make the others late as well.
+//! A late or new watcher builds a span only up to the start of a cached one, and shares from there. Otherwise it would stay out of step
+//! until it has caught up, and its unshared work would delay the others too.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -19,20 +19,20 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use skiff_store::Revision;
 
-use super::packed::{Packer, Part};
+use super::gzip::{Compressor, Part};
 
-/// Plain spans are kept up to so many bytes, and so are packed ones: of a thousand changes of pods per second, a quarter of a second and
-/// some seven seconds. Whoever is later makes its own.
+/// The cache size in bytes, for plain and for compressed spans each. At a thousand pod changes per second that is a quarter of a second
+/// and about seven seconds. A watcher that lags further builds its own.
 const SPANS: usize = 1 << 20;
-/// Frames in protobuf, which several feeds may want of one change.
+/// The cache size for protobuf frames, which several feeds may need for one change.
 const FRAMES: usize = 256 << 10;
-/// What an item weighs beside its bytes.
+/// The weight of an item in addition to its bytes.
 const OVERHEAD: usize = 128;
-/// Watchers of a feed from which on compressing what they see costs less than sending it to all. Those who came before stay
-/// without, and at a thousand changes per second each of them is sent as much as some thirty others.
-const MANY: usize = 16;
+/// The number of watchers in a feed at which compressing costs less than sending plain frames. Earlier watchers stay uncompressed, and at
+/// a thousand changes per second each of them is sent as much as some thirty compressed ones.
+const MIN_GZIP_WATCHERS: usize = 16;
 
-/// What all watchers of a feed have in common.
+/// The properties that all watchers of a feed share.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct FeedKey {
     /// Address of the row: versions of a kind have different bytes.
@@ -57,7 +57,7 @@ pub(super) struct Span {
 /// Spans by their feed and the revision after which they begin.
 type Spans = Mutex<Recent<(u64, Revision), Span>>;
 
-/// Which frame of which change.
+/// Identifies a frame of a change.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FrameKey {
     /// Address of the row.
@@ -72,10 +72,10 @@ pub(crate) struct Shared {
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
     next_feed: AtomicU64,
     plain: Spans,
-    /// Apart from the plain ones, which are ten times as large and far cheaper to make again.
-    packed: Spans,
+    /// Separate from the plain spans, which are ten times as large and far cheaper to rebuild.
+    compressed: Spans,
     frames: Mutex<Recent<FrameKey, Bytes>>,
-    packer: Mutex<Packer>,
+    compressor: Mutex<Compressor>,
 }
 
 impl Default for Shared {
@@ -84,15 +84,15 @@ impl Default for Shared {
             feeds: Mutex::default(),
             next_feed: AtomicU64::new(0),
             plain: Mutex::new(Recent::new(SPANS)),
-            packed: Mutex::new(Recent::new(SPANS)),
+            compressed: Mutex::new(Recent::new(SPANS)),
             frames: Mutex::new(Recent::new(FRAMES)),
-            packer: Mutex::default(),
+            compressor: Mutex::default(),
         }
     }
 }
 
 impl Shared {
-    /// For a new watcher: the feed it belongs to.
+    /// Adds a watcher, and returns its feed.
     pub(super) fn join(&self, key: FeedKey) -> Arc<Feed> {
         let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(&key).and_then(Weak::upgrade) {
@@ -106,55 +106,55 @@ impl Shared {
         feed
     }
 
-    /// Whether it pays to compress for who joins this feed now.
-    pub(super) fn is_packed(feed: &Arc<Feed>) -> bool {
-        Arc::strong_count(feed) > MANY
+    /// Whether compression is worthwhile for a new watcher of this feed.
+    pub(super) fn is_compressed(feed: &Arc<Feed>) -> bool {
+        Arc::strong_count(feed) > MIN_GZIP_WATCHERS
     }
 
-    /// What the feed sees after `from`, if somebody made it.
-    pub(super) fn span(&self, feed: &Arc<Feed>, from: Revision, packed: bool) -> Option<Span> {
-        self.spans(packed).lock().get(&(feed.0, from))
+    /// Returns the feed's cached span after `from`.
+    pub(super) fn span(&self, feed: &Arc<Feed>, from: Revision, compressed: bool) -> Option<Span> {
+        self.spans(compressed).lock().get(&(feed.0, from))
     }
 
-    /// Where the first span of the feed begins that is kept and later than `from`.
-    pub(super) fn next_span(&self, feed: &Arc<Feed>, from: Revision, packed: bool) -> Option<Revision> {
+    /// Returns the start of the feed's first cached span that is later than `from`.
+    pub(super) fn next_span(&self, feed: &Arc<Feed>, from: Revision, compressed: bool) -> Option<Revision> {
         let later = (feed.0, from + 1)..(feed.0 + 1, 0);
-        let spans = self.spans(packed).lock();
+        let spans = self.spans(compressed).lock();
         spans.known.range(later).next().map(|((_, from), _)| *from)
     }
 
-    fn spans(&self, packed: bool) -> &Spans {
-        if packed { &self.packed } else { &self.plain }
+    fn spans(&self, compressed: bool) -> &Spans {
+        if compressed { &self.compressed } else { &self.plain }
     }
 
     /// Keeps a span for the other watchers of the feed, if it has any.
-    pub(super) fn keep(&self, feed: &Arc<Feed>, from: Revision, packed: bool, span: &Span) {
+    pub(super) fn keep(&self, feed: &Arc<Feed>, from: Revision, compressed: bool, span: &Span) {
         if Arc::strong_count(feed) > 1 {
             let weight = span.frames.bytes.len();
-            self.spans(packed)
+            self.spans(compressed)
                 .lock()
                 .put((feed.0, from), span.clone(), weight);
         }
     }
 
-    /// Whoever makes packed spans holds it meanwhile: to wait for a span is quicker than to make the same one.
-    pub(super) fn packer(&self) -> MutexGuard<'_, Packer> {
-        self.packer.lock()
+    /// Locks the compressor while a span is built: waiting for a span is faster than building it twice.
+    pub(super) fn compressor(&self) -> MutexGuard<'_, Compressor> {
+        self.compressor.lock()
     }
 
-    /// The frame of a change, made now if it is not known.
+    /// Returns the frame of a change, and builds it if it is not cached.
     pub(super) fn frame(&self, key: FrameKey, make: impl FnOnce() -> Bytes) -> Bytes {
         if let Some(known) = self.frames.lock().get(&key) {
             return known;
         }
-        // Without the lock: two may make the same at once, others do not wait for it.
+        // Built outside the lock: two threads may duplicate the work, but others do not wait.
         let frame = make();
         self.frames.lock().put(key, frame.clone(), frame.len());
         frame
     }
 }
 
-/// The youngest items, up to a weight.
+/// A cache of the most recent items, bounded by weight.
 struct Recent<K, V> {
     known: BTreeMap<K, (V, usize)>,
     order: VecDeque<K>,
@@ -176,7 +176,7 @@ impl<K: Clone + Ord, V: Clone> Recent<K, V> {
         self.known.get(key).map(|(value, _)| value.clone())
     }
 
-    /// Adds an item that weighs `bytes` and some; one that is there already stays.
+    /// Adds an item that weighs `bytes` plus the overhead. An existing item is kept.
     fn put(&mut self, key: K, value: V, bytes: usize) {
         if self.known.contains_key(&key) {
             return;
@@ -246,7 +246,7 @@ mod tests {
         );
         let (_second, other) = (shared.join(key(b"/a/")), shared.join(key(b"/b/")));
         shared.keep(&feed, 7, false, &span(9, 10));
-        // Somebody who read further at the same time: who took the first one is not contradicted.
+        // A concurrent watcher has read further. The first span stays, because others may have taken it.
         shared.keep(&feed, 7, false, &span(11, 20));
         assert_eq!(shared.span(&feed, 7, false).map(|span| span.until), Some(9));
         assert!(shared.span(&feed, 8, false).is_none());
@@ -262,7 +262,7 @@ mod tests {
         shared.keep(feed, 10, true, &span(20, 10));
         shared.keep(feed, 20, true, &span(30, 10));
         shared.keep(other, 25, true, &span(30, 10));
-        // However much is kept of plain ones.
+        // Plain spans do not evict compressed ones.
         shared.keep(feed, 5, false, &span(30, SPANS - OVERHEAD));
         let next = [3, 12, 22].map(|from| shared.next_span(feed, from, true));
         assert_eq!(next, [Some(10), Some(20), None]);
@@ -299,7 +299,7 @@ mod tests {
         let first = get(1, "ADDED");
         assert!(std::ptr::eq(first.as_ptr(), get(1, "ADDED").as_ptr()));
         assert_eq!(made.get(), 1);
-        // Who sees another change of it, as when its selection differs, has another one.
+        // Another event type, as for a different selector, is another frame.
         get(1, "MODIFIED");
         assert_eq!(made.get(), 2);
     }

@@ -29,7 +29,7 @@ async fn an_object_lives_from_create_to_delete() -> anyhow::Result<()> {
 
     let path = format!("{MAPS}/a");
     assert_eq!(client.get(&path).await?.json(), made);
-    // The same again is no change.
+    // Writing the same object is a no-op.
     assert_eq!(
         client.put(&path, &made).await?.json()["metadata"]["resourceVersion"],
         made["metadata"]["resourceVersion"]
@@ -112,7 +112,7 @@ async fn a_watch_sees_every_change_in_order() -> anyhow::Result<()> {
         .map(|(_, v)| v.as_str().unwrap().parse().unwrap())
         .collect();
     assert!(versions.is_sorted_by(|a, b| a < b), "{versions:?}");
-    // Whoever selects by label sees it come, and go when the label goes.
+    // A watch with a label selector sees it added, and deleted when the label is removed.
     assert_eq!(labelled.next().await?.unwrap()["type"], "ADDED");
     let left = labelled.next().await?.unwrap();
     assert_eq!(left["type"], "DELETED");

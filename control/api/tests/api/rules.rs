@@ -1,5 +1,5 @@
-//! What the rules of a namespace and of the cluster do to writes: LimitRanges, namespaces that end, budgets of
-//! disruptions, server-side apply of a scale; and answers in protobuf.
+//! Writes under namespace and cluster rules: LimitRanges, terminating namespaces, disruption budgets and server-side
+//! apply of a scale; and protobuf responses.
 
 use serde_json::{Value, json};
 
@@ -51,8 +51,8 @@ async fn limit_ranges_fill_in_defaults_and_refuse_what_lies_outside() -> anyhow:
     Ok(())
 }
 
-/// `extractResourceName` and `AdmissionToValidateObjectFunc` in Kubernetes: names are made after the one and before the
-/// other kind of admission.
+/// `extractResourceName` and `AdmissionToValidateObjectFunc` in Kubernetes: names are generated between mutating and
+/// validating admission.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_names_the_prefix_of_a_name_until_the_name_is_made() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
@@ -90,7 +90,7 @@ async fn a_refusal_names_the_prefix_of_a_name_until_the_name_is_made() -> anyhow
         rest.strip_suffix("\" is forbidden: maximum memory usage per Container is 1Gi, but limit is 2Gi")
     });
     assert_eq!(name.map(str::len), Some(5), "{why}");
-    // What is made of the name waits for it.
+    // Fields derived from the name are set after it is generated.
     let made = post(
         &client,
         "/api/v1/namespaces",
@@ -172,7 +172,7 @@ async fn labels_of_a_namespace_say_what_its_pods_may_ask_for() -> anyhow::Result
             )
         )
     );
-    // What was there before stays, and may change in what does not matter.
+    // An existing pod stays, and irrelevant fields of it may change.
     let path = format!("{pods}/shares");
     let patch = |spec: Value| json!({"metadata": {"labels": {"a": "b"}}, "spec": spec});
     let named = client.patch(&path, "merge-patch+json", &patch(json!({}))).await?;
@@ -235,7 +235,7 @@ async fn evictions_take_from_the_budget_and_stop_when_it_is_used_up() -> anyhow:
         "currentHealthy": 2, "expectedPods": 2}});
     let status = format!("{budgets}/web/status");
     assert_eq!(client.patch(&status, "merge-patch+json", &seen).await?.code, 200);
-    // Who may not delete the pod takes nothing from its budget.
+    // A user who may not delete the pod does not charge its budget.
     let stranger = cluster.client(Some(&cluster.identity("system:node:n2", &["system:nodes"])?))?;
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "a"}});
     let refused = stranger

@@ -11,7 +11,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const WATCHERS: usize = 90;
 const CHANGES: usize = 200;
 
-/// How each watcher sees the changes: in turn.
+/// The forms that the watchers use, in rotation.
 const FORMS: [(&str, &str); 3] = [
     ("", "application/json"),
     ("&labelSelector=half%3D1", "application/json"),
@@ -29,7 +29,7 @@ async fn change(client: &Client, number: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The number of the change that a frame shows, and how.
+/// Returns the event type of a frame and the number of its change.
 fn seen(frame: &Value) -> (String, usize) {
     let object = &frame["object"];
     let object = if object["kind"] == "Table" {
@@ -44,12 +44,13 @@ fn seen(frame: &Value) -> (String, usize) {
     (kind.to_owned(), number.unwrap_or(usize::MAX))
 }
 
-/// What a watcher of a form sees of the changes from `first` on. Each object's changes come in pairs in and out of the selection.
+/// Returns the events that a watcher of a form must see from `first` on. Each object's changes move it in and out of the
+/// selection in pairs.
 fn expected(form: usize, first: usize) -> Vec<(String, usize)> {
     let selected = |number: usize| number / 2 % 2 == 1;
     let see = |number: usize| match form {
         1 if selected(number) => Some(("ADDED".to_owned(), number)),
-        // As it was when it was selected.
+        // The last state that matched the selector.
         1 if number >= 2 => Some(("DELETED".to_owned(), number - 2)),
         1 => None,
         _ => Some(("MODIFIED".to_owned(), number)),
@@ -68,7 +69,7 @@ async fn of_many_watchers_that_share_what_they_see_each_sees_every_change_once_a
     let mut watchers = JoinSet::new();
     let mut started = 0;
     for number in 0..CHANGES {
-        // They come while changes go on, and go on from revisions of their own.
+        // The watchers start during the changes, each from its own revision.
         while started < WATCHERS && started * CHANGES / 2 <= number * WATCHERS {
             let form = started % FORMS.len();
             let (selector, accept) = FORMS[form];
@@ -132,7 +133,7 @@ async fn a_watcher_that_does_not_read_is_cut_off_and_others_are_not() -> anyhow:
     Ok(())
 }
 
-/// Whoever follows in this process.
+/// Tests the in-process `Follower`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_is_told_of_what_it_wants_until_it_is_so_no_more() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
@@ -167,7 +168,7 @@ async fn a_follower_is_told_of_what_it_wants_until_it_is_so_no_more() -> anyhow:
     }
     client.delete(&format!("{MAPS}/m1"), &json!({})).await?;
     assert_eq!(next().await, ["applied 2", "applied 4", "applied 1", "deleted 5"]);
-    // However many there are.
+    // Any number of changes.
     for number in 1..=CHANGES {
         change(&client, 2 * number).await?;
     }
@@ -176,7 +177,7 @@ async fn a_follower_is_told_of_what_it_wants_until_it_is_so_no_more() -> anyhow:
     Ok(())
 }
 
-/// Only where many watch the same, and nothing secret.
+/// Only feeds with many watchers and no secrets are compressed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_who_take_gzip_get_it_and_each_sees_every_change() -> anyhow::Result<()> {
     const GZIP: &[(&str, &str)] = &[("accept-encoding", "gzip")];
@@ -216,7 +217,7 @@ async fn many_who_take_gzip_get_it_and_each_sees_every_change() -> anyhow::Resul
     Ok(())
 }
 
-/// How long something is when it is compressed tells what is in it.
+/// The compressed length would leak the content.
 #[tokio::test]
 async fn secrets_are_not_compressed_however_many_watch_them() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
@@ -232,7 +233,7 @@ async fn secrets_are_not_compressed_however_many_watch_them() -> anyhow::Result<
     Ok(())
 }
 
-/// They are looked at some hundreds at a time, and of the first ones nothing is to be sent.
+/// Objects are scanned in batches of some hundreds, and the first batches match nothing.
 #[tokio::test]
 async fn a_watch_begins_with_the_last_of_many_objects_when_it_selects_no_other() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;

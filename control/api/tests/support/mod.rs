@@ -26,11 +26,11 @@ pub struct Identity {
     pub key_pem: String,
 }
 
-/// Signs nothing: of a request it only knows the key, which is all there is in it.
-struct Signs;
+/// A `Join` that signs nothing, and takes the whole request for its key.
+struct MockJoin;
 
 #[async_trait::async_trait]
-impl Join for Signs {
+impl Join for MockJoin {
     async fn sign_node(&self, _: &str, _: &str, _: &str) -> Result<String, JoinError> {
         Err(JoinError::Token)
     }
@@ -71,7 +71,7 @@ impl Cluster {
         Self::start_with_services("10.96.0.0/24").await
     }
 
-    /// With these addresses of services.
+    /// Starts with this range of service addresses.
     pub async fn start_with_services(service_cidr: &str) -> anyhow::Result<Self> {
         Self::start_as(
             service_cidr,
@@ -81,7 +81,7 @@ impl Cluster {
         .await
     }
 
-    /// Starts with a store that is configured otherwise.
+    /// Starts with a custom store configuration.
     pub async fn start_with(configure: impl FnOnce(&mut skiff_store::Config)) -> anyhow::Result<Self> {
         let open = |dir| {
             let mut config = skiff_store::Config::new(dir);
@@ -91,17 +91,17 @@ impl Cluster {
         Self::start_as("10.96.0.0/24", open, |_| {}).await
     }
 
-    /// Over a store that is open already.
+    /// Starts over an open store.
     pub async fn start_over(store: &Store) -> anyhow::Result<Self> {
         Self::start_over_with(store, |_| {}).await
     }
 
-    /// The same with a server that is configured otherwise.
+    /// Starts over an open store, with a custom server configuration.
     pub async fn start_over_with(store: &Store, configure: impl FnOnce(&mut Config)) -> anyhow::Result<Self> {
         Self::start_as("10.96.0.0/24", |_| async { Ok(store.clone()) }, configure).await
     }
 
-    /// With these timeouts.
+    /// Starts with these timeouts.
     pub async fn start_with_timeouts(timeouts: Timeouts) -> anyhow::Result<Self> {
         let open = |dir| Store::open(skiff_store::Config::new(dir));
         Self::start_as("10.96.0.0/24", open, |config| config.timeouts = timeouts).await
@@ -150,7 +150,7 @@ impl Cluster {
             node_ports: 30000..=32767,
             advertise: address,
             secrets_key: dir.path().join("secrets.key"),
-            join: Some(Arc::new(Signs)),
+            join: Some(Arc::new(MockJoin)),
             members: None,
             audit: None,
             oidc: None,
@@ -227,14 +227,14 @@ impl Cluster {
         std::fs::write(path, self.kubeconfig(&admin)).context("write the kubeconfig")
     }
 
-    /// Stops the server and lets the store go.
+    /// Stops the server and releases the store.
     pub async fn stop(self) {
         self.server.shutdown().await;
         let _ = self.store.close().await;
     }
 }
 
-/// Writes bytes into a store, past all checks.
+/// Writes bytes into a store, bypassing all checks.
 pub async fn put_raw(store: &Store, key: &str, bytes: impl Into<Bytes>) -> anyhow::Result<()> {
     let value = skiff_store::Value {
         bytes: bytes.into(),
@@ -292,7 +292,7 @@ impl Answer {
 }
 
 impl Client {
-    /// A connection on which nothing has been said yet.
+    /// Opens a TLS connection without sending a request.
     pub async fn handshake(&self) -> anyhow::Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>> {
         let tcp = tokio::net::TcpStream::connect(("127.0.0.1", self.port)).await?;
         // Otherwise the first request waits 40 ms for the delayed acknowledgement of the handshake.
@@ -388,7 +388,7 @@ impl Client {
 pub struct Frames {
     body: hyper::body::Incoming,
     buffer: Vec<u8>,
-    /// When it comes in gzip.
+    /// The decoder, if the response is compressed.
     gzip: Option<flate2::write::GzDecoder<Vec<u8>>>,
 }
 
@@ -442,7 +442,7 @@ impl Frames {
                     }
                 }
                 None => {
-                    // It compares the checksum.
+                    // The decoder verifies the checksum.
                     self.gzip
                         .as_mut()
                         .map_or(Ok(()), flate2::write::GzDecoder::try_finish)?;

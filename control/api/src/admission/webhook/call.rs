@@ -1,4 +1,4 @@
-//! One AdmissionReview, and what its response means.
+//! Sends one AdmissionReview and interprets its response.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};

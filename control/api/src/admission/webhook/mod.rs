@@ -1,4 +1,4 @@
-//! Admission webhooks: mutating ones in turn, validating ones side by side.
+//! Admission webhooks: mutating ones run in sequence, validating ones concurrently.
 
 mod call;
 

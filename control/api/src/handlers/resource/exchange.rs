@@ -26,7 +26,7 @@ use crate::{
 /// Longest `fieldManager`.
 const MANAGER_MAX: usize = 128;
 
-/// Where an object of a call is. A namespace is in no namespace, although its requests name one.
+/// Returns the target of a call. A Namespace is cluster-scoped, although its requests name a namespace.
 pub(super) fn target<'a>(info: &'a RequestInfo, resource: &'a Resource) -> Target<'a> {
     Target {
         resource,
@@ -58,7 +58,7 @@ pub(super) fn context(call: &Call) -> Result<RequestContext, Status> {
     })
 }
 
-/// A name of a field manager is short and can be printed.
+/// Returns the field manager, which must be short and printable.
 fn field_manager(name: &str) -> Result<(), FieldError> {
     let error = |reason, message| {
         Err(FieldError {

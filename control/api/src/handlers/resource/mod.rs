@@ -1,4 +1,4 @@
-//! Requests for resources: verbs and subresources to calls of the registry.
+//! Maps the verbs and subresources of resource requests to registry calls.
 
 mod components;
 mod exchange;
@@ -49,7 +49,7 @@ async fn dispatch(app: &Arc<App>, call: Call, resource: &Arc<Resource>) -> Resul
     if resource.namespaced && info.namespace.is_empty() && !matches!(info.verb, "list" | "watch") {
         let review = resource.is("authorization.k8s.io", "localsubjectaccessreviews");
         if !review {
-            // The collection over all namespaces is there, to be read.
+            // The collection across all namespaces exists, but is read-only.
             return Err(if info.name.is_empty() {
                 Status::method_not_allowed()
             } else {
@@ -61,7 +61,7 @@ async fn dispatch(app: &Arc<App>, call: Call, resource: &Arc<Resource>) -> Resul
         return Err(Status::no_such_path());
     }
     if !info.subresource.is_empty() {
-        // By itself, since the future of every request has the room of the largest.
+        // Boxed, because every request's future is as large as its largest branch.
         return Box::pin(subresource(app, call, resource)).await;
     }
     if !resource.verbs.contains(&info.verb) {

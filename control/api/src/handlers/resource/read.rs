@@ -38,7 +38,7 @@ pub(super) async fn get(app: &App, call: Call, resource: &Resource) -> Result<Re
     Ok(answer.into_response(call.request.headers(), &call.query))
 }
 
-/// The warning of a read that took what is here although no leader can say whether it is the newest.
+/// Returns the warning for a read that was served locally while no leader could confirm that it is current.
 fn stale(app: &App, at_least: Option<skiff_store::Revision>) -> Vec<String> {
     let leader = app.registry.store().leadership().borrow().leader;
     let may_be = at_least.is_some() && leader.is_none();
@@ -46,8 +46,8 @@ fn stale(app: &App, at_least: Option<skiff_store::Revision>) -> Vec<String> {
     may_be.then(|| text.to_owned()).into_iter().collect()
 }
 
-/// Lists from this size on are sent piece by piece.
-const PIECES_FROM: usize = 256 << 10;
+/// Lists of at least this size are streamed in chunks.
+const MIN_STREAMED_BYTES: usize = 256 << 10;
 
 /// Bounds the large lists that are being converted or compressed, which takes several times their size in memory.
 static RENDERING: Semaphore = Semaphore::const_new(2);
@@ -80,7 +80,7 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
     let mut warnings = stale(app, options.resource_version);
     warnings.extend(list.warning());
     let headers = call.request.headers();
-    let is_large = size >= PIECES_FROM;
+    let is_large = size >= MIN_STREAMED_BYTES;
     if is_large
         && accepted.format == Format::Json
         && view.is_plain()

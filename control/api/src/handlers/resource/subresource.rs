@@ -77,7 +77,7 @@ pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<R
     let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
     let (parts, bytes) = split(call, resource).await?;
     let object = parse_as("v1", "Binding", &parts.headers, &bytes)?;
-    // The old way, without the pod in the URL, has its name in the body alone.
+    // The legacy form has the pod's name only in the body, not in the URL.
     let pod = registry::meta::name(&object);
     if !name.is_empty() && pod != name {
         return Err(Status::bad_request(

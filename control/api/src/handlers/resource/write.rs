@@ -78,7 +78,7 @@ pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result
     let (options, dry) = delete_options(&parts, &bytes)?;
     ctx.dry_run |= dry;
     let deleted = app.registry.delete(&ctx, &target, &options).await?;
-    // As Kubernetes does for those who ask in the old way, and for no others.
+    // As in Kubernetes, only for clients that use the legacy option.
     let code = if options.asks_dependents_deleted && !deleted.gone {
         202
     } else {

@@ -1,5 +1,4 @@
-//! Questions about users and rights: the reviews of `authentication.k8s.io` and `authorization.k8s.io`. They are
-//! created, answered, and never stored.
+//! The reviews of `authentication.k8s.io` and `authorization.k8s.io`. They are created and answered, but never stored.
 
 pub(crate) mod token;
 

@@ -1,4 +1,4 @@
-//! TokenReview (is this token good, whose is it) and TokenRequest (`serviceaccounts/{name}/token`).
+//! TokenReview and TokenRequest (`serviceaccounts/{name}/token`).
 
 use serde_json::{Value, json};
 use skiff_auth::{Attributes, User, token};
@@ -12,9 +12,9 @@ use crate::{
 };
 
 /// Kubernetes' limits and default.
-const SHORTEST: i64 = 600;
+const MIN_SECONDS: i64 = 600;
 const DEFAULT: i64 = 3600;
-const LONGEST: i64 = 1 << 32;
+const MAX_SECONDS: i64 = 1 << 32;
 /// The lifetime that the automatically mounted token asks for. It marks a token for [`EXTENDED`].
 const MOUNTED: i64 = 3607;
 /// For programs that read their token only once. It still ends with its pod.
@@ -84,11 +84,11 @@ pub(crate) fn request(
         Status::invalid_kind("authentication.k8s.io", "TokenRequest", target.name, &[error])
     };
     let seconds = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT);
-    if seconds < SHORTEST {
+    if seconds < MIN_SECONDS {
         let message = format!("Invalid value: {seconds}: may not specify a duration less than 10 minutes");
         return Err(invalid("spec.expirationSeconds", message));
     }
-    if seconds > LONGEST {
+    if seconds > MAX_SECONDS {
         let message =
             format!("Invalid value: {seconds}: may not specify a duration larger than 2^32 seconds");
         return Err(invalid("spec.expirationSeconds", message));

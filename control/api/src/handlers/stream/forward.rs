@@ -1,4 +1,4 @@
-//! One request on one stream of a tunnel: HTTP/1.1 to the node, upgrades passed through as they are.
+//! Forwards one request over one tunnel stream as HTTP/1.1, and passes upgrades through unchanged.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,15 +15,14 @@ use crate::{
     status::Status,
 };
 
-/// How long a node may take to answer the head of a response.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for a node's response head.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a client may take to close its connection after the node has closed its own.
-const FAREWELL: Duration = Duration::from_secs(300);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Headers that concern one connection only (RFC 9110, section 7.6.1); `Upgrade` and `Connection` are put back for
-/// upgrades.
-const HOP: [HeaderName; 7] = [
+/// Hop-by-hop headers (RFC 9110, section 7.6.1). `Upgrade` and `Connection` are restored for upgrades.
+const HOP_BY_HOP: [HeaderName; 7] = [
     header::CONNECTION,
     header::UPGRADE,
     header::TE,
@@ -35,7 +34,7 @@ const HOP: [HeaderName; 7] = [
 
 pub(super) fn without_hops(headers: &HeaderMap) -> HeaderMap {
     let mut out = headers.clone();
-    for name in HOP {
+    for name in HOP_BY_HOP {
         out.remove(name);
     }
     out.remove("keep-alive");
@@ -50,7 +49,7 @@ pub(super) fn pass_back(response: Response<hyper::body::Incoming>) -> Response<B
     Response::from_parts(head, Body::Incoming(body))
 }
 
-/// Sends a request to a node under another path and gives its response back.
+/// Sends a request to a node under another path, and returns its response.
 pub(super) async fn send(
     app: &Arc<App>,
     node: &str,
@@ -73,7 +72,7 @@ pub(super) async fn send(
     .await
 }
 
-/// Sends a request over a stream of its own, under another path and host, and gives the response back.
+/// Sends a request over a dedicated stream, under another path and host, and returns the response.
 pub(super) async fn exchange(
     app: &App,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -95,7 +94,7 @@ pub(super) async fn exchange(
     });
     let upgrade = request.headers().get(header::UPGRADE).cloned();
     let mut headers = without_hops(request.headers());
-    // Whom it is for trusts this server, not the client: the client's credentials end here.
+    // The backend trusts this server, not the client, so the client's credentials are not forwarded.
     headers.remove(header::AUTHORIZATION);
     headers.remove(header::COOKIE);
     headers.insert(header::HOST, host);
@@ -112,7 +111,7 @@ pub(super) async fn exchange(
         .parse()
         .map_err(|e| Status::bad_request(format!("invalid path: {e}")))?;
     *onward.headers_mut() = headers;
-    let answered = tokio::time::timeout(PATIENCE, sender.send_request(onward)).await;
+    let answered = tokio::time::timeout(RESPONSE_TIMEOUT, sender.send_request(onward)).await;
     let mut response = match answered {
         Ok(response) => response.map_err(|e| unreachable(&e))?,
         Err(_) => {
@@ -153,12 +152,12 @@ pub(super) async fn exchange(
     Ok(switched)
 }
 
-/// Moves bytes between a client and a node until the node has said everything and the client has closed the connection, or has had
-/// [`FAREWELL`] to do so.
+/// Relays bytes between a client and a node until the node has finished and the client has closed the connection, or has had
+/// [`CLOSE_TIMEOUT`] to do so.
 ///
-/// A node that is done no longer listens, and a client may speak at that very moment (a key, the terminal's size, a ping): that this
-/// can't be delivered must not cost the client what is still on its way to it, the exit code above all. A socket that is closed with
-/// unread bytes in it resets the connection, so all are read, and the client, which may be slow, goes first.
+/// A finished node stops reading, and the client may write at that moment (a key, the terminal size, a ping). That write error must
+/// not cost the client the output still in flight, above all the exit code. Closing a socket with unread bytes resets the
+/// connection, so the relay drains it and lets the client, which may be slow, close first.
 pub(crate) async fn relay(
     client: impl AsyncRead + AsyncWrite,
     node: impl AsyncRead + AsyncWrite,
@@ -180,7 +179,7 @@ pub(crate) async fn relay(
     let (mut down, mut up) = (std::pin::pin!(down), std::pin::pin!(up));
     tokio::select! {
         ended = &mut down => {
-            let _ = tokio::time::timeout(FAREWELL, up).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, up).await;
             ended
         }
         () = &mut up => down.await,
@@ -201,19 +200,22 @@ mod tests {
         let (listening, mut speaking) = tokio::io::split(node);
         speaking.write_all(&[b'x'; 500]).await.unwrap();
         speaking.shutdown().await.unwrap();
-        // Both halves: from here on writes to the node fail.
+        // Drop both halves, so that writes to the node fail.
         drop((listening, speaking));
-        // More than the relay takes in without reading on.
+        // More than the relay buffers unless it keeps reading.
         let typing = client.write_all(&[b'y'; 100_000]);
-        tokio::time::timeout(PATIENCE, typing).await.unwrap().unwrap();
+        tokio::time::timeout(RESPONSE_TIMEOUT, typing)
+            .await
+            .unwrap()
+            .unwrap();
         let mut heard = Vec::new();
         client.read_to_end(&mut heard).await.unwrap();
         assert_eq!(heard.len(), 500);
-        // What the client has not read would be lost if its connection were closed now.
-        tokio::time::sleep(PATIENCE).await;
+        // Unread output would be lost if the client's connection were closed now.
+        tokio::time::sleep(RESPONSE_TIMEOUT).await;
         client.write_all(b"a ping").await.unwrap();
-        // One that never closes it does not keep it for ever.
-        let ended = tokio::time::timeout(2 * FAREWELL, relaying).await;
+        // A client that never closes is disconnected eventually.
+        let ended = tokio::time::timeout(2 * CLOSE_TIMEOUT, relaying).await;
         let _ = ended.unwrap().unwrap();
         assert!(client.write_all(b"a ping").await.is_err());
     }

@@ -1,5 +1,5 @@
-//! The way to the nodes: logs, exec, attach, port-forward and the proxies of nodes, pods and services, through the connection each agent
-//! keeps open (see [`crate::tunnels`]).
+//! Logs, exec, attach, port-forward and the proxies of nodes, pods and services. They use the tunnel that each agent keeps open (see
+//! [`crate::tunnels`]).
 
 pub(crate) mod aggregated;
 mod forward;
@@ -85,7 +85,7 @@ pub(crate) async fn answer(
         if to == "packets" {
             return Err(Status::no_such_path());
         }
-        // Readers of metrics and logs are not let into every pod by that.
+        // Read access to metrics and logs must not give access to every pod.
         let only_reads = matches!(
             to.as_str(),
             "healthz" | "metrics" | "stats" | "ingress" | "services" | "pods" | "containerLogs"
@@ -109,7 +109,7 @@ pub(crate) async fn answer(
     if !fits {
         return Err(Status::method_not_allowed());
     }
-    // A WebSocket opens with GET, which alone would let readers in: it takes what a POST takes.
+    // A WebSocket opens with GET, which read-only users may do, so it also requires the permission for a POST.
     if connect && *method == Method::GET {
         check_may_create(app, &call)?;
     }
@@ -202,7 +202,7 @@ async fn admit(app: &App, call: &Call, resource: &Resource) -> Result<(), Status
         .map(drop)
 }
 
-/// Refuses who may not do by a POST what is asked for.
+/// Refuses a user who would not be allowed the same request as a POST.
 fn check_may_create(app: &App, call: &Call) -> Result<(), Status> {
     let what = Attributes {
         verb: "create",
@@ -274,7 +274,7 @@ fn path(target: &Target<'_>, subresource: &str, pod: &Value, query: &Query) -> R
     Ok(out.after(format!("/{subresource}/{namespace}/{name}/{container}")))
 }
 
-/// Checks the options of a request for logs: the node would refuse them, too, but with less to say.
+/// Validates the log options. The node would refuse invalid ones too, but with less detail.
 fn log_options(pod: &str, query: &Query) -> Result<(), Status> {
     let mut errors = Vec::new();
     let mut invalid = |field: &str, reason, message: String| {
@@ -308,7 +308,7 @@ fn log_options(pod: &str, query: &Query) -> Result<(), Status> {
     }
 }
 
-/// The container a request means. Source: `pkg/registry/core/pod/strategy.go`, `LogLocation`.
+/// Returns the container that a request refers to. Source: `pkg/registry/core/pod/strategy.go`, `LogLocation`.
 fn container(target: &Target<'_>, pod: &Value, asked: Option<&str>) -> Result<String, Status> {
     let names = |list: &str| -> Vec<String> {
         let containers = pod["spec"][list].as_array().into_iter().flatten();
@@ -354,7 +354,7 @@ fn container(target: &Target<'_>, pod: &Value, asked: Option<&str>) -> Result<St
     }
 }
 
-/// Query parameters in the making.
+/// A builder of query parameters.
 #[derive(Default)]
 struct Parameters(String);
 

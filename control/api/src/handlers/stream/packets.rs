@@ -1,5 +1,5 @@
-//! `/skiff/v1/nodes/{name}/packets` with an upgrade: a node whose UDP does not get through to another one has its packets
-//! carried over both nodes' connections to the servers. What is carried is encrypted from node to node.
+//! `/skiff/v1/nodes/{name}/packets` with an upgrade: relays packets through the tunnels of two nodes that cannot reach
+//! each other by UDP. The packets are encrypted from node to node.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use http::Response;
 use super::forward;
 use crate::{app::App, request::Call, request::RequestInfo, response::Body, status::Status};
 
-/// The node that packets are for, if that is what a path is about.
+/// Returns the destination node, if this is a packets path.
 pub(crate) fn packets_node(info: &RequestInfo) -> Option<&str> {
     info.path
         .strip_prefix("/skiff/v1/nodes/")?
@@ -16,7 +16,7 @@ pub(crate) fn packets_node(info: &RequestInfo) -> Option<&str> {
         .filter(|name| !name.is_empty() && !name.contains('/'))
 }
 
-/// Passes the stream on to the node, with the name of the one that asks. The caller has checked that it is a node.
+/// Forwards the stream to the destination node, with the sender's name. The caller has checked that the sender is a node.
 pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     let to = packets_node(&call.info)
         .ok_or_else(Status::no_such_path)?

@@ -18,11 +18,11 @@ use crate::{
     status::Status,
 };
 
-/// Segments of the path before what is meant for the pod: `api v1 namespaces {ns} pods {name} proxy`.
+/// The number of path segments before the pod's own path: `api v1 namespaces {ns} pods {name} proxy`.
 const OWN_SEGMENTS: usize = 7;
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
-/// Sends the request on.
+/// Proxies the request.
 pub(super) async fn answer(
     app: &Arc<App>,
     call: Call,

@@ -25,7 +25,7 @@ pub(crate) fn tunnel_node(info: &RequestInfo) -> Option<&str> {
         .filter(|name| !name.is_empty() && !name.contains('/'))
 }
 
-/// Answers 101 and keeps the tunnel until either side ends it. The caller has checked who asks.
+/// Answers 101 and keeps the tunnel until either side ends it. The caller has authorized the request.
 pub(crate) fn accept_tunnel(app: &Arc<App>, mut call: Call) -> Result<Response<Body>, Status> {
     let node = tunnel_node(&call.info)
         .ok_or_else(Status::no_such_path)?

@@ -1,6 +1,6 @@
-//! The address families of a service: what its policy asks for, made of what the client said and what the cluster has. Pure.
+//! Resolves the IP family policy and IP families of a Service from the client's fields and the cluster's families. No I/O.
 //!
-//! Source of the rules and of the words: Kubernetes, "IPv4/IPv6 dual-stack", and what its API server answers.
+//! Source of the rules and messages: Kubernetes, "IPv4/IPv6 dual-stack", and the responses of its API server.
 
 use serde_json::{Value, json};
 use skiff_resources::FieldError;
@@ -44,8 +44,8 @@ fn invalid(field: &str, value: &Value, why: &str) -> FieldError {
     }
 }
 
-/// Gives a service its policy and its families, in a cluster whose first family is IPv4. Addresses that are to go are taken
-/// away; those that are to come are left to whoever gives them out.
+/// Sets the policy and families of a Service, in a cluster whose primary family is IPv4. Removes the addresses that it gives
+/// up; the allocator adds new ones.
 pub(super) fn settle(is_dual: bool, old: Option<&Value>, new: &mut Value) -> Result<(), Vec<FieldError>> {
     if new["spec"]["type"] == "ExternalName" || prefers_as_before(old, new) {
         return Ok(());
@@ -60,7 +60,7 @@ pub(super) fn settle(is_dual: bool, old: Option<&Value>, new: &mut Value) -> Res
     errors.extend(infer(is_dual, new));
     refuse(errors)?;
     if is_headless(new) && !has_selector(new) {
-        // Nobody here makes its endpoints: the families are whatever is said, also in a cluster of one.
+        // Its endpoints are not managed here, so any families are accepted, even in a single-stack cluster.
         complete(new, policy != SINGLE);
         return Ok(());
     }
@@ -73,8 +73,8 @@ fn refuse(errors: Vec<FieldError>) -> Result<(), Vec<FieldError>> {
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
-/// A service that prefers two families and is not changed in that keeps what it has, also when the cluster has got or lost
-/// one since.
+/// Whether a Service prefers dual-stack and that is unchanged. It then keeps its families, even if the cluster has gained or
+/// lost one.
 fn prefers_as_before(old: Option<&Value>, new: &Value) -> bool {
     old.is_some_and(|old| {
         policy(old) == Some(PREFER)
@@ -94,7 +94,7 @@ fn chosen_policy(old: Option<&Value>, new: &Value) -> String {
     policy(new).or_else(|| policy(old?)).unwrap_or(default).to_owned()
 }
 
-/// Only one family is clear enough to give up the second address for; with others the second may not go.
+/// Removes the secondary address for a single-stack policy. No other policy may give it up.
 fn take_away(policy: &str, old: &Value, new: &mut Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (field, what) in [
@@ -129,7 +129,7 @@ fn too_many(policy: &str, new: &Value) -> Vec<FieldError> {
         .collect()
 }
 
-/// Families that are not said follow from the addresses.
+/// Infers unspecified families from the addresses.
 fn infer(is_dual: bool, new: &mut Value) -> Vec<FieldError> {
     if is_headless(new) {
         return Vec::new();
@@ -177,7 +177,7 @@ fn not_configured(is_dual: bool, policy: &str, new: &Value) -> Vec<FieldError> {
     required.into_iter().chain(missing).collect()
 }
 
-/// The cluster's first family if none is said, and the other one too if `both`.
+/// Defaults to the cluster's primary family, and adds the other one if `both`.
 fn complete(new: &mut Value, both: bool) {
     let mut families: Vec<&str> = words(new, "ipFamilies");
     if families.is_empty() {
@@ -201,7 +201,7 @@ mod tests {
         service
     }
 
-    /// Policy and families.
+    /// Returns the resulting policy and families.
     fn settled(is_dual: bool, old: Option<&Value>, spec: Value) -> Result<(String, Vec<String>), String> {
         let mut new = service(spec);
         settle(is_dual, old, &mut new).map_err(|errors| {
@@ -296,7 +296,7 @@ mod tests {
             settled(true, Some(&old_two), dropped)
                 .is_err_and(|text| text.contains("must be 'SingleStack' to release the secondary cluster IP"))
         );
-        // The cluster has got a second family since: that alone changes nothing.
+        // The cluster has become dual-stack since, which alone changes nothing.
         let preferring = with(&one, "ipFamilyPolicy", json!(PREFER));
         let old = service(preferring.clone());
         assert_eq!(settled(true, Some(&old), preferring), is(PREFER, &["IPv4"]));

@@ -18,7 +18,7 @@ use skiff_store::{Compare, Op, Range, Txn};
 use super::{Registry, Target, meta};
 use crate::status::Status;
 
-/// What a write takes and gives back.
+/// The addresses and ports that a write allocates and releases.
 #[derive(Debug, Default)]
 pub(super) struct Allocation {
     taken: Vec<(Bytes, String)>,
@@ -42,14 +42,14 @@ impl Allocation {
     }
 }
 
-/// How many random candidates are tried before all are looked at in order.
+/// The number of random candidates to try before a sequential scan.
 const RANDOM_TRIES: usize = 16;
 
 pub(super) fn is_service(resource: &Resource) -> bool {
     resource.is("", "services")
 }
 
-/// An address may be written in several ways.
+/// Returns the store key of an address, which is the same for all of its spellings.
 fn address_key(address: &str) -> Bytes {
     match address.parse::<IpAddr>() {
         Ok(ip) => format!("/allocations/clusterips/{ip}").into(),
@@ -77,7 +77,7 @@ fn wants_ports(service: &Value) -> bool {
     }
 }
 
-/// Whether load balancers ask a port of its own for its health.
+/// Whether a Service needs a health check node port.
 fn wants_health_port(service: &Value) -> bool {
     kind_of(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
 }
@@ -87,7 +87,7 @@ fn health_port_of(service: &Value) -> Option<u16> {
     u16::try_from(port).ok().filter(|port| *port != 0)
 }
 
-/// Its addresses, one of each family it has. The first one alone is in a field of its own, too.
+/// Returns the cluster IPs of a Service, one per family. The first is also in `clusterIP`.
 fn addresses_of(service: &Value) -> Vec<String> {
     if kind_of(service) == "ExternalName" {
         return Vec::new();
@@ -121,7 +121,7 @@ fn ports_of(service: &Value) -> BTreeSet<u16> {
 }
 
 impl Registry {
-    /// Gives a service its addresses and ports, and notes what it no longer has.
+    /// Allocates the addresses and ports of a Service, and releases those that it no longer has.
     pub(super) fn allocate(
         &self,
         resource: &Resource,
@@ -139,7 +139,7 @@ impl Registry {
         self.allocate_ports(resource, old, new, &owner, allocation)
     }
 
-    /// An address of each family.
+    /// Allocates an address of each family.
     fn allocate_addresses(
         &self,
         resource: &Resource,
@@ -232,7 +232,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Notes everything an object has, for its removal.
+    /// Releases all allocations of an object that is being removed.
     pub(super) fn release(&self, resource: &Resource, object: &Value, allocation: &mut Allocation) {
         if !is_service(resource) {
             return;
@@ -248,7 +248,7 @@ impl Registry {
             .extend(ports_of(object).into_iter().map(port_key));
     }
 
-    /// Notes everything that is recorded as an object's, for the removal of one that cannot be read.
+    /// Releases all allocations that name an object as their owner, for the removal of an unreadable one.
     pub(super) fn release_by_owner(
         &self,
         target: &Target<'_>,
@@ -299,15 +299,15 @@ impl Registry {
         Err(Status::invalid(resource, meta::name(service), &[error]))
     }
 
-    /// A free service address. The lower part of the range (up to 256 addresses) is left to services that name
-    /// theirs, as Kubernetes does.
+    /// Returns a free service address. As in Kubernetes, the lower part of the range (up to 256 addresses) is left for static
+    /// assignment.
     fn free_address(&self, family: &str) -> Result<String, Status> {
         let full = || Status::internal("failed to allocate a serviceIP: range is full");
         let range = self.service_range(family).ok_or_else(full)?;
         let (first, last) = usable(range).into_inner();
         let reserved = ((last.saturating_sub(first) + 1) / 16).clamp(0, 256);
         let text = |ip: u128| match range {
-            // It was made of one.
+            // Lossless: the number came from an IPv4 address.
             IpNet::V4(_) => Ipv4Addr::from(ip as u32).to_string(),
             IpNet::V6(_) => Ipv6Addr::from(ip).to_string(),
         };
@@ -342,7 +342,7 @@ fn bits(address: IpAddr) -> u128 {
     }
 }
 
-/// The addresses of a range that services may have: not the one of the network, and of IPv4 not the one of everybody.
+/// Returns the assignable addresses of a range: all but the network address and, for IPv4, the broadcast address.
 fn usable(range: IpNet) -> std::ops::RangeInclusive<u128> {
     let last = bits(range.broadcast());
     let last = match range {
@@ -352,7 +352,7 @@ fn usable(range: IpNet) -> std::ops::RangeInclusive<u128> {
     bits(range.network()) + 1..=last
 }
 
-/// The node ports that are given away first: those below are left to services that name theirs. Source: Kubernetes, "Avoiding
+/// Returns the node ports that are allocated first; lower ones are left for static assignment. Source: Kubernetes, "Avoiding
 /// collisions assigning ports to NodePort services".
 fn dynamic_ports(range: &std::ops::RangeInclusive<u16>) -> std::ops::RangeInclusive<u16> {
     const SMALLEST: usize = 16;

@@ -1,5 +1,5 @@
-//! Objects out: the JSON value that is stored, in protobuf. What a value does not have is not written: readers take
-//! it as zero, which is what it stands for.
+//! Encodes stored JSON values as protobuf. Absent fields are not written: readers take them as zero, which is what
+//! absence means.
 
 use serde_json::{Map, Value};
 
@@ -114,7 +114,7 @@ fn bytes(out: &mut Vec<u8>, field: u32, value: &[u8]) {
     out.extend_from_slice(value);
 }
 
-/// A field with a message in it.
+/// Writes a field that holds a message.
 fn put(
     out: &mut Vec<u8>,
     field: u32,

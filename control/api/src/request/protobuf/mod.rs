@@ -10,7 +10,7 @@ mod encode;
 #[rustfmt::skip]
 mod generated;
 #[cfg(test)]
-mod extension_tests;
+mod tests;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
@@ -64,13 +64,13 @@ enum Kind {
     Union(u16),
 }
 
-/// A body that can't be read.
+/// Why a body cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
     /// It does not begin with `k8s\0`.
     #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
     Magic,
-    /// It ends in the middle, or holds something that protobuf does not allow here.
+    /// It is truncated, or is not valid protobuf for its type.
     #[error("proto: malformed message")]
     Malformed,
     /// A recursive type is nested beyond what can be stored.
@@ -84,7 +84,7 @@ pub(crate) enum Error {
     Kind(String),
 }
 
-/// Reads an object. `api_version` and `kind` are what the request is for: used when the body does not say.
+/// Decodes an object. `api_version` and `kind` come from the request, and apply when the body has none.
 pub(crate) fn decode(bytes: &[u8], api_version: &str, kind: &str) -> Result<Value, Error> {
     let mut unknown = Reader(bytes.strip_prefix(MAGIC).ok_or(Error::Magic)?);
     let (mut given_version, mut given_kind, mut raw) = (String::new(), String::new(), &[][..]);
@@ -207,7 +207,7 @@ fn read(message: &Message, bytes: &[u8], object: &mut Map<String, Value>, depth:
     }
     let mut reader = Reader(bytes);
     while let Some((number, wire)) = reader.field()? {
-        // Fields that came after the table was made are left out, as an older server would.
+        // Fields newer than the table are dropped, as an older server would drop them.
         let Ok(at) = message.fields.binary_search_by_key(&number, |f| f.0) else {
             continue;
         };
@@ -265,7 +265,7 @@ fn push(object: &mut Map<String, Value>, name: &str, item: Value) {
     }
 }
 
-/// What a map entry without a value stands for.
+/// Returns the default for a map entry without a value.
 fn empty(kind: Kind) -> Wire<'static> {
     match kind {
         Kind::Bool | Kind::Int => Wire::Varint(0),
@@ -371,75 +371,4 @@ fn time(bytes: &[u8], format: &str) -> Result<Value, Error> {
     };
     let time = jiff::Timestamp::new(seconds, nanos).map_err(|_| Error::Malformed)?;
     Ok(Value::String(time.strftime(format).to_string()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A field of bytes.
-    fn bytes(number: u8, inner: &[u8]) -> Vec<u8> {
-        let mut out = vec![
-            number << 3 | 2,
-            u8::try_from(inner.len()).expect("a short message"),
-        ];
-        out.extend_from_slice(inner);
-        out
-    }
-
-    fn envelope(api_version: &str, kind: &str, object: &[u8]) -> Vec<u8> {
-        let meta = [bytes(1, api_version.as_bytes()), bytes(2, kind.as_bytes())].concat();
-        [MAGIC.to_vec(), bytes(1, &meta), bytes(2, object)].concat()
-    }
-
-    #[test]
-    fn a_config_map_is_read() {
-        let metadata = [bytes(1, b"a"), bytes(2, b""), bytes(8, b"")].concat();
-        let entry = [bytes(1, b"k"), bytes(2, b"v")].concat();
-        let body = envelope(
-            "v1",
-            "ConfigMap",
-            &[bytes(1, &metadata), bytes(2, &entry)].concat(),
-        );
-        let expected =
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": "v"}});
-        assert_eq!(decode(&body, "v1", "ConfigMap").unwrap(), expected);
-    }
-
-    #[test]
-    fn zero_replicas_are_a_value_and_zero_min_ready_seconds_are_not() {
-        let spec = [1 << 3, 0, 5 << 3, 0];
-        let body = envelope("apps/v1", "Deployment", &bytes(2, &spec));
-        assert_eq!(
-            decode(&body, "apps/v1", "Deployment").unwrap()["spec"],
-            json!({"replicas": 0, "strategy": {}, "template": {"metadata": {}, "spec": {}}})
-        );
-    }
-
-    #[test]
-    fn embedded_types_belong_to_the_object_around_them() {
-        // Volume { name, volumeSource { emptyDir {} } } in a PodSpec.
-        let volume = [bytes(1, b"v"), bytes(2, &bytes(2, b""))].concat();
-        let body = envelope("v1", "Pod", &bytes(2, &bytes(1, &volume)));
-        let volumes = json!([{"name": "v", "emptyDir": {}}]);
-        assert_eq!(decode(&body, "v1", "Pod").unwrap()["spec"]["volumes"], volumes);
-    }
-
-    #[test]
-    fn broken_bodies_are_errors() {
-        assert_eq!(decode(b"{}", "v1", "Pod"), Err(Error::Magic));
-        let body = envelope("v1", "Pod", &bytes(2, &bytes(1, b"abc")));
-        for end in MAGIC.len()..body.len() {
-            // Whatever is cut off, nothing panics.
-            let _ = decode(&body[..end], "v1", "Pod");
-        }
-        assert_eq!(
-            decode(&[MAGIC, &[0x12, 0x7f]].concat(), "v1", "Pod"),
-            Err(Error::Malformed)
-        );
-        assert!(matches!(
-            decode(&envelope("v1", "Nothing", b""), "v1", "Pod"),
-            Err(Error::Kind(_))
-        ));
-    }
 }

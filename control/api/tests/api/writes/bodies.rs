@@ -1,4 +1,4 @@
-//! What a body and its options may be.
+//! Validation of request bodies and their options.
 
 use serde_json::json;
 
@@ -151,7 +151,7 @@ async fn tables_metadata_and_events_have_their_shapes() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each of these was compared with what Kubernetes answers (`tests/compare`).
+/// Each case was compared with the response of Kubernetes (`tests/compare`).
 #[tokio::test(flavor = "multi_thread")]
 async fn options_that_make_no_sense_are_refused_by_name() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
@@ -241,7 +241,7 @@ async fn options_that_make_no_sense_are_refused_by_name() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// As Kubernetes leaves them out (`omitempty`): scripts ask whether a field is there.
+/// Kubernetes omits them (`omitempty`), and scripts test whether a field is present.
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_that_a_patch_empties_is_gone() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
@@ -307,13 +307,13 @@ async fn a_write_that_means_another_object_of_the_name_is_refused() -> anyhow::R
             )
         );
     }
-    // Where a PUT may create, one that means an object that is gone does not.
+    // Even where a PUT may create, one with the uid of a deleted object does not.
     let endpoints = "/api/v1/namespaces/default/endpoints/a";
     let put = client
         .put(endpoints, &json!({"metadata": other["metadata"]}))
         .await?;
     assert_eq!((put.code, put.json()["reason"].as_str()), (409, Some("Conflict")));
-    // The right uid is no obstacle, nor is none.
+    // The correct uid is accepted, and so is none.
     for metadata in [json!({"name": "a", "uid": uid}), json!({"name": "a"})] {
         let body = json!({"metadata": metadata, "data": {"k": uid}});
         assert_eq!(client.put(&path, &body).await?.code, 200);

@@ -1,4 +1,4 @@
-//! Objects from their creation to their end.
+//! The lifecycle of objects.
 
 use serde_json::json;
 
@@ -100,14 +100,14 @@ async fn a_pod_is_completed_bound_and_deleted_with_grace() -> anyhow::Result<()>
         .await?;
     assert_eq!(gone.code, 200);
     assert_eq!(client.get(&format!("{path}/a")).await?.code, 404);
-    // The old way to bind one has its name in the body alone.
+    // The legacy binding has the pod's name only in the body.
     client.post(&path, &pod("c")).await?;
     let binding = json!({"metadata": {"name": "c"}, "target": {"name": "n2"}});
     let bound = client.post(&format!("{DEFAULT}/bindings"), &binding).await?;
     assert_eq!(bound.code, 201, "{:?}", bound.body);
     let live = client.get(&format!("{path}/c")).await?.json();
     assert_eq!(live["spec"]["nodeName"], "n2");
-    // A pod without a node goes at once.
+    // A pod without a node is removed at once.
     client.post(&path, &pod("b")).await?;
     client.delete(&format!("{path}/b"), &json!({})).await?;
     assert_eq!(client.get(&format!("{path}/b")).await?.code, 404);

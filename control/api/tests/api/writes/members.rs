@@ -1,4 +1,4 @@
-//! Writes through a member that has not heard of what others wrote.
+//! Writes through a member that lags behind the others.
 
 use std::{collections::HashMap, path::Path, sync::Arc};
 
@@ -18,19 +18,19 @@ use crate::support::{Answer, Client, Cluster};
 /// The member that is behind.
 const SLOW: u64 = 2;
 
-/// Members in this process. What the slow one is sent can be held back.
+/// The network of in-process members. Messages to the slow member can be held back.
 #[derive(Clone, Default)]
-pub(crate) struct Wires(Arc<Inner>);
+pub(crate) struct Network(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
     members: Mutex<HashMap<u64, Store>>,
     held: Mutex<Option<Vec<Message>>>,
-    /// The slow one asks what it has missed, or proposes a write.
+    /// Notified when the slow member requests a read barrier or proposes a write.
     asks: Notify,
 }
 
-impl Transport for Wires {
+impl Transport for Network {
     fn send(&mut self, message: Message) {
         if message.from == SLOW
             && matches!(
@@ -52,7 +52,7 @@ impl Transport for Wires {
     }
 }
 
-impl Wires {
+impl Network {
     pub(crate) async fn three(&self, dir: &Path) -> anyhow::Result<Vec<Store>> {
         let mut stores = Vec::new();
         for member in 1..=3 {
@@ -78,7 +78,7 @@ impl Wires {
     }
 
     pub(crate) fn hold(&self) {
-        // Forget what it asked for earlier.
+        // Discard earlier notifications.
         self.0.asks.notified().now_or_never();
         *self.0.held.lock() = Some(Vec::new());
     }
@@ -91,8 +91,8 @@ impl Wires {
             .for_each(|message| members[&SLOW].receive(message));
     }
 
-    /// What a request comes to that the slow member gets before it has heard the rest: that is told when it has answered, or asks
-    /// for it.
+    /// Returns the result of a request that the slow member gets while it lags. The held messages are released when it answers or
+    /// asks for them.
     pub(crate) async fn behind(
         &self,
         request: impl Future<Output = anyhow::Result<Answer>>,
@@ -114,8 +114,8 @@ impl Wires {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_is_behind_decides_nothing_by_what_it_shows() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let wires = Wires::default();
-    let stores = wires.three(dir.path()).await?;
+    let network = Network::default();
+    let stores = network.three(dir.path()).await?;
     let (leader, slow) = (
         Cluster::start_over(&stores[0]).await?,
         Cluster::start_over(&stores[1]).await?,
@@ -128,33 +128,33 @@ async fn a_member_that_is_behind_decides_nothing_by_what_it_shows() -> anyhow::R
     assert_eq!(other.post(&maps, &named("m", "one")).await?.code, 201);
     assert_eq!(of(&client).await?, "one");
 
-    // It still shows what is asked for, and nothing seems to be left to do.
-    wires.hold();
+    // The stale state equals the requested one, so the write looks like a no-op.
+    network.hold();
     assert_eq!(other.put(&one, &named("m", "two")).await?.code, 200);
     let patch = json!({"data": {"k": "one"}});
-    let back = wires
+    let back = network
         .behind(client.patch(&one, "merge-patch+json", &patch))
         .await?;
     assert_eq!((back.code, of(&other).await?), (200, json!("one")));
 
-    // The revision that the client has seen is one that it does not know.
-    wires.hold();
+    // The member does not know the revision that the client has seen.
+    network.hold();
     let mut seen = other.put(&one, &named("m", "three")).await?.json();
     seen["data"]["k"] = json!("four");
-    let next = wires.behind(client.put(&one, &seen)).await?;
+    let next = network.behind(client.put(&one, &seen)).await?;
     assert_eq!((next.code, of(&other).await?), (200, json!("four")));
 
-    // The namespace is not there yet.
-    wires.hold();
+    // The member has not seen the namespace yet.
+    network.hold();
     let namespace = json!({"metadata": {"name": "new"}});
     assert_eq!(other.post("/api/v1/namespaces", &namespace).await?.code, 201);
     let map = named("m", "one");
-    let inside = wires
+    let inside = network
         .behind(client.post("/api/v1/namespaces/new/configmaps", &map))
         .await?;
     assert_eq!(inside.code, 201);
 
-    // Who may patch but not create is not refused for an object that is not there yet.
+    // A user who may patch but not create is not refused for an object that the member has not seen yet.
     let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
     let role = json!({"metadata": {"name": "r"},
         "rules": [{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "patch"]}]});
@@ -167,21 +167,21 @@ async fn a_member_that_is_behind_decides_nothing_by_what_it_shows() -> anyhow::R
     while bob.get(&one).await?.code == 403 {
         tokio::task::yield_now().await;
     }
-    wires.hold();
+    network.hold();
     assert_eq!(other.post(&maps, &named("applied", "one")).await?.code, 201);
     let mut applied = named("applied", "one");
     applied["apiVersion"] = json!("v1");
     applied["kind"] = json!("ConfigMap");
     let path = format!("{maps}/applied?fieldManager=bob");
-    let done = wires
+    let done = network
         .behind(bob.patch(&path, "apply-patch+yaml", &applied))
         .await?;
     assert_eq!(done.code, 200, "{:?}", done.body);
 
-    // Nor is what is to be deleted.
-    wires.hold();
+    // Nor is a delete of such an object.
+    network.hold();
     assert_eq!(other.post(&maps, &named("short", "")).await?.code, 201);
-    assert_eq!(wires.behind(client.delete(&short, &json!({}))).await?.code, 200);
+    assert_eq!(network.behind(client.delete(&short, &json!({}))).await?.code, 200);
     Ok(())
 }
 
@@ -189,8 +189,8 @@ async fn a_member_that_is_behind_decides_nothing_by_what_it_shows() -> anyhow::R
 async fn a_member_that_starts_behind_judges_reads_of_what_it_has_by_that_and_nothing_else()
 -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let wires = Wires::default();
-    let stores = wires.three(dir.path()).await?;
+    let network = Network::default();
+    let stores = network.three(dir.path()).await?;
     let leader = Cluster::start_over(&stores[0]).await?;
     let binding = json!({"metadata": {"name": "jane"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"},
@@ -199,14 +199,14 @@ async fn a_member_that_starts_behind_judges_reads_of_what_it_has_by_that_and_not
     let admin = leader.admin()?;
     assert_eq!(admin.post(bindings, &binding).await?.code, 201);
     stores[1].read_barrier().await?;
-    wires.hold();
+    network.hold();
     let gone = admin.delete(&format!("{bindings}/jane"), &json!({})).await?;
     assert_eq!(gone.code, 200);
     let behind = Cluster::start_over(&stores[1]).await?;
     let jane = behind.client(Some(&behind.identity("jane", &[])?))?;
     let maps = format!("{DEFAULT}/configmaps");
     assert_eq!(jane.get(&format!("{maps}?resourceVersion=0")).await?.code, 200);
-    wires.release();
+    network.release();
     let map = json!({"metadata": {"name": "m"}});
     let judged = loop {
         let answer = jane.post(&maps, &map).await?;

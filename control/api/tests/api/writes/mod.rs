@@ -1,4 +1,4 @@
-//! What writes mean: validation, dry run, field validation, services, finalizers, sub-resources, rights.
+//! The semantics of writes: validation, dry run, field validation, services, finalizers, subresources, authorization.
 
 mod bodies;
 mod canonical;

@@ -3,7 +3,7 @@
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::{DEFAULT, members::Wires, pod, service_account};
+use super::{DEFAULT, members::Network, pod, service_account};
 use crate::support::{Answer, Client, Cluster};
 
 const MERGE: &str = "merge-patch+json";
@@ -101,7 +101,7 @@ async fn updates_are_charged_their_increase() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_creates_through_two_servers_fill_a_quota_exactly() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let stores = Wires::default().three(dir.path()).await?;
+    let stores = Network::default().three(dir.path()).await?;
     let servers = [
         Cluster::start_over(&stores[0]).await?,
         Cluster::start_over(&stores[2]).await?,
@@ -123,8 +123,8 @@ async fn concurrent_creates_through_two_servers_fill_a_quota_exactly() -> anyhow
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_behind_obeys_the_current_quota() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let wires = Wires::default();
-    let stores = wires.three(dir.path()).await?;
+    let network = Network::default();
+    let stores = network.three(dir.path()).await?;
     let servers = [
         Cluster::start_over(&stores[0]).await?,
         Cluster::start_over(&stores[1]).await?,
@@ -134,27 +134,27 @@ async fn a_server_that_is_behind_obeys_the_current_quota() -> anyhow::Result<()>
     let set = |count: Value| json!({"spec": {"hard": {"configmaps": count}}});
     assert_eq!(create_map(&slow, "first").await?.code, 201);
 
-    wires.hold();
+    network.hold();
     limit(&leader, "q", json!({"hard": {"configmaps": "1"}})).await?;
     assert_eq!(
-        wires.behind(create_map(&slow, "a")).await?.code,
+        network.behind(create_map(&slow, "a")).await?.code,
         403,
         "a new quota"
     );
 
-    wires.hold();
+    network.hold();
     assert_eq!(leader.patch(&quota, MERGE, &set(json!("2"))).await?.code, 200);
     assert_eq!(
-        wires.behind(create_map(&slow, "a")).await?.code,
+        network.behind(create_map(&slow, "a")).await?.code,
         201,
         "a higher limit"
     );
 
     assert_eq!(slow.patch(&quota, MERGE, &set(Value::Null)).await?.code, 200);
-    wires.hold();
+    network.hold();
     assert_eq!(leader.patch(&quota, MERGE, &set(json!("2"))).await?.code, 200);
     assert_eq!(
-        wires.behind(create_map(&slow, "b")).await?.code,
+        network.behind(create_map(&slow, "b")).await?.code,
         403,
         "a new limit"
     );

@@ -1,4 +1,4 @@
-//! Who may write what.
+//! Authorization of writes.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
@@ -8,7 +8,7 @@ use skiff_api::NODE_KEY;
 use super::{DEFAULT, pod, service_account};
 use crate::support::{Cluster, Frames};
 
-/// A key is what a node is revoked by.
+/// A node is revoked by its key.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_renews_its_certificate_with_the_key_that_it_has() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
@@ -76,7 +76,7 @@ async fn service_account_tokens_open_what_roles_allow() -> anyhow::Result<()> {
         .send("POST", path, &[headers[0], json_type], asked.to_string())
         .await?;
     assert_eq!(answer.json()["status"]["allowed"], true, "{:?}", answer.body);
-    // What the account does not hold, it can't grant.
+    // The account cannot grant permissions that it does not hold.
     let editor = json!({"metadata": {"name": "e"}, "rules": [
         {"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["roles"], "verbs": ["create"]}]});
     client.post(&format!("{rbac}/roles"), &editor).await?;
@@ -153,7 +153,7 @@ async fn a_secret_that_is_noted_to_be_of_an_account_holds_its_token() -> anyhow:
     let bearer = format!("Bearer {}", String::from_utf8(STANDARD.decode(&token)?)?);
     let headers = [("authorization", bearer.as_str())];
     assert_eq!(anonymous.send("GET", &secrets, &headers, "").await?.code, 403);
-    // It stays until it is taken out.
+    // The token stays until it is removed.
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     let same = admin.patch(&path, "merge-patch+json", &label).await?.json();
     assert_eq!(same["data"]["token"], token);
@@ -211,7 +211,7 @@ async fn a_node_may_do_what_nodes_do() -> anyhow::Result<()> {
         .post("/api/v1/nodes", &json!({"metadata": {"name": "n1"}}))
         .await?;
     assert_eq!(made.code, 201, "{:?}", made.body);
-    // Which key it has is not for it to say.
+    // A node cannot choose the key in its annotation.
     let key = made.json()["metadata"]["annotations"][NODE_KEY].clone();
     assert!(key.is_string(), "{:?}", made.body);
     let other = json!({"metadata": {"annotations": {NODE_KEY: "another"}}});
@@ -253,7 +253,7 @@ async fn a_node_may_do_what_nodes_do() -> anyhow::Result<()> {
     assert_eq!(refused.code, 403);
     let mut pod = pod("p");
     pod["spec"]["nodeName"] = json!("n1");
-    // What a pod of its own making refers to it could read.
+    // A node could read every object that a pod it created refers to.
     let mut own = pod.clone();
     own["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
     assert_eq!(node.post(&format!("{DEFAULT}/pods"), &own).await?.code, 403);
@@ -323,7 +323,7 @@ async fn a_role_is_relabelled_by_those_who_hold_it() -> anyhow::Result<()> {
         .post(&format!("{rbac}/clusterrolebindings"), &binding)
         .await?;
     assert_eq!(bound.code, 201, "{:?}", bound.body);
-    // The policy follows what is written.
+    // Wait until the policy has caught up with the write.
     while user.get(&format!("{rbac}/clusterroles/editor")).await?.code == 403 {
         tokio::task::yield_now().await;
     }
@@ -333,7 +333,7 @@ async fn a_role_is_relabelled_by_those_who_hold_it() -> anyhow::Result<()> {
         ("strong", &label, 403),
         ("strong", &finalizer, 200),
         ("editor", &label, 200),
-        // It takes in whatever others hold one day.
+        // An aggregated role gains whatever other roles come to hold.
         ("view", &label, 403),
     ] {
         let path = format!("{rbac}/clusterroles/{name}");
@@ -365,18 +365,18 @@ async fn nobody_gets_by_a_detour_what_no_role_allows() -> anyhow::Result<()> {
         .post(&format!("{rbac}/rolebindings"), &binding("b", "r"))
         .await?;
     assert_eq!(bound.code, 201, "{:?}", bound.body);
-    // The policy follows what is written.
+    // Wait until the policy has caught up with the write.
     while user.get(&format!("{DEFAULT}/services/none")).await?.code == 403 {
         tokio::task::yield_now().await;
     }
 
-    // Whoever may change what is there may not make it.
+    // The permission to update does not allow a create.
     let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
     assert_eq!(
         user.put(&format!("{DEFAULT}/services/s"), &service).await?.code,
         403
     );
-    // A role that is not there yet may come to allow anything.
+    // A role that does not exist yet could come to allow anything.
     let later = user
         .post(&format!("{rbac}/rolebindings"), &binding("c", "later"))
         .await?;
@@ -384,7 +384,7 @@ async fn nobody_gets_by_a_detour_what_no_role_allows() -> anyhow::Result<()> {
         (later.code, later.json()["reason"].clone()),
         (404, json!("NotFound"))
     );
-    // One namespace is not all of them.
+    // A permission in one namespace does not cover all namespaces.
     let mut watch = Frames::open(&user, "/api/v1/namespaces/default?watch=true&timeoutSeconds=1").await?;
     while let Some(event) = watch.next().await? {
         assert_eq!(event["object"]["metadata"]["name"], "default");

@@ -88,7 +88,8 @@ async fn services_have_addresses_of_the_families_they_ask_for() -> anyhow::Resul
     assert!(second.starts_with("fd00:96::"), "{second}");
     assert_eq!(dual["spec"]["clusterIP"], dual["spec"]["clusterIPs"][0]);
 
-    // The second address comes and goes by the policy, and is another's only then. It is the same however it is written.
+    // The policy adds and removes the secondary address, and only then can another Service take it. All spellings of it
+    // are equal.
     let long = second.replace("::", ":0:0:0:0:0:");
     let wanting = service("wanting", json!({"clusterIP": long}));
     let refused = client.post(&path, &wanting).await?;
@@ -108,7 +109,7 @@ async fn services_have_addresses_of_the_families_they_ask_for() -> anyhow::Resul
     assert_eq!(more["spec"]["clusterIPs"].as_array().map(Vec::len), Some(2));
     assert_eq!(more["spec"]["clusterIP"], single["spec"]["clusterIP"]);
 
-    // A client that knows of one address only keeps both; one that changes the second is told.
+    // A single-stack client keeps both addresses; changing the secondary one is an error.
     let mut old = service("single", json!({"clusterIP": more["spec"]["clusterIP"]}));
     old["spec"]["ports"][0]["name"] = json!("web");
     let kept = client.put(&format!("{path}/single"), &old).await?;

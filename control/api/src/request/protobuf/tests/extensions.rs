@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Error, decode, encode};
+use crate::request::protobuf::{Error, decode, encode};
 
 const VERSION: &str = "apiextensions.k8s.io/v1";
 const KIND: &str = "CustomResourceDefinition";

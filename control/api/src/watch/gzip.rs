@@ -1,15 +1,15 @@
-//! Watches in gzip, where many see the same.
+//! Shared gzip compression for watches with many identical watchers.
 //!
-//! With a thousand watchers it is bytes that cost: each is encrypted, copied and sent a thousand times. So what they see is compressed, once
-//! for all of them. Each has a stream of its own all the same, put together of parts that were made by themselves:
+//! With a thousand watchers the cost is per byte: each is encrypted, copied and sent a thousand times. So their frames are compressed once
+//! for all of them. Each watcher still has its own gzip stream, assembled from independently compressed parts:
 //! ```text
 //!   header │ part │ part │ … │ last block, checksum and length
 //! ```
-//! A part is deflate (RFC 1951) that refers to nothing before it and ends with an empty block, upon which a reader hands on what it has.
-//! The checksum of the whole (RFC 1952) follows from those of the parts.
+//! A part is deflate (RFC 1951) without back-references to earlier parts. It ends with an empty block, at which a reader flushes its output.
+//! The checksum of the stream (RFC 1952) is combined from those of the parts.
 //!
-//! Why not a gzip member for each part, which would need no sum: some readers, Go's among them, hand on the end of a member when the
-//! next one has begun.
+//! One gzip member per part would need no combined checksum, but some readers, including Go's, deliver the end of a member only when the
+//! next one begins.
 
 use std::{io::Write as _, sync::Arc};
 
@@ -18,24 +18,24 @@ use flate2::{Compression, Crc, write::DeflateEncoder};
 
 /// Deflate, no name, no time, unknown system.
 const HEADER: &[u8] = &[0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
-/// An empty block that is not compressed, by which a part ends.
+/// The empty stored block that ends a part.
 const FLUSH: &[u8] = &[0, 0, 0, 0xff, 0xff];
-/// An empty block that is the last one.
+/// The empty final block.
 const LAST: &[u8] = &[3, 0];
 
-/// Makes parts. One for all: what it works with is some 200 kB.
-pub(super) struct Packer(DeflateEncoder<Vec<u8>>);
+/// Compresses parts. It is shared, because its state takes some 200 kB.
+pub(super) struct Compressor(DeflateEncoder<Vec<u8>>);
 
-/// What a stream is made of.
+/// A segment of a stream.
 #[derive(Clone)]
 pub(super) struct Part {
     pub(super) bytes: Bytes,
-    /// Of what is in it, if it is packed.
+    /// The checksum of its content, if it is compressed.
     check: Arc<Crc>,
 }
 
 impl Part {
-    /// For watchers that have no stream.
+    /// Wraps bytes for watchers without gzip.
     pub(super) fn plain(bytes: Bytes) -> Self {
         let check = Arc::default();
         Self { bytes, check }
@@ -49,21 +49,21 @@ pub(super) struct Stream {
     check: Crc,
 }
 
-impl Default for Packer {
+impl Default for Compressor {
     fn default() -> Self {
         // Not the fastest level, which leaves twice as much: it is compressed once, and sent many times.
         Self(DeflateEncoder::new(Vec::new(), Compression::default()))
     }
 }
 
-impl Packer {
-    /// Nothing for nothing.
-    pub(super) fn pack(&mut self, plain: &[u8]) -> Part {
+impl Compressor {
+    /// Compresses a part. Empty input gives an empty part.
+    pub(super) fn compress(&mut self, plain: &[u8]) -> Part {
         if plain.is_empty() {
             return Part::plain(Bytes::new());
         }
         Part {
-            // It writes to memory: that does not fail.
+            // Writing to memory does not fail.
             bytes: self.deflate(plain).unwrap_or_else(|_| stored(plain)).into(),
             check: Arc::new(check(plain)),
         }
@@ -73,7 +73,7 @@ impl Packer {
         self.0.write_all(plain)?;
         self.0.flush()?;
         let length = self.0.get_ref().len();
-        // The encoder ends its stream before it begins the next one; this one goes on.
+        // The encoder terminates its stream on a reset, but ours continues.
         let mut bytes = self.0.reset(Vec::with_capacity(length))?;
         bytes.truncate(length);
         Ok(bytes)
@@ -81,19 +81,19 @@ impl Packer {
 }
 
 impl Stream {
-    /// The next piece of the stream.
+    /// Returns the next chunk of the stream.
     pub(super) fn add(&mut self, part: &Part) -> Bytes {
         self.check.combine(&part.check);
         self.begin(part.bytes.clone())
     }
 
-    /// The next piece, for what nobody else sees: not compressed, which would cost more than it saves.
+    /// Returns the next chunk for unshared frames. They are not compressed, which would cost more than it saves.
     pub(super) fn add_plain(&mut self, plain: &[u8]) -> Bytes {
         self.check.update(plain);
         self.begin(stored(plain).into())
     }
 
-    /// The last piece.
+    /// Returns the last chunk.
     pub(super) fn end(mut self) -> Bytes {
         let check = [self.check.sum().to_le_bytes(), self.check.amount().to_le_bytes()].concat();
         self.begin([LAST, &check].concat().into())
@@ -114,7 +114,7 @@ fn check(plain: &[u8]) -> Crc {
     check
 }
 
-/// Deflate that is not compressed: blocks of up to 64 KiB.
+/// Encodes stored (uncompressed) deflate blocks of up to 64 KiB.
 fn stored(plain: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(plain.len() + 16);
     for block in plain.chunks(usize::from(u16::MAX)) {
@@ -136,7 +136,7 @@ mod tests {
 
     use super::*;
 
-    /// Text that repeats itself, more or less.
+    /// Returns partly repetitive text.
     fn text(number: usize, length: usize) -> Vec<u8> {
         let lines = (0..).flat_map(|line| format!("{number} and {}\n", line * line % 97).into_bytes());
         lines.take(length).collect()
@@ -144,9 +144,9 @@ mod tests {
 
     #[test]
     fn parts_in_any_order_make_one_stream_and_each_can_be_read_when_it_has_come() {
-        let mut packer = Packer::default();
+        let mut compressor = Compressor::default();
         let texts = [0, 1, 10, 70_000, 200_000].map(|length| text(length, length));
-        let parts = texts.each_ref().map(|text| packer.pack(text));
+        let parts = texts.each_ref().map(|text| compressor.compress(text));
         assert!(parts[4].bytes.len() < 20_000, "{} bytes", parts[4].bytes.len());
         for order in [[0, 1, 2, 3, 4], [4, 2, 2, 0, 1], [3, 4, 4, 1, 3]] {
             let (mut stream, mut whole, mut expected) = (Stream::default(), Vec::new(), Vec::new());
@@ -165,7 +165,7 @@ mod tests {
             }
             whole.extend_from_slice(&stream.end());
             let mut read = Vec::new();
-            // It compares the checksum and the length.
+            // The decoder verifies the checksum and the length.
             let mut decoder = GzDecoder::new(&whole[..]);
             decoder.read_to_end(&mut read).unwrap();
             assert!(read == expected);
