@@ -40,7 +40,7 @@ pub fn key_hash(der: &[u8]) -> Option<String> {
     Some(hash.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Which key has signed a certificate, as the certificate says (its authority key identifier, hex); `None` when it does not.
+/// Returns a certificate's authority key identifier in hex; `None` if it has none.
 pub fn issuer_key(der: &[u8]) -> Option<String> {
     use x509_parser::extensions::ParsedExtension;
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -108,7 +108,7 @@ impl NodeCertificate {
     }
 }
 
-/// A certificate that names nobody.
+/// A certificate without a usable user name.
 #[derive(Debug, thiserror::Error)]
 #[error("client certificate {0}")]
 pub struct CertificateError(pub String);

@@ -1,5 +1,7 @@
-//! Who is it, and may they: client certificates, service-account tokens, RBAC with Kubernetes' bootstrap roles, and
-//! the Node authorizer. Plain values in and out; the API server supplies objects and time.
+//! Authentication and authorization: client certificates, service-account and OIDC tokens, RBAC with Kubernetes'
+//! bootstrap roles, and the Node authorizer. No I/O: the API server supplies objects and time. Authentication starts at
+//! `from_certificate` in `authn.rs` or `Tokens::verify` in `token.rs`, and authorization at `authorize` in `node.rs`
+//! and `rbac/mod.rs`.
 
 pub mod authn;
 pub mod bootstrap;
@@ -10,7 +12,7 @@ pub mod token;
 
 use std::collections::BTreeMap;
 
-/// Who makes a request.
+/// The identity behind a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct User {
     /// Name, e.g. `system:serviceaccount:default:web`.
@@ -19,7 +21,7 @@ pub struct User {
     /// Unique id, empty when unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    /// Groups, `system:authenticated` among them for everybody but anonymous.
+    /// Groups, including `system:authenticated` unless the user is anonymous.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
     /// Anything else, e.g. `authentication.kubernetes.io/pod-name`.
@@ -65,7 +67,7 @@ impl User {
     }
 }
 
-/// What a request wants to do.
+/// The attributes of a request that authorizers decide on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attributes<'a> {
     /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or for paths the method in
@@ -89,17 +91,17 @@ pub struct Attributes<'a> {
     pub path: &'a str,
 }
 
-/// The answer.
+/// The decision of an authorizer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Allowed; the text says by what.
+    /// Allowed; the text names the grant.
     Allow(String),
-    /// Nobody allows it; the text may say why.
+    /// No rule allows it; the text may say why.
     NoOpinion(String),
 }
 
 impl Decision {
-    /// Whether it may go on.
+    /// Whether the request is allowed.
     pub fn is_allowed(&self) -> bool {
         matches!(self, Self::Allow(_))
     }

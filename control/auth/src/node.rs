@@ -3,7 +3,7 @@
 
 use crate::{Attributes, Decision};
 
-/// What the authorizer must know about the cluster.
+/// The authorizer's view of the cluster.
 pub trait Graph: Send + Sync {
     /// Whether a pod bound to `node` refers to this object (`secrets`, `configmaps`, `persistentvolumeclaims`, …).
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
@@ -20,8 +20,7 @@ pub trait Graph: Send + Sync {
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["update", "patch"];
 
-/// How the names of the leases in `kube-system` begin by which nodes agree who answers for an address of a load balancer; the
-/// address follows.
+/// The name prefix of the Leases in `kube-system` that elect the node for a load balancer address. The address follows it.
 pub const BALANCER_LEASES: &str = "load-balancer.";
 
 /// The label by which the built-in provisioner assigns a PersistentVolume to the node that stores it.
@@ -51,7 +50,7 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
             true
         }
         ("", "secrets" | "configmaps" | "persistentvolumeclaims", "") => {
-            // An object of this name in one namespace is not those in all of them.
+            // Access to a name in one namespace does not cover that name in all namespaces.
             let is_one = !what.name.is_empty() && !what.namespace.is_empty();
             if read && !(is_one && graph.refers(node, what.resource, what.namespace, what.name)) {
                 return Decision::NoOpinion(format!(
@@ -76,7 +75,7 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         ("" | "events.k8s.io", "events", "") => verb == "create" || write,
         ("coordination.k8s.io", "leases", "") => {
             let single = verb == "get" || verb == "delete" || write;
-            // Which names a node may create is left to the admission too: they are not known here.
+            // Admission also restricts the names that a node may create, which are not known here.
             match what.namespace {
                 "kube-node-lease" => verb == "create" || (own && single),
                 "kube-system" if what.name.is_empty() => read || verb == "create",
@@ -119,7 +118,7 @@ mod tests {
 
     impl Graph for OnePod {
         fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
-            // The prefix of no namespace is that of all.
+            // The empty namespace matches all namespaces.
             let is_there = matches!(namespace, "default" | "");
             is_there && (node, resource, name) == ("n1", "secrets", "tls")
         }

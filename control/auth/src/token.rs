@@ -18,7 +18,7 @@ use crate::User;
 /// `serde_json` recurses without a limit into strings under its reserved keys, so a long one could overflow the stack.
 const MAX_HEADER_BYTES: usize = 512;
 
-/// What a token is for.
+/// The subject, bindings and lifetime of a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     /// Namespace of the service account.
@@ -39,25 +39,25 @@ pub struct Request {
     pub node: Option<(String, String)>,
 }
 
-/// A token that verifies.
+/// A verified token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
     /// The user, with pod and node in `extra`.
     pub user: Arc<User>,
     /// The audiences of the token.
     pub audiences: Vec<String>,
-    /// What it was issued for: the caller checks that service account and pod still exist with these uids.
+    /// The request that it was issued for. The caller checks that the service account and pod still exist with these uids.
     pub request: Request,
     /// Seconds since the epoch.
     pub expires_at: i64,
-    /// Which key has signed it.
+    /// The ID of the signing key.
     pub key_id: String,
 }
 
 /// Why a token was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    /// Not a token of ours, or a broken one.
+    /// Malformed, or not issued by this cluster.
     #[error("token is not valid: {0}")]
     Invalid(String),
     /// Expired.
@@ -108,7 +108,7 @@ impl From<Reference> for (String, String) {
     }
 }
 
-/// Signs and verifies.
+/// Signs and verifies tokens.
 pub struct Tokens {
     issuer: String,
     /// The first one signs.
@@ -141,7 +141,7 @@ impl Key {
 }
 
 impl Tokens {
-    /// From the PEM of EC P-256 private keys (PKCS#8) and the issuer URL. The first key signs; tokens of all of them verify.
+    /// Takes EC P-256 private keys in PEM (PKCS#8) and the issuer URL. The first key signs; tokens of all of them verify.
     ///
     /// # Errors
     /// When a PEM is no such key, or there is none.
@@ -154,7 +154,7 @@ impl Tokens {
         Ok(tokens)
     }
 
-    /// Uses other keys from now on.
+    /// Replaces the keys.
     ///
     /// # Errors
     /// As [`Tokens::new`]; nothing has changed then.
@@ -170,12 +170,12 @@ impl Tokens {
         Ok(())
     }
 
-    /// Whether tokens of a key verify, by its name in [`Verified`].
+    /// Whether the key with this ID, as in [`Verified`], is accepted.
     pub fn has_key(&self, id: &str) -> bool {
         self.keys.load().iter().any(|key| key.id == id)
     }
 
-    /// Whether new tokens are of this key, by its name in [`Verified`].
+    /// Whether the key with this ID, as in [`Verified`], signs new tokens.
     pub fn signs_with(&self, id: &str) -> bool {
         self.keys.load()[0].id == id
     }
@@ -183,7 +183,7 @@ impl Tokens {
     /// Issues a token at `now` (seconds since the epoch); returns it and its expiry.
     ///
     /// # Errors
-    /// When the signature can't be made.
+    /// When signing fails.
     pub fn issue(&self, request: &Request, now: i64) -> Result<(String, i64), TokenError> {
         let expires_at = now + request.expiration_seconds;
         let audiences = if request.audiences.is_empty() {

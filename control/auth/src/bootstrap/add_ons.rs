@@ -74,7 +74,7 @@ const CLUSTER_ROLES: Roles = &[
     ),
 ];
 
-/// The roles of controllers that need not run here. Nobody is bound to them.
+/// The roles of controllers that need not run here. They have no bindings.
 const OTHER_CONTROLLERS: Roles = &[
     (
         "attachdetach-controller",

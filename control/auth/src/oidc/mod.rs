@@ -17,7 +17,7 @@ const MAX_TOKEN: usize = 64 << 10;
 /// How far the issuer's clock may be ahead, in seconds.
 const CLOCK_SKEW: f64 = 300.0;
 
-/// Which tokens are accepted, and how their claims map to a user.
+/// The accepted tokens, and how their claims map to a user.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     /// The exact value of `iss`.
@@ -127,7 +127,7 @@ impl Rules {
     }
 
     fn user(&self, claims: &Value) -> Result<User, OidcError> {
-        // After the signature, so that nobody can guess the values.
+        // After the signature, so that a forged token cannot be used to guess the values.
         if let Some((claim, _)) = self
             .required_claims
             .iter()

@@ -37,7 +37,7 @@ struct PolicyRule {
     non_resource_urls: Vec<String>,
 }
 
-/// Service accounts are users with a long name.
+/// The subject of a binding. A service account is stored as its user name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Subject {
     User(String),
@@ -49,13 +49,13 @@ enum Subject {
 struct Grant {
     namespace: Option<String>,
     rules: Arc<[PolicyRule]>,
-    /// For the answer: which binding to which role.
+    /// The binding and its role, for the reason of a decision.
     source: Arc<str>,
 }
 
 impl Policy {
-    /// From Role, ClusterRole, RoleBinding and ClusterRoleBinding objects (aggregated ClusterRoles are resolved
-    /// here too). Objects that do not parse grant nothing.
+    /// Builds the index from Role, ClusterRole, RoleBinding and ClusterRoleBinding objects, and resolves aggregated
+    /// ClusterRoles. Objects that do not parse grant nothing.
     pub fn build<'a>(objects: impl Iterator<Item = &'a Value>) -> Self {
         let mut policy = Self::default();
         let (mut cluster_roles, mut bindings) = (BTreeMap::new(), Vec::new());
@@ -174,8 +174,8 @@ impl Policy {
         )
     }
 
-    /// The first rule of `wanted` (rules of a role to be created or bound) that the user does not hold already: a
-    /// write of it would be an escalation. `None`: fine.
+    /// Returns the first rule of `wanted` (the rules of a role to be created or bound) that the user does not hold, which
+    /// would make the write an escalation.
     pub fn escalates(&self, user: &User, namespace: &str, wanted: &[Rule]) -> Option<Rule> {
         if user.is_in("system:masters") {
             return None;
@@ -224,7 +224,7 @@ impl PolicyRule {
         weight(&self.verbs).saturating_mul(objects.saturating_add(weight(&self.non_resource_urls) - 1))
     }
 
-    /// What `system:masters` holds.
+    /// Returns the rules of `system:masters`.
     fn everything() -> [Self; 2] {
         let all = || vec!["*".to_owned()];
         [
@@ -338,8 +338,8 @@ fn rules_of(role: &Value) -> Vec<PolicyRule> {
         .collect()
 }
 
-/// The rules of a ClusterRole, with those it aggregates (which may aggregate themselves: `admin` takes in `edit`, which
-/// takes in `view`). `seen` ends cycles.
+/// Returns the rules of a ClusterRole with those that it aggregates, recursively: `admin` includes `edit`, which includes
+/// `view`. `seen` ends cycles.
 fn resolve<'a>(
     name: &'a str,
     roles: &BTreeMap<&'a str, &'a Value>,
@@ -366,7 +366,7 @@ fn resolve<'a>(
     rules
 }
 
-/// A LabelSelector against labels.
+/// Whether a LabelSelector matches the labels.
 fn selects(selector: &Value, labels: &Value) -> bool {
     let matches_labels = selector["matchLabels"]
         .as_object()
