@@ -43,7 +43,7 @@ fn verify_to_depth(json: &[u8], ty: Option<Type>, max_depth: usize) -> Result<()
     source.end()
 }
 
-/// The expectation of one value.
+/// The expected type of one value.
 #[derive(Clone, Copy)]
 struct Expect {
     shape: Shape,

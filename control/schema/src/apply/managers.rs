@@ -1,4 +1,4 @@
-//! The entries of `metadata.managedFields`: who owns which fields, since when.
+//! The entries of `metadata.managedFields`: each manager's fields and timestamp.
 
 use std::collections::{HashMap, HashSet};
 
@@ -46,7 +46,7 @@ impl Entry {
         }
     }
 
-    /// The same owner: appliers are told apart without their version.
+    /// Whether two entries have the same owner. The API version does not distinguish appliers.
     pub(super) fn same_owner(&self, other: &Entry) -> bool {
         self.manager == other.manager
             && self.operation == other.operation
@@ -92,7 +92,7 @@ impl Entry {
         self.print_with(fields)
     }
 
-    /// Writes it with these `fieldsV1` in the place of its set.
+    /// Serializes the entry with these `fieldsV1` instead of its set.
     pub(super) fn print_with(self, fields: Value) -> Value {
         let mut entry = Map::new();
         let mut put = |name: &str, text: String| entry.insert(name.to_owned(), Value::String(text));
@@ -114,7 +114,7 @@ impl Entry {
         Value::Object(entry)
     }
 
-    /// What their order goes by.
+    /// Returns the sort key.
     fn rank(&self) -> impl Ord + '_ {
         (
             self.operation,
@@ -139,7 +139,7 @@ pub(super) fn is_reset(managed: Option<&Value>) -> bool {
     managed.is_some_and(|managed| *managed == json!([{}]))
 }
 
-/// Takes `set` from every entry and drops the ones that own nothing more.
+/// Subtracts `set` from every entry, and drops the entries that become empty.
 pub(super) fn give_up(entries: &mut Vec<Entry>, set: &FieldSet) {
     for entry in entries.iter_mut() {
         entry.set.subtract(set);
@@ -185,7 +185,7 @@ pub(super) fn cap(entries: &mut Vec<Entry>) {
     });
 }
 
-/// Writes `managedFields`, appliers first, then by time. `None`: nobody owns anything.
+/// Serializes `managedFields`, appliers first, then by time. `None` if no field has an owner.
 pub(super) fn print(mut entries: Vec<Entry>) -> Option<Value> {
     entries.sort_by(|a, b| a.rank().cmp(&b.rank()));
     (!entries.is_empty()).then(|| Value::Array(entries.into_iter().map(Entry::print).collect()))

@@ -1,8 +1,8 @@
 //! Server-side apply and the tracking of field owners.
 //!
-//! An object's `metadata.managedFields` says for each manager which fields it set. [`apply`] merges a configuration
-//! into the object, takes out what the manager applied before and no longer does, and refuses to change what others
-//! own. [`track`] hands the fields that any other write changed to its writer.
+//! An object's `metadata.managedFields` lists the fields that each manager has set. [`apply`] merges a configuration into the object,
+//! removes the fields that the manager no longer applies, and refuses to change those of other managers. [`track`] assigns the fields
+//! that any other write changes to its writer.
 //!
 //! Source: "Server-Side Apply" in the Kubernetes documentation.
 
@@ -23,13 +23,13 @@ use topology::Shape;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The manager whose annotation of client-side apply is honoured and kept up to date.
 const KUBECTL: &str = "kubectl";
-/// Owner of what is there when an object without managed fields is applied to.
+/// The owner of the existing fields at the first apply to an object without managed fields.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// The most conflicts that are reported of one apply.
 const MAX_CONFLICTS: usize = 1000;
 
-/// Fields of `metadata` that nobody owns.
+/// Fields of `metadata` that never have an owner.
 const UNOWNED_METADATA: &[&str] = &[
     "f:clusterName",
     "f:creationTimestamp",
@@ -138,7 +138,7 @@ pub fn apply<'a>(
 /// to.
 ///
 /// # Errors
-/// None today.
+/// Never fails.
 pub fn track<'a>(
     old: Option<&Value>,
     new: &mut Value,
@@ -198,8 +198,8 @@ pub fn track<'a>(
     Ok(())
 }
 
-/// `managedFields` of a new object: its writer owns all that can be owned. The same could be had by comparing it with nothing, at several
-/// times the cost.
+/// Returns the `managedFields` of a new object, whose writer owns every ownable field. A comparison with an empty object gives the same
+/// at several times the cost.
 fn made_by(writer: &Writer<'_>, object: &Value, scope: Scope<'_>) -> Option<Value> {
     let shape = scope.shape;
     let is_left_out =
@@ -292,8 +292,8 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Takes out of `merged` what is in `last` and in `held` no more: the fields this manager applied before, but not
-/// now, and nobody else owns.
+/// Removes from `merged` the fields that are in `last` but not in `held`: those that this manager no longer applies and no other manager
+/// owns.
 fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<'_>) -> Value {
     let all = |value: &Value| walk::with_named_fields(&walk::field_set(value, shape), shape);
     let left = |value: Option<Value>| value.unwrap_or_else(|| Value::Object(serde_json::Map::new()));
@@ -302,7 +302,8 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<
         walk::with_named_fields(held, shape),
     );
     let everything = all(&merged);
-    // Take out all that was applied; then put back what has an owner; then what was never applied, but fell with it.
+    // Remove all previously applied fields, then restore those with an owner, then those that were never applied but were removed with a
+    // parent.
     let bare = left(walk::remove(&merged, &last, shape));
     let mut unowned = everything.clone();
     unowned.subtract(&all(&bare));
@@ -346,7 +347,7 @@ fn refuse_conflicts(
         contested.union(&both);
     }
     if writer.manager == KUBECTL && !conflicts.is_empty() {
-        // Who applied on the client's side before may take these fields over.
+        // A manager that used client-side apply may take these fields over.
         contested.subtract(&applied_by_client(live, shape, writer).unwrap_or_default());
         if contested.is_empty() {
             return Ok(());
@@ -375,7 +376,7 @@ fn applied_by_client(live: Option<&Value>, shape: Shape<'_>, writer: &Writer<'_>
     Some(set)
 }
 
-/// kubectl goes on to use the annotation when it is there: keep it true.
+/// Keeps the last-applied annotation current, because kubectl uses it as long as it exists.
 fn refresh_last_applied(merged: &mut Value, applied: &Value) {
     let Some(annotations) = merged
         .get_mut("metadata")

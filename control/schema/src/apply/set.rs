@@ -72,7 +72,7 @@ impl FieldSet {
         both
     }
 
-    /// Takes a child out with everything below it.
+    /// Removes a child with its subtree.
     pub(super) fn cut(&mut self, edge: &str) {
         self.children.remove(edge);
     }
@@ -125,7 +125,7 @@ impl FieldSet {
     }
 }
 
-/// Edges come from our own writing nearly always; a client may have sent others.
+/// Normalizes an edge. Nearly all were written by this code, but a client may send other spellings.
 fn canonical_edge(edge: &str) -> Option<String> {
     let (kind, rest) = edge.split_once(':')?;
     if (kind == "k" || kind == "v") && rest.contains([' ', '\n', '\t']) {
@@ -177,8 +177,8 @@ pub(super) fn push_json(edge: &mut String, value: &Value) {
 
 /// Appends a step to a path for a message. The length is limited, because a path is copied for everything below it.
 pub(super) fn extend_path(path: &str, step: &str) -> String {
-    const LONGEST: usize = 1024;
-    let room = LONGEST.saturating_sub(path.len());
+    const MAX_PATH_BYTES: usize = 1024;
+    let room = MAX_PATH_BYTES.saturating_sub(path.len());
     [path, &step[..step.floor_char_boundary(room)]].concat()
 }
 

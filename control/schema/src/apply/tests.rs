@@ -440,7 +440,7 @@ fn kubectl_takes_over_what_it_applied_on_the_client_side() {
     assert_eq!(object["spec"]["replicas"], 2);
     let expected = format!("{wanted}\n");
     assert_eq!(object["metadata"]["annotations"][LAST_APPLIED], expected.as_str());
-    // What the annotation does not have is somebody else's.
+    // A field that the annotation lacks belongs to another manager.
     let refused = apply_as(
         Some(&live),
         &deployment(json!({"paused": false})),
@@ -472,7 +472,7 @@ fn atomic_parts_are_owned_as_a_whole() {
 
 #[test]
 fn an_update_of_a_pod_status_is_cheap() {
-    // Not a gate, a figure: run with --release --nocapture to see it.
+    // A measurement, not an assertion: run with --release --nocapture to see it.
     let pod = lookup("v1", "Pod").unwrap();
     let container = |index: usize| {
         json!({"name": format!("c{index}"), "image": "registry/app:1", "imagePullPolicy": "Always",
@@ -567,7 +567,7 @@ trait ShuffleValues: Strategy<Value = std::collections::BTreeMap<String, Value>>
 
 impl<S: Strategy<Value = std::collections::BTreeMap<String, Value>>> ShuffleValues for S {}
 
-/// Puts what is odd for some place into an object.
+/// Generates odd values for various places in an object.
 fn oddities() -> impl Strategy<Value = Vec<(&'static str, Value)>> {
     let places = prop::sample::select(vec![
         "/metadata",

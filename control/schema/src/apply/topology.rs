@@ -15,14 +15,14 @@ pub(super) enum Shape<'a> {
     Custom(&'a structural::Node),
 }
 
-/// How a value takes part.
+/// How a value is merged and owned.
 #[derive(Clone, Copy)]
 pub(super) enum Node<'a> {
     /// Owned and replaced as a whole.
     Leaf,
-    /// Members one by one.
+    /// Merged by member.
     Object,
-    /// Items one by one.
+    /// Merged by item.
     Items(List<'a>),
 }
 
@@ -36,7 +36,7 @@ pub(super) struct List<'a> {
 /// A declared field of an object, as opposed to an entry of a map.
 #[derive(Clone, Copy)]
 pub(super) struct Field {
-    /// Go keeps it by value: it is there even in an empty object, so that nobody adds or removes it.
+    /// Go keeps it by value, so it exists even in an empty object and no manager adds or removes it.
     pub(super) is_always_there: bool,
 }
 

@@ -1,5 +1,4 @@
-//! Walks over objects by schema: which fields an object has, what differs between two, merging one into the other,
-//! taking fields out.
+//! Schema-guided walks over objects: listing, comparing, merging and removing fields.
 //!
 //! Source: the merge strategy section of "Server-Side Apply" in the Kubernetes documentation; the behaviour at the
 //! edges (empty containers, order of merged lists) is that of the structured-merge-diff library Kubernetes uses.
@@ -87,15 +86,16 @@ pub(super) fn field_set(value: &Value, shape: Shape<'_>) -> FieldSet {
     set
 }
 
-/// What differs between two values.
+/// The difference between two values.
 #[derive(Default)]
 pub(super) struct Delta {
-    /// Added or of another value.
+    /// Added or modified.
     pub(super) changed: FieldSet,
     pub(super) removed: FieldSet,
 }
 
-/// `fieldsV1` of whoever made these members of an object: what [`compare`] with nothing finds, without sets in between.
+/// Returns the `fieldsV1` of the creator of these members. Equals [`compare`] with an empty object, without
+/// intermediate sets.
 pub(super) fn made<'a>(
     members: impl Iterator<Item = (&'a String, &'a Value)>,
     shape: Shape<'_>,
@@ -153,7 +153,7 @@ fn compare_node(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>, fiel
         new.filter(|value| !value.is_null()),
     );
     let mut delta = Delta::default();
-    // Most of an object stays, which is found out far sooner without the schema.
+    // Most of an object is unchanged, which a plain comparison detects far faster.
     let Some(some) = new.or(old).filter(|_| old != new) else {
         return delta;
     };
@@ -273,7 +273,7 @@ pub(super) fn merge(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>) 
     }
 }
 
-/// The order is that of `new` for what it names; other items of `old` stay where they are among them.
+/// Merges list items in the order of `new`. The other items of `old` keep their relative positions.
 fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
     let (Some(old_edges), Some(new_edges)) = (item_edges(list, old), item_edges(list, new)) else {
         return Value::Array(new.to_vec());
@@ -294,7 +294,7 @@ fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
                 continue;
             }
             if in_new.contains_key(edge.as_str()) && next_shared.is_some_and(|next| next != edge) {
-                // Named by `new`, but not next there: it comes with its turn.
+                // In `new`, but later: it is added at that position.
                 left += 1;
                 continue;
             }
@@ -316,7 +316,7 @@ fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
             }
             right += 1;
         } else {
-            // A second item with a key that `new` has: its place is taken.
+            // A duplicate of a key in `new`, which replaces it.
             left += 1;
         }
     }
@@ -358,7 +358,7 @@ pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape<'_>) -> Opti
     }
 }
 
-/// The set with every named field on its paths as a member: whoever owns `.spec.a.b` also holds `.spec.a`.
+/// Adds every named field on the set's paths as a member: the owner of `.spec.a.b` also holds `.spec.a`.
 pub(super) fn with_named_fields(set: &FieldSet, shape: Shape<'_>) -> FieldSet {
     let mut result = FieldSet {
         member: set.member,
@@ -380,7 +380,7 @@ pub(super) fn with_named_fields(set: &FieldSet, shape: Shape<'_>) -> FieldSet {
     result
 }
 
-/// What is wrong with an applied configuration: fields that don't exist, list items given twice or without a key.
+/// Returns the errors in an apply configuration: undeclared fields, and list items that are duplicated or lack a key.
 pub(super) fn faults(value: &Value, shape: Shape<'_>) -> Vec<String> {
     fn walk(value: &Value, shape: Shape<'_>, at: &str, faults: &mut Vec<String>) {
         match (shape.node(value), value) {

@@ -1,5 +1,5 @@
-//! Reading objects against the schema, as the Kubernetes decoder does: one pass over JSON or over a parsed value
-//! that checks types, drops what is unknown or null, and brings quantities, times and base64 into one form.
+//! Decodes objects against the schema, as the Kubernetes decoder does. One pass over JSON or a parsed value checks
+//! types, drops unknown fields and nulls, and normalizes quantities, times and base64.
 
 use std::fmt;
 
@@ -92,7 +92,7 @@ impl Findings {
     }
 }
 
-/// Where decoding is, as a list on the stack: nothing is written down unless there is something to report.
+/// The decoder's position, as a linked list on the stack. It is formatted only for an error.
 struct Path<'a> {
     parent: Option<&'a Path<'a>>,
     step: Step<'a>,
@@ -240,7 +240,7 @@ pub fn double(number: f64) -> Value {
     }
 }
 
-/// What Go leaves in a list or map for a null element.
+/// Returns Go's value for a null element of a list or map.
 pub(crate) fn zero(shape: Shape) -> Value {
     match shape {
         Shape::String => "".into(),

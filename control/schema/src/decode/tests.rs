@@ -204,7 +204,7 @@ mod properties {
 
     use super::*;
 
-    /// Pods with values right and wrong in right and wrong places.
+    /// Generates pods with valid and invalid values in arbitrary places.
     fn wild() -> impl Strategy<Value = Value> {
         let names = prop::sample::select(vec![
             "metadata",

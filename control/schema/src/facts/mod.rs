@@ -1,4 +1,4 @@
-//! What Kubernetes publishes about its types, as static tables: no heap, nothing to parse at start.
+//! The published facts about Kubernetes types, as static tables: no heap, and nothing to parse at start.
 //!
 //! `generated.rs` is written by `generate.py`; this module gives the tables their types and the look-ups.
 
@@ -18,7 +18,7 @@ pub(crate) const OMIT_ZERO: u8 = 16;
 /// A struct that is no pointer in Go, or such a scalar without `omitempty`: absent means zero.
 pub(crate) const ALWAYS: u8 = 32;
 
-/// What a value may be.
+/// The type of a value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shape {
     /// Anything, kept untouched (raw extensions, JSON schema values, field sets); with the published name of the

@@ -79,7 +79,7 @@ fn wrapped(field: u64, inner: Message) -> Message {
     outer
 }
 
-/// `Any`: YAML, of which JSON is a part.
+/// Encodes an `Any`. It holds YAML, of which JSON is a subset.
 fn any(value: &Value) -> Message {
     let mut message = Message::default();
     message.text(2, &format!("{value}\n"));
@@ -178,7 +178,7 @@ fn parameter(parameter: &Value) -> Message {
     message.text(2, place);
     message.member(3, parameter, "description");
     message.member(4, parameter, "name");
-    // Query parameters have one field more before the type, and so do all after it.
+    // Query parameters have one more field before the type, which shifts the later field numbers.
     let (kind, shift) = if place == "query" { (3, 1) } else { (4, 0) };
     message.member(5 + shift, parameter, "type");
     message.member(6 + shift, parameter, "format");

@@ -59,7 +59,7 @@ pub struct Subresource<'a> {
     pub verbs: &'a [&'a str],
 }
 
-/// Where a group version lives: `api/v1`, `apis/apps/v1`. The keys of the version 3 index.
+/// Returns the path of a group version (`api/v1`, `apis/apps/v1`), which is its key in the version 3 index.
 pub fn group_path(group: &str, version: &str) -> String {
     if group.is_empty() {
         format!("api/{version}")
@@ -68,7 +68,7 @@ pub fn group_path(group: &str, version: &str) -> String {
     }
 }
 
-/// The name under which a document may be cached for ever: changes with its bytes.
+/// Returns the content hash under which a document may be cached forever.
 pub fn hash(document: &[u8]) -> String {
     hex::encode_upper(Sha512::digest(document))
 }

@@ -1,4 +1,4 @@
-//! The paths of the API with their operations: which verbs a resource has, what they take and give.
+//! The paths of the API with their operations: the verbs of each resource, and their parameters and responses.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ const LIST_TYPES: &[&str] = &[
     "application/vnd.kubernetes.protobuf;stream=watch",
 ];
 
-/// What an operation is about.
+/// The resource or subresource of an operation.
 struct Target<'a> {
     row: &'a Row<'a>,
     gvk: (&'a str, &'a str, &'a str),
@@ -283,7 +283,7 @@ impl<'s> Paths<'s> {
         operation
     }
 
-    /// Streams and proxies: the answer is no object.
+    /// Adds the operations of streams and proxies, whose response is not an object.
     fn connect(&mut self, verb: &str, target: &Target<'_>, query: &[Query]) -> Value {
         let (group, version, kind) = target.gvk;
         let row = target.row;
@@ -325,7 +325,7 @@ impl<'s> Paths<'s> {
         operation
     }
 
-    /// What the operation takes, and in version 2 the media types, which version 3 has elsewhere.
+    /// Adds the operation's request body and, in version 2, the media types, which version 3 has elsewhere.
     fn media(&mut self, operation: &mut Value, body: Option<(&str, &[&str], bool)>, produces: &[&str]) {
         if let Some((name, takes, required)) = body {
             self.schemas.add_named(name);
@@ -412,7 +412,7 @@ fn method(verb: &str) -> &'static str {
     }
 }
 
-/// The beginning of the operation's name, its action, its description.
+/// Returns the prefix of the operation's ID, its action and its description.
 fn wording(verb: &str, kind: &str) -> (&'static str, &'static str, String) {
     match verb {
         "list" => ("list", "list", format!("list or watch objects of kind {kind}")),

@@ -1,4 +1,4 @@
-//! Schemas of the types: structure from the published facts, sentences from `k8s-openapi`.
+//! Schemas of the types: structure from the published facts, descriptions from `k8s-openapi`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::{CustomRow, Row, custom, roots::ROOTS};
 use crate::facts::{self, Field, ListKind, MERGE, REPLACE, REQUIRED, RETAIN, Shape, Struct};
 
-/// Version of the OpenAPI format: they differ in how they refer and in which forms of a value they can say.
+/// The version of the OpenAPI format. They differ in their references and in the value forms that they can express.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     V2,
@@ -103,7 +103,7 @@ impl Schemas {
     }
 }
 
-/// The sentences about types and fields.
+/// The descriptions of types and fields.
 struct Texts(Map<String, Value>);
 
 impl Texts {
@@ -218,7 +218,7 @@ fn property(of: &Struct, field: &Field, format: Format, texts: &Texts) -> Value 
         extra.insert("x-kubernetes-patch-merge-key", field.merge_key.into());
     }
     match field.shape {
-        // The items of a list of objects are no list that anybody merges.
+        // The `items` of a list kind are never merged.
         Shape::List(_) if field.name == "items" && of.name.ends_with("List") => {}
         Shape::List(list) => match list.kind {
             ListKind::Atomic => _ = extra.insert("x-kubernetes-list-type", "atomic".into()),
@@ -233,7 +233,7 @@ fn property(of: &Struct, field: &Field, format: Format, texts: &Texts) -> Value 
         Shape::Granular(_) => _ = extra.insert("x-kubernetes-map-type", "granular".into()),
         _ => {}
     }
-    // In version 3 nothing may stand beside a reference.
+    // In version 3 a reference may have no siblings.
     if format == Format::V3 && schema.get("$ref").is_some() && !extra.is_empty() {
         schema = json!({"allOf": [schema]});
     }

@@ -14,7 +14,7 @@ const MAX_OPERATIONS: usize = 10_000;
 
 /// The most bytes that the operations `copy` of a patch may add, as in Kubernetes: each could double the object.
 const MAX_COPIED: usize = 3 << 20;
-/// How deep an object may become. Parsers of JSON give up at 128: what is stored must be read again.
+/// The maximum nesting of an object. JSON parsers stop at 128 levels, and a stored object must stay readable.
 const MAX_DEPTH: usize = 120;
 
 /// RFC 6902. `patch` is an array of operations.
@@ -22,9 +22,9 @@ const MAX_DEPTH: usize = 120;
 /// As in Kubernetes, `test` of a missing path against null holds, and negative list indices count from the end.
 ///
 /// # Errors
-/// `BadRequest` for what is no patch; `Invalid` for one that does not apply (a `test` that fails, a missing path).
-/// Kubernetes hides the reason of the latter; its `Status` says
-/// "the server rejected our request due to an error in our request".
+/// `BadRequest` for a malformed patch; `Invalid` for one that does not apply (a `test` that fails, a missing path).
+/// Kubernetes hides the reason of the latter; its `Status` says "the server rejected our request due to an error in our
+/// request".
 pub fn json_patch(object: &Value, patch: &Value) -> Result<Value, PatchError> {
     let operations = patch
         .as_array()
@@ -92,7 +92,8 @@ fn charge(
     budget.shift(shifted(path.as_str()).unwrap_or(0))
 }
 
-/// Refuses what would make the object too large by copies, or too deep. `copied` is what the operations before have copied.
+/// Refuses an operation that makes the object too deep, or too large by copying. `copied` is the total of the earlier
+/// operations.
 fn check_growth(
     object: &Value,
     operation: &json_patch::PatchOperation,

@@ -170,7 +170,7 @@ fn defaults_stop_at_the_size_limit_of_an_object() {
         Err(DefaultsTooLarge)
     );
 
-    // Defaults get defaults too, so that an empty object can be enough.
+    // Defaults are defaulted too, so an empty object can be enough.
     let mut nested = objects;
     for _ in 0..3 {
         nested["default"] = json!(vec![json!({}); 1000]);

@@ -32,7 +32,7 @@ pub fn strategic_merge_patch(object: &Value, patch: &Value, ty: Type) -> Result<
     merge_map(original.clone(), patch.clone(), shape, &mut Budget::default()).map(Value::Object)
 }
 
-/// What the schema says about a member of an object.
+/// The patch metadata of a member of an object.
 #[derive(Clone, Copy)]
 struct Meta {
     shape: Option<Shape>,
@@ -273,7 +273,7 @@ fn merge_list(
         old.retain(|item| !doomed.contains(&item[meta.key]));
     }
     if replace {
-        // As they are: among new items alone there may be several with one key, as with the addresses of a Node.
+        // Not deduplicated: several new items may share a key, as the addresses of a Node do.
         let new = additions.into_iter().map(without_directives).collect();
         return arrange(new, order.unwrap_or_default(), &[], meta.key);
     }
@@ -372,7 +372,7 @@ fn bad_directive(directive: &Value, map: &Object) -> PatchError {
     ))
 }
 
-/// A value of the patch that meets nothing in the object: directives and nulls have no place in it.
+/// Strips directives and nulls from a patch value that has no counterpart in the object.
 fn without_directives(value: Value) -> Value {
     match value {
         Value::Object(map) => Value::Object(

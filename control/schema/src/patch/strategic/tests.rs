@@ -81,7 +81,7 @@ fn a_map_is_replaced_or_emptied_by_directive() {
 
 #[test]
 fn retain_keys_drops_the_members_of_the_former_kind() {
-    // What kubectl apply sends when a volume changes from emptyDir to configMap, and a strategy to Recreate.
+    // The patch that kubectl apply sends when a volume changes from emptyDir to configMap, and a strategy to Recreate.
     let object = json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}]}});
     let patch = json!({"spec": {"$setElementOrder/volumes": [{"name": "v"}],
         "volumes": [{"$retainKeys": ["configMap", "name"], "configMap": {"name": "c"}, "emptyDir": null, "name": "v"}]}});
@@ -257,7 +257,7 @@ mod properties {
             .prop_shuffle()
     }
 
-    /// Patches with directives in places good and bad.
+    /// Generates patches with directives in valid and invalid places.
     fn wild() -> impl Strategy<Value = Value> {
         let names = prop::sample::select(vec![
             "name",
