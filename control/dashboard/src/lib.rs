@@ -1,4 +1,5 @@
-//! The web dashboard: an ordinary API client that serves live pages on loopback.
+//! The web dashboard: an ordinary API client that serves live pages on loopback. The main path starts at
+//! [`Dashboard::serve`], which runs the routes of `server.rs`.
 //!
 //! The browser loads a static shell and opens one server-sent event stream per page (`server`). Each event is the page
 //! rendered again (`views`) from watches and polls that run only while a page reads them (`cache`). `guard` decides which

@@ -1,4 +1,4 @@
-//! Finds what is wrong in a cluster, and why.
+//! Finds and explains the problems in a cluster.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
