@@ -1,4 +1,4 @@
-//! Times as kubectl prints them: how long ago, in one or two units.
+//! Ages as kubectl prints them, in one or two units.
 
 use jiff::Timestamp;
 

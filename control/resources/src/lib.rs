@@ -1,7 +1,8 @@
 //! The resource table: every kind the API serves is one row ([`Resource`]) and one [`Strategy`] (defaults,
 //! validation, what each sub-resource may change, selectable fields, printer columns).
 //!
-//! Adding a kind is one file in `kinds/` and one row in [`table`](table()). Pure: no I/O, and the time is passed in.
+//! Adding a kind is one file in `kinds/` and one row in [`table`](table()), in `table.rs`. No I/O, and the time is passed
+//! in.
 //!
 //! The order of a write: decode → [`Strategy::to_storage`] → [`Strategy::default`] → admission →
 //! [`Strategy::prepare_create`] or [`Strategy::prepare_update`] → [`Strategy::validate`] or
@@ -93,7 +94,7 @@ pub struct Column<Text = &'static str> {
     pub format: Text,
     /// 0 shown always, 1 only with `-o wide`.
     pub priority: i32,
-    /// One sentence for people.
+    /// A one-sentence description.
     pub description: Text,
 }
 
@@ -188,13 +189,13 @@ pub trait Strategy: Send + Sync + 'static {
         false
     }
 
-    /// What `/scale` reads and writes: JSON pointers of replicas in spec and status and of the selector.
+    /// Returns the JSON pointers for `/scale`: the replicas in spec and status, and the selector.
     fn scale(&self) -> Option<ScalePaths<'_>> {
         None
     }
 }
 
-/// Where a scalable kind keeps its numbers, as JSON pointers.
+/// The replica and selector fields of a scalable kind, as JSON pointers.
 #[derive(Clone, Copy, Debug)]
 pub struct ScalePaths<'a> {
     /// Desired replicas.

@@ -1,4 +1,4 @@
-//! What the LimitRanges of a namespace do to new pods and claims: admission fills in defaults, then checks.
+//! Applies the LimitRanges of a namespace to new pods and claims: admission fills in defaults, then checks.
 
 use std::borrow::Borrow;
 
@@ -10,12 +10,12 @@ use crate::{
     value::{entries, get, get_mut, list, list_mut, make_object, text},
 };
 
-/// Where the defaults that were filled in are told.
+/// The annotation that lists the defaults that were filled in.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 /// Gives the containers of a new pod the defaults of the LimitRanges in its namespace, and says so in an annotation.
 pub fn fill<R: Borrow<Value>>(pod: &mut Value, ranges: &[R]) {
-    let mut told = Vec::new();
+    let mut defaulted = Vec::new();
     for range in ranges {
         for limit in list(range.borrow(), "spec.limits")
             .iter()
@@ -23,20 +23,20 @@ pub fn fill<R: Borrow<Value>>(pod: &mut Value, ranges: &[R]) {
         {
             for (field, what) in [("containers", "container"), ("initContainers", "init container")] {
                 for container in list_mut(pod, &format!("spec.{field}")) {
-                    fill_container(container, limit, what, &mut told);
+                    fill_container(container, limit, what, &mut defaulted);
                 }
             }
         }
     }
-    if !told.is_empty()
+    if !defaulted.is_empty()
         && let Some(annotations) = make_object(pod, "metadata.annotations")
     {
-        let text = format!("LimitRanger plugin set: {}", told.join("; "));
+        let text = format!("LimitRanger plugin set: {}", defaulted.join("; "));
         annotations.insert(ANNOTATION.to_owned(), json!(text));
     }
 }
 
-fn fill_container(container: &mut Value, limit: &Value, what: &str, told: &mut Vec<String>) {
+fn fill_container(container: &mut Value, limit: &Value, what: &str, defaulted: &mut Vec<String>) {
     let name = text(container, "name").to_owned();
     for (from, to, kind) in [
         ("defaultRequest", "requests", "request"),
@@ -54,10 +54,10 @@ fn fill_container(container: &mut Value, limit: &Value, what: &str, told: &mut V
         }
         if !set.is_empty() {
             set.sort_unstable();
-            told.push(format!("{} {kind} for {what} {name}", set.join(", ")));
+            defaulted.push(format!("{} {kind} for {what} {name}", set.join(", ")));
         }
     }
-    // A map made for nothing is not left behind.
+    // Remove the maps that stayed empty.
     for field in ["requests", "limits"] {
         if let Some(resources) = get_mut(container, "resources").and_then(Value::as_object_mut)
             && resources
@@ -70,7 +70,7 @@ fn fill_container(container: &mut Value, limit: &Value, what: &str, told: &mut V
     }
 }
 
-/// What of a new pod the LimitRanges of its namespace do not allow; each is a reason to answer 403.
+/// Returns a new pod's violations of the LimitRanges of its namespace. Each is a reason for a 403.
 pub fn check_pod<R: Borrow<Value>>(pod: &Value, ranges: &[R]) -> Vec<String> {
     let mut found = Vec::new();
     let spec = get(pod, "spec").unwrap_or(&Value::Null);
@@ -105,7 +105,7 @@ pub fn check_pod<R: Borrow<Value>>(pod: &Value, ranges: &[R]) -> Vec<String> {
     found
 }
 
-/// What of a new claim the LimitRanges of its namespace do not allow.
+/// Returns a new claim's violations of the LimitRanges of its namespace.
 pub fn check_claim<R: Borrow<Value>>(claim: &Value, ranges: &[R]) -> Vec<String> {
     const KIND: &str = "PersistentVolumeClaim";
     let requests = amounts(get(claim, "spec.resources.requests"));

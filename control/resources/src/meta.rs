@@ -1,4 +1,4 @@
-//! What strategies have in common when an object is written: status apart from spec, and `metadata.generation`.
+//! Write preparation that strategies share: the separation of status from spec, and `metadata.generation`.
 
 use serde_json::Value;
 
@@ -7,12 +7,12 @@ use crate::{
     value::{carry, get, int, remove, same, set},
 };
 
-/// A create of a kind that has no generation.
+/// Prepares the create of a kind that has no generation.
 pub(crate) fn without_generation(object: &mut Value) {
     remove(object, "metadata.generation");
 }
 
-/// A create of a kind that counts changes of its spec.
+/// Prepares the create of a kind that counts changes of its spec.
 pub(crate) fn first_generation(object: &mut Value) {
     set(object, "metadata.generation", 1);
 }
@@ -22,12 +22,12 @@ pub(crate) fn clear_status(object: &mut Value) {
     set(object, "status", serde_json::json!({}));
 }
 
-/// The generation stays what it was.
+/// Keeps the stored generation.
 pub(crate) fn keep_generation(new: &mut Value, old: &Value) {
     carry("metadata.generation", old, new);
 }
 
-/// The generation goes up when any of `fields` means something else than before.
+/// Increments the generation if any of `fields` has changed semantically.
 pub(crate) fn count_changes(new: &mut Value, old: &Value, fields: &[&str]) {
     keep_generation(new, old);
     if fields.iter().any(|f| !same(get(new, f), get(old, f))) {
@@ -36,7 +36,7 @@ pub(crate) fn count_changes(new: &mut Value, old: &Value, fields: &[&str]) {
     }
 }
 
-/// An update of a kind with `spec` and `status`: each part keeps the other as stored.
+/// Prepares the update of a kind with `spec` and `status`: a write of either keeps the other as stored.
 pub(crate) fn separate_status(part: Part, new: &mut Value, old: &Value) {
     match part {
         Part::Main => carry("status", old, new),

@@ -1,8 +1,8 @@
-//! Names made by the server from `metadata.generateName`.
+//! Generates names from `metadata.generateName`.
 
 use rand::RngExt as _;
 
-/// No vowels and nothing that looks like another: no words come out by chance.
+/// No vowels and no look-alike characters, so that no words appear by chance.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX: usize = 5;
 const MAX: usize = 63;

@@ -1,4 +1,4 @@
-//! What printer columns and cells of several kinds have in common.
+//! Printer columns and cells that several kinds share.
 
 use serde_json::Value;
 
@@ -33,7 +33,7 @@ pub(crate) const NAME: Column = Column {
     ..column("Name", "string", "Name of the object, unique in its namespace.")
 };
 
-/// How long ago the object was made.
+/// The age of the object.
 pub(crate) const AGE: Column = column("Age", "string", "How long ago the object was created.");
 
 /// Kinds without columns of their own.

@@ -17,7 +17,7 @@ pub fn same(a: Option<&Value>, b: Option<&Value>) -> bool {
             _ => false,
         }
     }
-    // An object inside an object is a choice somebody made (`emptyDir: {}`), so only null and empty lists vanish.
+    // An empty nested object is a deliberate choice (`emptyDir: {}`), so only null and empty lists count as absent.
     fn empty_field(v: &Value) -> bool {
         v.is_null() || v.as_array().is_some_and(Vec::is_empty)
     }

@@ -16,7 +16,7 @@ use crate::{
 
 pub(crate) struct ConfigMap;
 
-/// How entries are written.
+/// The encoding of the entries.
 #[derive(Clone, Copy)]
 pub(super) enum Form {
     Text,
@@ -41,7 +41,7 @@ pub(super) fn files(errors: &mut Errors, object: &Value, field: &'static str, fo
     size
 }
 
-/// What may not change once `immutable` is set.
+/// Refuses changes to an object that is `immutable`.
 pub(super) fn frozen(errors: &mut Errors, new: &Value, old: &Value, fields: &[&'static str]) {
     if !flag(old, "immutable") {
         return;

@@ -18,7 +18,7 @@ use crate::{
 
 pub(crate) struct Deployment;
 
-/// Where workloads keep their numbers.
+/// The replica and selector paths of workloads.
 pub(crate) const SCALE: ScalePaths = ScalePaths {
     spec_replicas: "/spec/replicas",
     status_replicas: "/status/replicas",
@@ -137,13 +137,13 @@ impl Strategy for Deployment {
     }
 }
 
-/// The wide columns of kinds with a template of pods.
+/// The wide columns of kinds with a pod template.
 pub(super) const CONTAINERS: Column =
     wide("Containers", "string", "Names of each container in the template.");
 pub(super) const IMAGES: Column = wide("Images", "string", "Images of each container in the template.");
 pub(super) const SELECTOR: Column = wide("Selector", "string", "Selects the pods.");
 
-/// What Deployments and ReplicaSets have in common: a selector, and a template it selects.
+/// Validates the fields that Deployments and ReplicaSets share: a selector, and a template that it selects.
 pub(super) fn workload(errors: &mut Errors, object: &Value, kind: &str) {
     let path = Path::root("spec");
     let empty = Value::Null;
@@ -177,7 +177,7 @@ pub(super) fn workload(errors: &mut Errors, object: &Value, kind: &str) {
         );
         return;
     };
-    // No selector selects nothing, an empty one everything.
+    // An absent selector selects nothing, an empty one everything.
     let is_selected = selector.is_some() && parsed.matches(&spec["template"]);
     replicated_template(errors, spec, is_selected, kind);
 }
@@ -206,8 +206,8 @@ pub(super) fn replicated_template(errors: &mut Errors, spec: &Value, is_selected
     }
 }
 
-/// The change of a Deployment or ReplicaSet: of its status, with these counts in it, or of the object, whose selector
-/// stays.
+/// Validates an update of a Deployment or ReplicaSet: of its status, with these counts, or of the object, whose
+/// selector is immutable.
 pub(super) fn workload_update(
     kind: &dyn Strategy,
     part: Part,
@@ -231,7 +231,7 @@ pub(super) fn workload_update(
     errors
 }
 
-/// The numbers in a status.
+/// Validates the counts in a status.
 fn status(errors: &mut Errors, object: &Value, fields: &[&str]) {
     let path = Path::root("status");
     let number = |field: &str| get(object, "status").and_then(|s| int(s, field));

@@ -106,7 +106,7 @@ impl Strategy for Endpoints {
     }
 }
 
-/// An address that a service may send traffic to.
+/// Requires an address that a Service may send traffic to.
 pub(super) fn usable_ip(errors: &mut Errors, path: &Path<'_>, text: &str) {
     let Ok(address) = text.parse::<IpAddr>() else {
         errors.invalid(
@@ -116,7 +116,7 @@ pub(super) fn usable_ip(errors: &mut Errors, path: &Path<'_>, text: &str) {
         );
         return;
     };
-    // However it is written: ::ffff:127.0.0.1 is the loopback too.
+    // In any spelling: ::ffff:127.0.0.1 is loopback too.
     let address = address.to_canonical();
     if address.is_unspecified() {
         errors.invalid(path, text, &format!("may not be unspecified ({text})"));

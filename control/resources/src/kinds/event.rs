@@ -57,7 +57,7 @@ pub fn from_core(event: &mut Value) {
 }
 
 impl Event {
-    /// Events of core/v1 are named after what they are about, which may be any name.
+    /// A core/v1 Event is named after its object, which may have any name.
     fn name_rule(&self) -> metadata::NameRule {
         if self.modern {
             names::dns1123_subdomain
@@ -106,7 +106,7 @@ impl Strategy for Event {
         metadata::update(&mut errors, new, old);
         about(&mut errors, new);
         if self.modern {
-            // Of a modern event only the series changes.
+            // Only the series of an events.k8s.io/v1 Event may change.
             for (core, modern) in [
                 ("involvedObject", "regarding"),
                 ("reason", "reason"),
@@ -235,8 +235,8 @@ fn source(event: &Value) -> String {
     }
 }
 
-/// The object is in the namespace of its event; events of cluster-wide objects are in `default` or `kube-system`.
-/// An event with `eventTime` may be about an object in another namespace.
+/// Requires the involved object to be in the event's namespace; events of cluster-scoped objects are in `default` or
+/// `kube-system`. An event with `eventTime` may refer to another namespace.
 fn about(errors: &mut Errors, event: &Value) {
     let (own, theirs) = (
         text(event, "metadata.namespace"),
@@ -252,7 +252,7 @@ fn about(errors: &mut Errors, event: &Value) {
     }
 }
 
-/// What events.k8s.io/v1 demands of a new event. Fields are named as that version names them.
+/// Validates a new events.k8s.io/v1 Event, with the field names of that version.
 fn modern(errors: &mut Errors, event: &Value) {
     if get(event, "eventTime").is_none() {
         errors.required(&Path::root("eventTime"), "");

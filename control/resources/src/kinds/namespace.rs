@@ -26,7 +26,7 @@ impl Strategy for Namespace {
     }
 
     fn prepare_create(&self, object: &mut Value) {
-        // The name may have been made only after the defaults.
+        // The name may have been generated after defaulting.
         label_with_name(object);
         set(object, "status", json!({"phase": "Active"}));
         if !list(object, "spec.finalizers").iter().any(|f| f == FINALIZER) {

@@ -21,7 +21,7 @@ pub(crate) struct Node;
 
 impl Strategy for Node {
     fn default(&self, object: &mut Value) {
-        // One range and the list of ranges tell the same.
+        // `podCIDR` and `podCIDRs` must agree.
         let range = text(object, "spec.podCIDR").to_owned();
         let first = list(object, "spec.podCIDRs").first().cloned();
         match first {
@@ -44,7 +44,7 @@ impl Strategy for Node {
     }
 
     fn prepare_create(&self, object: &mut Value) {
-        // Nodes register with their status: it is kept.
+        // A node registers with its status, so that is kept.
         meta::without_generation(object);
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct Secret;
 impl Strategy for Secret {
     fn default(&self, object: &mut Value) {
         set_default_text(object, "type", "Opaque");
-        // Plain text is only a way to write data.
+        // `stringData` is a write-only form of `data`.
         let plain = remove(object, "stringData").unwrap_or_default();
         let encoded: Vec<(String, Value)> = entries(&plain, "")
             .map(|(key, text)| {
@@ -81,7 +81,7 @@ impl Strategy for Secret {
     }
 }
 
-/// What secrets of the known types must have.
+/// Validates the required content of the known Secret types.
 fn of_type(errors: &mut Errors, object: &Value) {
     let data = Path::root("data");
     let has = |key: &str| get(object, "data").is_some_and(|d| d.get(key).is_some());

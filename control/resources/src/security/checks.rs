@@ -13,10 +13,10 @@ pub(super) struct Violation {
     pub(super) detail: String,
 }
 
-/// Looks at a pod, or at the template of one.
+/// Checks a pod or a pod template.
 type Check = fn(&Value) -> Option<Violation>;
 
-/// In the order in which Kubernetes tells them.
+/// In the order in which Kubernetes reports them.
 const COMMON: &[Check] = &[
     app_armor,
     bundles,
@@ -29,7 +29,7 @@ const COMMON: &[Check] = &[
     sysctls,
     host_process,
 ];
-/// What `restricted` has stricter rules for.
+/// The checks that `restricted` replaces with stricter ones.
 const BASELINE: &[Check] = &[added_capabilities, host_paths, seccomp];
 const RESTRICTED: &[Check] = &[
     privilege_escalation,
@@ -83,10 +83,10 @@ fn plural<'a>(count: usize, one: &'a str, many: &'a str) -> &'a str {
     if count == 1 { one } else { many }
 }
 
-/// Things of a sort that do something.
-struct Culprits<'a>(Vec<&'a str>);
+/// The containers or volumes that violate a rule.
+struct Violators<'a>(Vec<&'a str>);
 
-impl<'a> Culprits<'a> {
+impl<'a> Violators<'a> {
     fn among(items: impl Iterator<Item = &'a Value>, is_one: impl Fn(&Value) -> bool) -> Option<Self> {
         let names: Vec<&str> = items
             .filter(|item| is_one(item))
@@ -118,16 +118,16 @@ impl<'a> Culprits<'a> {
     }
 }
 
-/// Who has a security context of some kind: `pod and containers "a", "b"`.
+/// Names the owners of the matching security contexts: `pod and containers "a", "b"`.
 fn setters(pod: &Value, is_wrong: impl Fn(&Value) -> bool) -> Option<String> {
     let is_set = |of: &Value| get(of, "securityContext").is_some_and(&is_wrong);
     let own = get(pod, "spec").is_some_and(&is_set).then(|| "pod".to_owned());
-    let others = Culprits::among(containers(pod), is_set).map(|found| found.containers());
+    let others = Violators::among(containers(pod), is_set).map(|found| found.containers());
     let all: Vec<String> = own.into_iter().chain(others).collect();
     (!all.is_empty()).then(|| all.join(" and "))
 }
 
-/// The different texts at a path of the security contexts of some kind.
+/// Returns the distinct strings at a path of the matching security contexts.
 fn values<'a>(pod: &'a Value, path: &str, is_wrong: impl Fn(&Value) -> bool) -> BTreeSet<&'a str> {
     contexts(pod)
         .filter(|context| is_wrong(context))
@@ -140,7 +140,7 @@ fn unconfined(context: &Value, profile: &str) -> bool {
     get(context, profile).is_some_and(|p| !matches!(text(p, "type"), "RuntimeDefault" | "Localhost"))
 }
 
-/// Whether the pod's root is nobody on the node.
+/// Whether the pod has its own user namespace, in which root is unprivileged on the node.
 fn has_own_users(pod: &Value) -> bool {
     get(pod, "spec.hostUsers") == Some(&Value::Bool(false))
 }
@@ -185,8 +185,8 @@ fn app_armor(pod: &Value) -> Option<Violation> {
 fn bundles(pod: &Value) -> Option<Violation> {
     // `bundle:latest` and `bundle:5000/app` are ordinary image references; none has a slash after the colon.
     let is_bundle = |image: &str| image.starts_with("bundle:/");
-    let containers = Culprits::among(containers(pod), |c| is_bundle(text(c, "image")));
-    let volumes = Culprits::among(list(pod, "spec.volumes").iter(), |volume| {
+    let containers = Violators::among(containers(pod), |c| is_bundle(text(c, "image")));
+    let volumes = Violators::among(list(pod, "spec.volumes").iter(), |volume| {
         is_bundle(text(volume, "image.reference"))
     });
     let by: Vec<String> = [containers.map(|c| c.containers()), volumes.map(|v| v.volumes())]
@@ -215,7 +215,7 @@ fn host_ports(pod: &Value) -> Option<Violation> {
             .filter_map(|port| int(port, "hostPort"));
         ports.filter(|port| *port != 0).map(|port| port.to_string())
     }
-    let found = Culprits::among(containers(pod), |c| ports(c).next().is_some())?;
+    let found = Violators::among(containers(pod), |c| ports(c).next().is_some())?;
     let ports: BTreeSet<String> = containers(pod).flat_map(ports).collect();
     let noun = plural(ports.len(), "hostPort", "hostPorts");
     let ports = ports.into_iter().collect::<Vec<_>>().join(", ");
@@ -225,7 +225,7 @@ fn host_ports(pod: &Value) -> Option<Violation> {
     ))
 }
 
-/// Through a probe the node would connect to whatever host it names.
+/// A probe would make the node connect to any host that it names.
 fn probed_hosts(pod: &Value) -> Option<Violation> {
     fn hosts(container: &Value) -> impl Iterator<Item = &str> {
         let handlers = [
@@ -240,7 +240,7 @@ fn probed_hosts(pod: &Value) -> Option<Violation> {
             actions.flat_map(|action| ["httpGet.host", "tcpSocket.host"].map(|host| text(action, host)));
         hosts.filter(|host| !matches!(*host, "" | "127.0.0.1" | "::1"))
     }
-    let found = Culprits::among(containers(pod), |c| hosts(c).next().is_some())?;
+    let found = Violators::among(containers(pod), |c| hosts(c).next().is_some())?;
     let hosts: BTreeSet<&str> = containers(pod).flat_map(hosts).collect();
     let noun = plural(
         hosts.len(),
@@ -254,7 +254,7 @@ fn probed_hosts(pod: &Value) -> Option<Violation> {
 }
 
 fn privileged(pod: &Value) -> Option<Violation> {
-    let found = Culprits::among(containers(pod), |c| flag(c, "securityContext.privileged"))?;
+    let found = Violators::among(containers(pod), |c| flag(c, "securityContext.privileged"))?;
     let detail = format!(
         "{} must not set securityContext.privileged=true",
         found.containers()
@@ -339,7 +339,7 @@ fn host_process(pod: &Value) -> Option<Violation> {
     ))
 }
 
-/// Containers that add other capabilities than those allowed, and which.
+/// Returns the containers that add capabilities beyond the allowed ones, and those capabilities.
 fn adding<'a>(pod: &'a Value, allowed: &[&str]) -> Option<String> {
     let wrong = |container: &'a Value| {
         let added = list(container, "securityContext.capabilities.add")
@@ -355,7 +355,7 @@ fn adding<'a>(pod: &'a Value, allowed: &[&str]) -> Option<String> {
             .filter_map(Value::as_str)
             .any(|name| all.contains(name))
     };
-    let found = Culprits::among(containers(pod), is_one)?;
+    let found = Violators::among(containers(pod), is_one)?;
     let all = quoted(&all);
     Some(format!(
         "{} must not include {all} in securityContext.capabilities.add",
@@ -383,7 +383,7 @@ fn added_capabilities(pod: &Value) -> Option<Violation> {
 }
 
 fn host_paths(pod: &Value) -> Option<Violation> {
-    let found = Culprits::among(list(pod, "spec.volumes").iter(), |volume| has(volume, "hostPath"))?;
+    let found = Violators::among(list(pod, "spec.volumes").iter(), |volume| has(volume, "hostPath"))?;
     Some(violation("hostPath volumes", found.volumes()))
 }
 
@@ -399,7 +399,7 @@ fn seccomp(pod: &Value) -> Option<Violation> {
 
 fn privilege_escalation(pod: &Value) -> Option<Violation> {
     const FIELD: &str = "securityContext.allowPrivilegeEscalation";
-    let found = Culprits::among(containers(pod), |c| get(c, FIELD) != Some(&Value::Bool(false)))?;
+    let found = Violators::among(containers(pod), |c| get(c, FIELD) != Some(&Value::Bool(false)))?;
     Some(violation(
         "allowPrivilegeEscalation != false",
         format!("{} must set {FIELD}=false", found.containers()),
@@ -411,7 +411,7 @@ fn capabilities(pod: &Value) -> Option<Violation> {
         let dropped = list(container, "securityContext.capabilities.drop");
         dropped.iter().all(|name| name != "ALL")
     };
-    let keeping = Culprits::among(containers(pod), drops_none).map(|found| {
+    let keeping = Violators::among(containers(pod), drops_none).map(|found| {
         format!(
             "{} must set securityContext.capabilities.drop=[\"ALL\"]",
             found.containers()
@@ -442,7 +442,7 @@ fn volume_types(pod: &Value) -> Option<Violation> {
             .find(|field| !ALLOWED.contains(field))
     }
     let volumes = list(pod, "spec.volumes");
-    let found = Culprits::among(volumes.iter(), |volume| wrong(volume).is_some())?;
+    let found = Violators::among(volumes.iter(), |volume| wrong(volume).is_some())?;
     let types: BTreeSet<&str> = volumes.iter().filter_map(wrong).collect();
     let noun = plural(types.len(), "restricted volume type", "restricted volume types");
     let types = quoted(types);
@@ -452,11 +452,11 @@ fn volume_types(pod: &Value) -> Option<Violation> {
     ))
 }
 
-/// Containers that leave a field open which the pod does not set either.
-fn leaving_open<'a>(pod: &'a Value, field: &str) -> Option<Culprits<'a>> {
+/// Returns the containers that leave a field unset which the pod does not set either.
+fn leaving_open<'a>(pod: &'a Value, field: &str) -> Option<Violators<'a>> {
     let is_open = |of: &Value| get(of, "securityContext").is_none_or(|context| !has(context, field));
     get(pod, "spec").filter(|spec| is_open(spec))?;
-    Culprits::among(containers(pod), is_open)
+    Violators::among(containers(pod), is_open)
 }
 
 fn non_root(pod: &Value) -> Option<Violation> {

@@ -1,5 +1,5 @@
-//! The Pod Security Standards: what pods may ask for in a namespace whose labels name one of them. Sources: Kubernetes, "Pod
-//! Security Standards" and "Pod Security Admission"; what is told is worded as `k8s.io/pod-security-admission` words it.
+//! The Pod Security Standards, which namespace labels apply to pods. Sources: Kubernetes, "Pod Security Standards" and "Pod
+//! Security Admission"; the messages are those of `k8s.io/pod-security-admission`.
 
 mod checks;
 #[cfg(test)]
@@ -15,40 +15,39 @@ use crate::{
     value::get,
 };
 
-/// How much a standard asks for.
+/// The strictness of a standard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Nothing.
+    /// Unrestricted.
     #[default]
     Privileged,
-    /// No known way out of a container.
+    /// Prevents known container escapes.
     Baseline,
-    /// As little as most programs can do with.
+    /// The least privilege that most programs can run with.
     Restricted,
 }
 
-/// A level in the version that a label names. The version is only shown: what is checked are the newest rules.
+/// A level in the version that a label names. The version is only displayed: the newest rules always apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standard {
-    /// How much it asks for.
+    /// Its strictness.
     pub level: Level,
     version: String,
 }
 
-/// What the labels of a namespace say of its pods.
+/// The Pod Security labels of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Pods that break it are refused.
+    /// Pods that violate it are refused.
     pub enforce: Standard,
-    /// Who makes pods that break it, or what makes such pods, is warned.
+    /// Pods and pod templates that violate it cause a warning.
     pub warn: Standard,
 }
 
 const LATEST: &str = "latest";
 
 impl Policy {
-    /// From a namespace, with what is wrong with its labels: a level that there is not is taken as the strictest one where it is
-    /// enforced.
+    /// Reads the labels of a namespace, and returns their errors too. An unknown level is enforced as the strictest one.
     pub fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
         let mut errors = Errors::new();
         let mut standard = |mode, otherwise| {
@@ -86,7 +85,7 @@ impl Policy {
     }
 }
 
-/// What one of the labels says, if it is there; `otherwise` if that can't be.
+/// Parses one of the labels, if it is present; `otherwise` if it is invalid.
 fn read<T>(
     errors: &mut Errors,
     namespace: &Value,
@@ -146,7 +145,7 @@ impl fmt::Display for Standard {
 }
 
 impl Standard {
-    /// How a pod, or the template of one, breaks it: `PodSecurity "baseline:latest": host namespaces (hostPID=true), …`.
+    /// Describes the violations of a pod or pod template: `PodSecurity "baseline:latest": host namespaces (hostPID=true), …`.
     pub fn broken_by(&self, pod: &Value) -> Option<String> {
         let found = checks::violations(self.level, pod);
         let shown: Vec<String> = found
@@ -156,8 +155,7 @@ impl Standard {
         (!shown.is_empty()).then(|| format!("PodSecurity \"{self}\": {}", shown.join(", ")))
     }
 
-    /// What of it pods that are there already break, for who begins to enforce it: a line for each sort of pod, after one that says
-    /// so.
+    /// Describes the violations of existing pods when enforcement begins: a heading, then a line for each group of similar pods.
     pub fn broken_by_all<'a>(&self, namespace: &str, pods: impl Iterator<Item = &'a Value>) -> Vec<String> {
         let mut sorts = std::collections::BTreeMap::<String, Vec<&str>>::new();
         for pod in pods {

@@ -9,7 +9,7 @@ fn standard(level: Level) -> Standard {
     }
 }
 
-/// What a pod breaks of a level, without the level.
+/// Returns a pod's violations of a level, without the level's name.
 fn broken(level: Level, spec: Value) -> String {
     let told = standard(level).broken_by(&json!({"spec": spec}));
     let prefix = format!("PodSecurity \"{level}:latest\": ");
@@ -18,7 +18,7 @@ fn broken(level: Level, spec: Value) -> String {
     })
 }
 
-/// A container that keeps to `restricted`, with fields of the security context set otherwise.
+/// Returns a container that meets `restricted`, with overrides in its security context.
 fn container(name: &str, context: Value) -> Value {
     let mut container = json!({"name": name, "securityContext": {
         "allowPrivilegeEscalation": false,
@@ -129,12 +129,12 @@ fn restricted_leaves_little() {
             "runAsNonRoot != true (container \"a\" must not set securityContext.runAsNonRoot=false), \
              runAsUser=0 (container \"a\" must not set runAsUser=0)",
         ),
-        // Root of a user namespace of its own is nobody on the node.
+        // Root in the pod's own user namespace is unprivileged on the node.
         (
             json!({"hostUsers": false, "containers": [container("a", json!({"runAsNonRoot": false, "runAsUser": 0}))]}),
             "",
         ),
-        // What the pod says holds for containers that say nothing.
+        // The pod's setting applies to containers without their own.
         (
             json!({"securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "Localhost"}},
                 "containers": [container("a", json!({"runAsNonRoot": null, "seccompProfile": null}))]}),

@@ -60,10 +60,10 @@ impl FieldSelector {
             .map(|r| r.value.as_str())
     }
 
-    /// Whether an object whose fields `lookup` tells is selected.
+    /// Whether an object is selected. `lookup` returns its fields.
     ///
     /// # Errors
-    /// The first field for which `lookup` knows nothing (`None`): not selectable for this kind.
+    /// The first field for which `lookup` returns `None`, which is not selectable for this kind.
     pub fn matches(&self, lookup: impl Fn(&str) -> Option<String>) -> Result<bool, SelectorError> {
         for requirement in &self.requirements {
             let Some(value) = lookup(&requirement.field) else {

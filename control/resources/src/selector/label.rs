@@ -91,7 +91,7 @@ impl Requirement {
         self.operator
     }
 
-    /// What it compares with.
+    /// The values to compare with.
     pub fn values(&self) -> &BTreeSet<String> {
         &self.values
     }

@@ -1,4 +1,4 @@
-//! What kubectl prints.
+//! The table columns that kubectl prints.
 
 use serde_json::{Value, json};
 

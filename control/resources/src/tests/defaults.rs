@@ -1,4 +1,4 @@
-//! Defaults of kinds other than pods, and what must hold for any object whatever it is.
+//! Defaults of kinds other than pods, and properties that hold for arbitrary objects.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};

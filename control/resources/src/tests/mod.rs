@@ -39,7 +39,7 @@ fn shown(errors: Vec<crate::FieldError>) -> Vec<String> {
         .collect()
 }
 
-/// A good object of every kind that is stored.
+/// Returns a valid object of every stored kind.
 fn samples() -> Vec<Value> {
     let text = include_str!("samples.json");
     serde_json::from_str(text).expect("samples are JSON")

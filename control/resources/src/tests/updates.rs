@@ -1,4 +1,4 @@
-//! Generation, status apart from spec, and what may not change.
+//! Generation, the separation of status from spec, and immutable fields.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Collects what is wrong with an object, worded as the Kubernetes API server words it.
+//! Collects validation errors, worded as the Kubernetes API server words them.
 
 use serde_json::Value;
 
@@ -13,12 +13,12 @@ pub const MAX_ERRORS: usize = 100;
 pub struct Errors(Vec<FieldError>);
 
 impl Errors {
-    /// None yet.
+    /// Creates an empty collection.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Those that were found, up to one more than [`MAX_ERRORS`].
+    /// Returns the errors, up to one more than [`MAX_ERRORS`].
     pub fn into_vec(self) -> Vec<FieldError> {
         self.0
     }
@@ -55,12 +55,12 @@ impl Errors {
         });
     }
 
-    /// Must have a value.
+    /// Reports a missing value.
     pub fn required(&mut self, path: &Path<'_>, detail: &str) {
         self.push("FieldValueRequired", path, "Required value", detail);
     }
 
-    /// Has a value it may not have.
+    /// Reports an invalid value.
     pub fn invalid(&mut self, path: &Path<'_>, value: impl Into<Value>, detail: &str) {
         let title = format!("Invalid value: {}", shown(&value.into()));
         self.push("FieldValueInvalid", path, &title, detail);
@@ -71,7 +71,7 @@ impl Errors {
         self.push("FieldValueInvalid", path, "Invalid value", detail);
     }
 
-    /// Has the wrong type or format.
+    /// Reports a value of the wrong type or format.
     pub fn type_invalid(&mut self, path: &Path<'_>, value: &str, detail: &str) {
         self.push(
             "FieldValueTypeInvalid",
@@ -88,7 +88,7 @@ impl Errors {
         }
     }
 
-    /// Has a value that is not one of a few.
+    /// Reports a value that is not among the supported ones.
     pub fn not_supported(&mut self, path: &Path<'_>, value: &str, supported: &[&str]) {
         self.not_supported_value(path, &value.into(), supported);
     }
@@ -101,23 +101,23 @@ impl Errors {
         self.push("FieldValueNotSupported", path, &title, &detail);
     }
 
-    /// Is there twice.
+    /// Reports a duplicate.
     pub fn duplicate(&mut self, path: &Path<'_>, value: impl Into<Value>) {
         let title = format!("Duplicate value: {}", shown(&value.into()));
         self.push("FieldValueDuplicate", path, &title, "");
     }
 
-    /// May not be set or changed here.
+    /// Reports a field that may not be set or changed here.
     pub fn forbidden(&mut self, path: &Path<'_>, detail: &str) {
         self.push("FieldValueForbidden", path, "Forbidden", detail);
     }
 
-    /// Names something that does not exist.
+    /// Reports a reference to something that does not exist.
     pub fn not_found(&mut self, path: &Path<'_>, value: &str) {
         self.push("FieldValueNotFound", path, &format!("Not found: {value:?}"), "");
     }
 
-    /// Is longer than `max` bytes.
+    /// Reports a value that is longer than `max` bytes.
     pub fn too_long(&mut self, path: &Path<'_>, max: usize) {
         let detail = format!(
             "may not be more than {max} byte{}",
@@ -126,7 +126,7 @@ impl Errors {
         self.push("FieldValueTooLong", path, "Too long", &detail);
     }
 
-    /// Has more than `max` items.
+    /// Reports a list with more than `max` items.
     pub fn too_many(&mut self, path: &Path<'_>, count: usize, max: usize) {
         let detail = format!("must have at most {max} item{}", if max == 1 { "" } else { "s" });
         self.push("FieldValueTooMany", path, &format!("Too many: {count}"), &detail);

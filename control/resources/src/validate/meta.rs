@@ -12,7 +12,7 @@ pub const MAX_ANNOTATIONS: usize = 256 * 1024;
 
 const NO_PATH: &str = "name is neither a standard finalizer name nor is it fully qualified";
 
-/// Where a kind lives.
+/// The scope of a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// In a namespace.
@@ -157,7 +157,7 @@ fn owners(errors: &mut Errors, path: &Path<'_>, owners: &[Value]) {
     }
 }
 
-/// What of `metadata` an update may not change.
+/// Refuses changes to the immutable fields of `metadata`.
 pub fn update(errors: &mut Errors, new: &Value, old: &Value) {
     let root = Path::root("metadata");
     for field in [

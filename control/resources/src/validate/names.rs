@@ -1,4 +1,4 @@
-//! The forms names may have, with Kubernetes' messages. Each function returns what is wrong, nothing when all is well.
+//! The name formats, with Kubernetes' messages. Each function returns the errors, which are empty for a valid name.
 
 /// Names of most objects.
 pub const SUBDOMAIN_MAX: usize = 253;

@@ -1,8 +1,8 @@
-//! The place of a field, built without allocating while nothing is wrong.
+//! The path of a field, built without allocating unless there is an error.
 
 use std::fmt;
 
-/// A place in an object, e.g. `spec.containers[0].name`; borrows its parent.
+/// A path in an object, e.g. `spec.containers[0].name`; borrows its parent.
 #[derive(Clone, Copy, Debug)]
 pub struct Path<'a> {
     parent: Option<&'a Path<'a>>,

@@ -1,4 +1,4 @@
-//! Printer columns of pods; the status column sums up phase, containers and deletion as kubectl users know it.
+//! Printer columns of pods. The status column summarizes phase, containers and deletion as kubectl does.
 
 use std::collections::HashSet;
 
@@ -114,7 +114,7 @@ impl Summary {
         summary
     }
 
-    /// Goes through the init containers up to the one at work; returns whether there is one.
+    /// Scans the init containers up to the current one. Returns whether there is one.
     fn init_containers(&mut self, pod: &Value) -> bool {
         let specs = list(pod, "spec.initContainers");
         let sidecar_names: HashSet<&str> = specs
@@ -161,7 +161,7 @@ impl Summary {
 
     fn containers(&mut self, pod: &Value) {
         let mut running = false;
-        // The first container has the last word.
+        // The first container takes precedence.
         for status in list(pod, "status.containerStatuses").iter().rev() {
             self.count_restarts(status);
             let waiting = text(status, "state.waiting.reason");

@@ -37,7 +37,7 @@ pub(crate) fn pod(object: &mut Value) {
         });
         pod_level_requests(spec);
     }
-    // One address and the list of addresses tell the same; the single field has the last word.
+    // `podIP` and `podIPs` must agree; the single field takes precedence.
     let address = text(object, "status.podIP").to_owned();
     let first = list(object, "status.podIPs")
         .first()
@@ -128,7 +128,7 @@ fn container(container: &mut Value) {
     }
 }
 
-/// `Always` for the tag `latest`, given or meant; `IfNotPresent` for other tags and digests.
+/// Returns `Always` for the explicit or implied tag `latest`, and `IfNotPresent` for other tags and digests.
 fn pull_policy(image: &str) -> &'static str {
     let last = image.rsplit('/').next().unwrap_or_default();
     let (name, digest) = last.split_once('@').map_or((last, None), |(n, d)| (n, Some(d)));
@@ -147,7 +147,7 @@ fn canonical_resources(resources: &mut Value) {
     }
 }
 
-/// What has a limit and no request requests its limit.
+/// Defaults each missing request to its limit.
 fn requests_from_limits(resources: &mut Value) {
     let missing: Vec<(String, Value)> = entries(resources, "limits")
         .filter(|(name, _)| resources["requests"].get(name).is_none())
@@ -171,7 +171,7 @@ fn add_requests(resources: &mut Value, missing: Vec<(String, Value)>) {
     }
 }
 
-/// A pod with resources of its own requests what its containers request together, else its limits.
+/// Defaults the pod-level requests to the sum of the containers' requests, or else to the pod's limits.
 fn pod_level_requests(spec: &mut Value) {
     if entries(spec, "resources").next().is_none() {
         return;

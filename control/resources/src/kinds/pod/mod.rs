@@ -31,7 +31,7 @@ impl Strategy for Pod {
             defaults::service_account(spec);
         }
         let mut status = json!({"phase": "Pending", "qosClass": qos_class(object)});
-        // Nobody else would say so: the scheduler leaves such a pod alone.
+        // Set here, because the scheduler ignores a gated pod.
         if !list(object, "spec.schedulingGates").is_empty() {
             status["conditions"] = json!([{
                 "type": "PodScheduled",
@@ -62,7 +62,8 @@ impl Strategy for Pod {
             Part::Other("binding") => meta::keep_generation(new, old),
             Part::Other(_) => {
                 carry("status", old, new);
-                // Who may resize a pod may not by that take it from its owner. Source: `ResetObjectMetaForStatus` in Kubernetes.
+                // The permission to resize a pod must not allow detaching it from its owner. Source: `ResetObjectMetaForStatus`
+                // in Kubernetes.
                 for field in ["labels", "annotations", "finalizers", "ownerReferences"] {
                     carry(&format!("metadata.{field}"), old, new);
                 }

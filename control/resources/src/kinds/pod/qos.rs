@@ -52,7 +52,7 @@ fn counts(name: &str) -> bool {
     matches!(name, "cpu" | "memory")
 }
 
-/// Adds what is above zero and returns how many resources that were.
+/// Adds the positive amounts, and returns their number.
 fn sum(resources: &Value, field: &str, into: &mut BTreeMap<String, Quantity>) -> usize {
     let mut found = 0;
     for (name, amount) in entries(resources, field).filter(|(name, _)| counts(name)) {

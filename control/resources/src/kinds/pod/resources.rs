@@ -23,9 +23,9 @@ pub(crate) fn canonicalize(amounts: &mut Value) {
     }
 }
 
-/// What a pod requests: the sum over its containers and sidecars, or what an init container needs beside the
-/// sidecars started before it when that is more. Overhead and requests of the pod as a whole are not in it.
-/// Source: Kubernetes documentation, "Sidecar Containers", resource sharing within containers.
+/// Returns a pod's requests: the sum over its containers and sidecars or, if larger, the peak of an init container with
+/// the sidecars started before it. Excludes overhead and pod-level requests. Source: Kubernetes documentation, "Sidecar
+/// Containers", resource sharing within containers.
 pub fn pod_requests(spec: &Value) -> Amounts {
     total(spec, "requests")
 }

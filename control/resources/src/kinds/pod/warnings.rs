@@ -1,4 +1,4 @@
-//! What is allowed in a pod but hardly meant; clients show it as warnings.
+//! Warnings about pod settings that are valid but probably mistakes.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -143,7 +143,7 @@ fn container(found: &mut Vec<String>, path: &Path<'_>, container: &Value) {
     }
 }
 
-/// Since when a node label has another name, and which.
+/// Returns the release that deprecated a node label, and its replacement.
 pub(crate) fn outdated_label(key: &str) -> Option<(&'static str, &'static str)> {
     Some(match key {
         "beta.kubernetes.io/arch" => ("v1.14", "kubernetes.io/arch"),

@@ -130,7 +130,7 @@ fn defaults(spec: &mut Value) {
     }
 }
 
-/// One cluster address and the list tell the same. Which families there are is known to whoever gives the addresses out.
+/// Keeps `clusterIP` and `clusterIPs` in agreement. Only the allocator knows the cluster's families.
 fn addresses(object: &mut Value) {
     if !needs_cluster_ip(object) {
         return;
@@ -172,7 +172,7 @@ fn external(object: &Value) -> bool {
         || text(object, "spec.type") == "ClusterIP" && !list(object, "spec.externalIPs").is_empty()
 }
 
-/// A client that sends the service without the values the server chose keeps them.
+/// Keeps the allocated values that an update omits.
 fn keep_allocated(new: &mut Value, old: &Value) {
     if needs_cluster_ip(new) && needs_cluster_ip(old) {
         let single = text(new, "spec.clusterIP");
@@ -181,7 +181,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
             carry("spec.clusterIP", old, new);
             carry("spec.clusterIPs", old, new);
         }
-        // A client that knows the single field only: the list follows it, and validation says what is wrong.
+        // The client knows only `clusterIP`: the list follows it, and validation reports any error.
         let single = text(new, "spec.clusterIP").to_owned();
         if single != text(old, "spec.clusterIP")
             && get(new, "spec.clusterIPs") == get(old, "spec.clusterIPs")
@@ -223,7 +223,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     }
 }
 
-/// A change of type drops what only the former type had, unless the client changed it as well.
+/// Drops the fields that only the former type had, unless the client has changed them too.
 fn drop_outlived(new: &mut Value, old: &Value) {
     if needs_cluster_ip(old) && !needs_cluster_ip(new) {
         if get(new, "spec.clusterIP") == get(old, "spec.clusterIP") {

@@ -177,7 +177,7 @@ fn addresses(errors: &mut Errors, spec: &Value, kind: &str) {
     families(errors, spec, addresses);
 }
 
-/// Families, which must be those of the addresses there are.
+/// Validates the IP families, which must match the addresses.
 fn families(errors: &mut Errors, spec: &Value, addresses: &[Value]) {
     let families = list(spec, "ipFamilies");
     let at = SPEC.field("ipFamilies");

@@ -10,7 +10,7 @@ use crate::{
     value::{entries, flag, get, has, int, list, text},
 };
 
-/// What tells the lists of containers apart.
+/// The list that a container is in.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Main,

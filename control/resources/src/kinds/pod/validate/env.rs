@@ -1,4 +1,4 @@
-//! Environment variables and what they may refer to.
+//! Validation of environment variables and their references.
 
 use serde_json::Value;
 
@@ -8,7 +8,7 @@ use crate::{
     value::{get, has, list, text},
 };
 
-const MANY: &str = "may not have more than one field specified at a time";
+const MULTIPLE_SOURCES: &str = "may not have more than one field specified at a time";
 
 /// `env` and `envFrom` of a container.
 pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
@@ -43,7 +43,7 @@ pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value, volum
         match found.as_slice() {
             [] => errors.invalid(&at, "", "must specify one of: `configMapRef` or `secretRef`"),
             [_] => {}
-            _ => errors.invalid(&at, "", MANY),
+            _ => errors.invalid(&at, "", MULTIPLE_SOURCES),
         }
         for field in found {
             if let Some(reference) = get(source, field) {
@@ -87,7 +87,7 @@ fn value_from(errors: &mut Errors, path: &Path<'_>, source: &Value, value: &str,
     } else if !value.is_empty() {
         errors.invalid(path, "", "may not be specified when `value` is not empty");
     } else if found > 1 {
-        errors.invalid(path, "", MANY);
+        errors.invalid(path, "", MULTIPLE_SOURCES);
     }
 }
 
@@ -110,7 +110,7 @@ fn file_key_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, volumes
     }
 }
 
-/// Fields that environment variables may show.
+/// The fields that environment variables may expose.
 const ENV_FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
@@ -123,7 +123,7 @@ const ENV_FIELDS: &[&str] = &[
     "status.podIPs",
 ];
 
-/// Fields that files may show.
+/// The fields that files may expose.
 const FILE_FIELDS: &[&str] = &[
     "metadata.annotations",
     "metadata.labels",
@@ -132,7 +132,7 @@ const FILE_FIELDS: &[&str] = &[
     "metadata.uid",
 ];
 
-/// A reference to a field of the pod, shown in a variable or a file.
+/// Validates a reference to a field of the pod, in a variable or a file.
 pub(super) fn field_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, in_file: bool) {
     if !required_text(errors, path, reference, "apiVersion") {
         return;
@@ -168,7 +168,7 @@ pub(super) fn field_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value,
     }
 }
 
-/// Resources that may be shown.
+/// The resources that may be exposed.
 const RESOURCES: &[&str] = &[
     "limits.cpu",
     "limits.ephemeral-storage",
@@ -178,7 +178,7 @@ const RESOURCES: &[&str] = &[
     "requests.memory",
 ];
 
-/// A reference to a container's resource, shown in a variable or a file.
+/// Validates a reference to a container's resource, in a variable or a file.
 pub(super) fn resource_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, in_file: bool) {
     if in_file && text(reference, "containerName").is_empty() {
         errors.required(&path.field("containerName"), "");

@@ -36,7 +36,7 @@ pub(super) fn create(pod: &Value) -> Errors {
     errors
 }
 
-/// What must hold for every pod, also after an update.
+/// Validates the rules that hold for every pod, also after an update.
 fn whole(pod: &Value) -> Errors {
     let mut errors = Errors::new();
     meta::object(&mut errors, pod, Scope::Namespaced, names::dns1123_subdomain);

@@ -9,7 +9,7 @@ use crate::{
     value::{get, has, int, list, text},
 };
 
-/// What decides where a pod goes.
+/// Validates the scheduling constraints of a pod.
 pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let at = path.field("tolerations");
     for (i, found) in list(spec, "tolerations").iter().enumerate() {
@@ -219,7 +219,7 @@ fn spread(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                 &["DoNotSchedule", "ScheduleAnyway"],
             );
         }
-        // All but the last of those that say the same.
+        // Report all duplicates but the last.
         if last[&(key, action)] != i {
             errors.duplicate(
                 &at.field("{topologyKey, whenUnsatisfiable}"),

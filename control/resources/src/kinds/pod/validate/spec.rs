@@ -231,7 +231,7 @@ fn is_sysctl(name: &str) -> bool {
         })
 }
 
-/// User and group numbers.
+/// Validates user and group IDs.
 pub(super) fn ids(errors: &mut Errors, path: &Path<'_>, context: &Value, fields: &[&str]) {
     for field in fields {
         errors.within(&path.field(field), int(context, field), 0, i64::from(i32::MAX));

@@ -1,4 +1,4 @@
-//! What may change in a pod that exists.
+//! Validation of pod updates.
 
 use std::collections::{HashMap, HashSet};
 
@@ -51,7 +51,7 @@ fn status(errors: &mut Errors, new: &Value, old: &Value) {
             crate::validate::names::dns1123_subdomain(nominated),
         );
     }
-    // What has ended for good does not come back.
+    // A container that has terminated permanently cannot run again.
     if text(old, "spec.restartPolicy") == "Never" {
         let path = Path::root("status.containerStatuses");
         let statuses = by_name(list(new, "status.containerStatuses"));
@@ -100,7 +100,7 @@ fn main(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// The new pod with everything that may change put back: what differs from the old pod then, may not.
+/// Returns the new pod with its mutable fields reset to the old values. Any remaining difference is forbidden.
 fn munged(new: &Value, old: &Value) -> Value {
     let mut munged = new.clone();
     for field in ["spec.containers", "spec.initContainers"] {
