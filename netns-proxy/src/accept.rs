@@ -28,29 +28,29 @@ impl Default for Reserve {
 impl Reserve {
     /// Accepts one connection with the spare descriptor, and resets it unless another descriptor has become free:
     /// accept(2) reports exhaustion before it checks for a pending connection.
-    pub(crate) fn accept(&self, listener: &impl AsFd) -> LastResort {
+    pub(crate) fn accept(&self, listener: &impl AsFd) -> ReserveOutcome {
         let mut reserve = self.0.lock();
         drop(reserve.take());
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let accepted = rustix::net::acceptfrom_with(listener, flags);
         *reserve = File::open("/dev/null").ok();
         match accepted {
-            Err(_) => LastResort::Nobody,
-            Ok((stream, from)) if reserve.is_some() => LastResort::Accepted(stream, from),
+            Err(_) => ReserveOutcome::NoConnection,
+            Ok((stream, from)) if reserve.is_some() => ReserveOutcome::Accepted(stream, from),
             Ok((stream, _)) => {
                 crate::relay::abort(&stream);
                 drop(stream);
                 *reserve = File::open("/dev/null").ok();
-                LastResort::Reset
+                ReserveOutcome::Reset
             }
         }
     }
 }
 
 /// The outcome of accepting with the spare descriptor.
-pub(crate) enum LastResort {
+pub(crate) enum ReserveOutcome {
     /// No connection is pending, or another thread took the descriptor.
-    Nobody,
+    NoConnection,
     /// A connection was reset.
     Reset,
     /// A connection can be served after all.
@@ -114,15 +114,15 @@ pub async fn accept_all(
             Ok((stream, client)) => serve(stream, client),
             Err(error) if is_exhaustion(&error) => {
                 match reserve.accept(&listener) {
-                    LastResort::Reset => shed(),
-                    LastResort::Accepted(stream, from) => {
+                    ReserveOutcome::Reset => shed(),
+                    ReserveOutcome::Accepted(stream, from) => {
                         let from = from.and_then(|from| SocketAddr::try_from(from).ok());
                         if let (Ok(stream), Some(from)) = (TcpStream::from_std(stream.into()), from) {
                             serve(stream, from);
                         }
                     }
                     // Retry when descriptors may have been freed.
-                    LastResort::Nobody => tokio::time::sleep(Duration::from_millis(10)).await,
+                    ReserveOutcome::NoConnection => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
             }
             // Another holder of the socket has shut it down.

@@ -22,13 +22,13 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// Consecutive connections that a backend resets without answering before it is paused too. A server that refuses one client, or that
 /// is restarting, resets fewer.
-const MOST_RESETS: u32 = 3;
+const MAX_RESETS: u32 = 3;
 
 /// Affinity entries are swept when their number has doubled since the last sweep, beginning here.
 const FIRST_SWEEP: usize = 1024;
 
 /// Random draws of two backends of the best class before a full scan: enough when few are paused or terminating.
-const GUESSES: u32 = 4;
+const MAX_DRAWS: u32 = 4;
 
 /// The lock-free connection counters of one backend.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ struct Preference {
 
 /// The client that a backend is picked for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asking {
+pub(crate) struct Requester {
     /// Address of the client.
     pub client: IpAddr,
     /// Whether it connects to a cluster address, where backends with turns get connections without being picked.
@@ -214,7 +214,7 @@ impl Balancer {
     /// none is available to this client.
     pub fn pick(
         &mut self,
-        asking: Asking,
+        asking: Requester,
         tried: &[SocketAddr],
         now: Instant,
         random: &mut impl Rng,
@@ -278,7 +278,7 @@ impl Balancer {
         // With a thousand backends, a full scan would cost more than the connection.
         let all = self.candidates.len();
         if all > 2 {
-            for _ in 0..GUESSES {
+            for _ in 0..MAX_DRAWS {
                 let one = random.random_range(0..all);
                 let other = (one + random.random_range(1..all)) % all;
                 if [one, other]
@@ -337,7 +337,7 @@ impl Balancer {
             return;
         };
         let resets = candidate.load.resets.fetch_add(1, Relaxed) + 1;
-        if let Some(more) = resets.checked_sub(MOST_RESETS) {
+        if let Some(more) = resets.checked_sub(MAX_RESETS) {
             candidate.paused_until = Some(now + pause(more));
             self.forget_preferences(backend);
         }
@@ -385,7 +385,7 @@ impl Load {
 
     /// Whether it resets the connections that it accepts.
     pub fn resets(&self) -> bool {
-        self.resets.load(Relaxed) >= MOST_RESETS
+        self.resets.load(Relaxed) >= MAX_RESETS
     }
 
     /// Records that it sent data on a connection.
@@ -424,8 +424,8 @@ mod tests {
         }
     }
 
-    fn client(last: u8) -> Asking {
-        Asking {
+    fn client(last: u8) -> Requester {
+        Requester {
             client: IpAddr::from([10, 42, 1, last]),
             inside: true,
         }
@@ -599,7 +599,7 @@ mod tests {
         for _ in 0..20 {
             assert_eq!(picked(&mut balancer, now, &mut random), Some(address(4)));
         }
-        let elsewhere = Asking {
+        let elsewhere = Requester {
             inside: false,
             ..client(1)
         };
@@ -720,7 +720,7 @@ mod tests {
         let mut balancer = balancer(2, Some(Duration::from_secs(1)));
         let start = Instant::now();
         for number in 0..100_000_u32 {
-            let client = Asking {
+            let client = Requester {
                 client: IpAddr::from(number.to_be_bytes()),
                 inside: true,
             };
@@ -747,7 +747,7 @@ mod tests {
                 .filter(|_| picked(balancer, now, &mut random) == Some(bad))
                 .count()
         };
-        for _ in 1..MOST_RESETS {
+        for _ in 1..MAX_RESETS {
             balancer.reset(bad, now);
         }
         assert!(share(&mut balancer, now) > 0, "a few resets are no fault");

@@ -71,19 +71,19 @@ pub(crate) fn close(socket: impl AsFd) {
 }
 
 /// The unclaimed inherited sockets, by namespace and address.
-type Found = HashMap<(u64, SocketAddr), TcpListener>;
+type InheritedListeners = HashMap<(u64, SocketAddr), TcpListener>;
 
 /// Creates listening sockets, or reuses inherited ones.
 #[derive(Debug)]
 pub(crate) struct Listeners {
-    found: Mutex<Found>,
+    found: Mutex<InheritedListeners>,
     keeper: Option<UnboundedSender<(u64, TcpListener)>>,
 }
 
 impl Listeners {
     /// Needs a running tokio runtime.
     pub fn new(handover: Handover) -> io::Result<Self> {
-        let mut found = Found::new();
+        let mut found = InheritedListeners::new();
         for (name, socket) in handover.found {
             let socket = TcpListener::from(socket);
             // A socket that was shut down just before the exit still reports its address, which another socket may have taken since.
@@ -150,7 +150,7 @@ impl Listeners {
 }
 
 /// Takes the socket with this address. If there is none, closes those that would conflict with it.
-fn take(found: &mut Found, namespace: u64, address: SocketAddr) -> Option<TcpListener> {
+fn take(found: &mut InheritedListeners, namespace: u64, address: SocketAddr) -> Option<TcpListener> {
     let taken = found.remove(&(namespace, address));
     if taken.is_none() {
         found.retain(|(other, at), socket| {

@@ -43,7 +43,7 @@ pub struct Front {
 
 /// How a backend failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum FailureKind {
     /// Nothing listens there.
     Refused,
     /// It has not answered for a second.
@@ -60,7 +60,7 @@ pub struct Failure {
     /// The backend whose turn it was.
     pub backend: SocketAddrV4,
     /// The kind of failure.
-    pub trouble: Trouble,
+    pub trouble: FailureKind,
     /// Whether the client has not seen the failure, and waits for another backend.
     pub waits: bool,
     /// The packet that revealed the failure, from its IP header on.
@@ -131,7 +131,7 @@ pub trait Translator: Send + Sync + 'static {
 }
 
 /// The state of a front as programmed into the kernel.
-struct Carried {
+struct FrontState {
     port: Arc<Shared>,
     turns: Turns,
     /// The connection count at the last check.
@@ -141,14 +141,14 @@ struct Carried {
 
 /// Interval between rebalancing checks, which give more turns to backends with fewer connections. It grows while no new
 /// connections arrive.
-const LOOK: Duration = Duration::from_secs(1);
-const LOOK_AT_LEAST: Duration = Duration::from_secs(16);
+const MIN_REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_REBALANCE_INTERVAL: Duration = Duration::from_secs(16);
 
 /// Keeps the kernel's turns in sync with the balancers.
 pub(crate) struct Carrier {
     translator: Arc<dyn Translator>,
     /// Held during kernel updates, so that the last update is the newest.
-    fronts: Mutex<HashMap<Front, Carried>>,
+    fronts: Mutex<HashMap<Front, FrontState>>,
     changed: UnboundedSender<Arc<Shared>>,
 }
 
@@ -176,19 +176,19 @@ impl Carrier {
         let before = std::mem::replace(&mut *port.fronts.lock(), wanted.clone());
         for front in before.into_iter().filter(|front| !wanted.contains(front)) {
             if let Some(carried) = fronts.remove(&front) {
-                self.tell(front, &carried.turns, &Turns::default()).await;
+                self.set_turns(front, &carried.turns, &Turns::default()).await;
             }
         }
         self.renew(&mut fronts, port, &wanted).await;
     }
 
-    async fn renew(&self, fronts: &mut HashMap<Front, Carried>, port: &Arc<Shared>, wanted: &[Front]) {
+    async fn renew(&self, fronts: &mut HashMap<Front, FrontState>, port: &Arc<Shared>, wanted: &[Front]) {
         if wanted.is_empty() {
             return;
         }
         let mut ends = None;
         for front in wanted {
-            let carried = fronts.entry(*front).or_insert_with(|| Carried {
+            let carried = fronts.entry(*front).or_insert_with(|| FrontState {
                 port: Arc::clone(port),
                 turns: Turns::default(),
                 connections: 0,
@@ -201,7 +201,7 @@ impl Carrier {
                     .lock()
                     .turns(front.protocol, Instant::now(), reaches, &carried.in_flight);
             ends = until;
-            if self.tell(*front, &carried.turns, &turns).await {
+            if self.set_turns(*front, &carried.turns, &turns).await {
                 carried.turns = turns;
             }
         }
@@ -218,7 +218,7 @@ impl Carrier {
     }
 
     /// Updates the kernel, and returns whether it has these turns.
-    async fn tell(&self, front: Front, known: &Turns, turns: &Turns) -> bool {
+    async fn set_turns(&self, front: Front, known: &Turns, turns: &Turns) -> bool {
         if known == turns {
             return true;
         }
@@ -230,8 +230,8 @@ impl Carrier {
     }
 
     /// Rebalances the services that have several backends with turns. Returns whether there were new connections.
-    async fn level(&self) -> bool {
-        let has_choice = |carried: &Carried| carried.turns.backends.len() > 1;
+    async fn rebalance(&self) -> bool {
+        let has_choice = |carried: &FrontState| carried.turns.backends.len() > 1;
         if !self.fronts.lock().await.values().any(has_choice) {
             return false;
         }
@@ -275,20 +275,20 @@ impl Carrier {
                 }
             }
         };
-        let levelling = async {
-            let mut pause = LOOK;
+        let rebalancing = async {
+            let mut pause = MIN_REBALANCE_INTERVAL;
             loop {
                 tokio::time::sleep(pause).await;
                 self.observe().await;
-                pause = if self.level().await {
-                    LOOK
+                pause = if self.rebalance().await {
+                    MIN_REBALANCE_INTERVAL
                 } else {
-                    (pause * 2).min(LOOK_AT_LEAST)
+                    (pause * 2).min(MAX_REBALANCE_INTERVAL)
                 };
             }
         };
         // The last loop never returns; all end with the proxy.
-        tokio::join!(changes, failures, levelling);
+        tokio::join!(changes, failures, rebalancing);
     }
 
     async fn refresh(&self, port: &Arc<Shared>) {
@@ -308,8 +308,8 @@ impl Carrier {
             let backend = SocketAddr::V4(failure.backend);
             debug!(service = %port.service, %backend, trouble = ?failure.trouble, "backend failed what the kernel gave it");
             match failure.trouble {
-                Trouble::Reset => self.reset(&port, &failure).await,
-                Trouble::Refused | Trouble::Silent => {
+                FailureKind::Reset => self.reset(&port, &failure).await,
+                FailureKind::Refused | FailureKind::Silent => {
                     let metrics = &port.metrics;
                     let counter = if failure.waits {
                         &metrics.retries
@@ -445,7 +445,7 @@ mod tests {
             let failure = Failure {
                 front,
                 backend: *address,
-                trouble: Trouble::Refused,
+                trouble: FailureKind::Refused,
                 waits: false,
                 packet: Box::default(),
             };

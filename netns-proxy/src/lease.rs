@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::{
     Backend,
-    balance::{Asking, Balancer, Load},
+    balance::{Balancer, Load, Requester},
 };
 
 /// A balancer shared between threads, without session affinity.
@@ -29,7 +29,7 @@ impl SharedBalancer {
 
     /// Picks a backend that is not in `tried`: a ready one if possible, then an ejected one, then a terminating one.
     pub fn pick(&self, tried: &[SocketAddr], now: Instant) -> Option<Lease> {
-        let asking = Asking {
+        let asking = Requester {
             client: Ipv4Addr::UNSPECIFIED.into(),
             inside: false,
         };

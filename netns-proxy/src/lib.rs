@@ -42,7 +42,7 @@ pub use guard::{Claimant, PortGuard, Reserved};
 pub use handover::Handover;
 use handover::Listeners;
 use kernel::Carrier;
-pub use kernel::{Counts, Failure, Front, Translator, Trouble, Turns};
+pub use kernel::{Counts, Failure, FailureKind, Front, Translator, Turns};
 pub use lease::{Lease, SharedBalancer};
 pub use metrics::{BackendReport, PortReport};
 use parking_lot::RwLock;

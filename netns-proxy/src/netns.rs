@@ -3,7 +3,7 @@
 //! A socket belongs permanently to the namespace that it was created in, so all a namespace needs is one thread to call `socket(2)`;
 //! connect, epoll and splice work from anywhere. Two kinds of thread:
 //! - a **dedicated** thread, for the node's and the host's namespace, which are used all the time;
-//! - a [`Hopper`]: one thread for all pods, which enters (setns, about a microsecond) the namespace of each job and returns to its home
+//! - a [`SharedThread`]: one thread for all pods, which enters (setns, about a microsecond) the namespace of each job and returns to its home
 //!   namespace when idle, so that it keeps no namespace of a dead pod alive. 250 pods cost one thread.
 
 use std::{
@@ -125,11 +125,11 @@ fn serve(queue: &Receiver<Job>, home: &OwnedFd) {
 
 /// One thread for many namespaces. Jobs run in the order they come, so they must not wait for anything but the kernel.
 #[derive(Debug, Clone)]
-pub struct Hopper {
+pub struct SharedThread {
     jobs: Sender<Job>,
 }
 
-impl Hopper {
+impl SharedThread {
     /// Starts the thread in a home namespace that it is allowed to re-enter, which the host's is not for an unprivileged user. A thread
     /// that cannot return home would keep the last pod's namespace alive. It ends with the last handle and the last namespace.
     ///
@@ -347,7 +347,7 @@ impl Namespace {
                     Some(Protocol::TCP),
                 )?;
                 prepare(&socket)?;
-                settle(&socket)?;
+                set_tcp_options(&socket)?;
                 io::Result::Ok(socket.into())
             })
             .await??;
@@ -418,7 +418,7 @@ fn set_free_bind(socket: &Socket, address: SocketAddr) -> io::Result<()> {
 /// Sets TCP_NODELAY and keepalive, as both sockets of a proxied connection need. The keepalive detects a peer whose interface vanished
 /// within about two minutes. It also replaces the client's and the server's keepalives, which end here: NAT on the path forgets idle
 /// connections.
-pub(crate) fn settle(socket: &Socket) -> io::Result<()> {
+pub(crate) fn set_tcp_options(socket: &Socket) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(
         &socket2::TcpKeepalive::new()
@@ -434,7 +434,7 @@ pub(crate) fn settle(socket: &Socket) -> io::Result<()> {
 /// As bind(2) and listen(2).
 pub fn listen(socket: &Socket, address: &SockAddr) -> io::Result<()> {
     // Inherited by accepted sockets.
-    settle(socket)?;
+    set_tcp_options(socket)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }

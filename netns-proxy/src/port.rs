@@ -23,7 +23,7 @@ use crate::{
     parking::Parking,
     predial::ClientKey,
     udp,
-    worker::{Dialled, Listening, Workers},
+    worker::{BackendConnection, ListenerId, Workers},
 };
 
 /// The state that the connections of a port share.
@@ -40,18 +40,18 @@ pub(crate) struct Shared {
     pub changed: Option<UnboundedSender<Arc<Self>>>,
     /// The timer that notifies `changed` when the next backend pause ends.
     pub pause: Mutex<Option<AbortOnDropHandle<()>>>,
-    pub listened: Arc<Listened>,
+    pub listened: Arc<ListenerRegistry>,
     /// Backend connections whose clients have not been accepted yet.
-    pub parked: Parking<ClientKey, Dialled>,
+    pub parked: Parking<ClientKey, BackendConnection>,
 }
 
-type ListenerKey = (Protocol, Place, SocketAddr);
+type ListenerKey = (Protocol, ListenerScope, SocketAddr);
 
 /// The proxy's listen addresses, for all services. None of them may be a backend: a connection to it would loop forever.
 #[derive(Debug, Default)]
-pub(crate) struct Listened(RwLock<HashMap<ListenerKey, Weak<Shared>>>);
+pub(crate) struct ListenerRegistry(RwLock<HashMap<ListenerKey, Weak<Shared>>>);
 
-impl Listened {
+impl ListenerRegistry {
     /// Whether a connection to `to` from outside a pod reaches the proxy. `is_own`: whether `to` is an address of the connecting
     /// namespace.
     pub fn leads_back(&self, protocol: Protocol, to: SocketAddr, is_own: impl FnOnce() -> bool) -> bool {
@@ -61,12 +61,12 @@ impl Listened {
         // A cluster address leads here from everywhere, a host address only on that host: every host listens on all external
         // addresses.
         let of_host = [
-            (Place::External, to.ip()),
-            (Place::Host, to.ip()),
-            (Place::Host, Ipv4Addr::UNSPECIFIED.into()),
-            (Place::Host, Ipv6Addr::UNSPECIFIED.into()),
+            (ListenerScope::External, to.ip()),
+            (ListenerScope::Host, to.ip()),
+            (ListenerScope::Host, Ipv4Addr::UNSPECIFIED.into()),
+            (ListenerScope::Host, Ipv6Addr::UNSPECIFIED.into()),
         ];
-        is_listened(Place::Node, to.ip())
+        is_listened(ListenerScope::Node, to.ip())
             || of_host.into_iter().any(|(place, ip)| is_listened(place, ip)) && is_own()
     }
 
@@ -75,12 +75,12 @@ impl Listened {
         let listened = self.0.read();
         let at = |place, ip| listened.get(&(protocol, place, SocketAddr::new(ip, to.port())));
         let port = if inside {
-            at(Place::Node, to.ip())
+            at(ListenerScope::Node, to.ip())
         } else {
-            at(Place::External, to.ip())
-                .or_else(|| at(Place::Host, to.ip()))
-                .or_else(|| at(Place::Host, Ipv4Addr::UNSPECIFIED.into()).filter(|_| to.is_ipv4()))
-                .or_else(|| at(Place::Host, Ipv6Addr::UNSPECIFIED.into()))
+            at(ListenerScope::External, to.ip())
+                .or_else(|| at(ListenerScope::Host, to.ip()))
+                .or_else(|| at(ListenerScope::Host, Ipv4Addr::UNSPECIFIED.into()).filter(|_| to.is_ipv4()))
+                .or_else(|| at(ListenerScope::Host, Ipv6Addr::UNSPECIFIED.into()))
         };
         port?.upgrade()
     }
@@ -134,19 +134,19 @@ impl Shared {
     /// Records that a backend did not accept a connection.
     pub fn failed(self: &Arc<Self>, backend: SocketAddr) {
         self.balancer.lock().failed(backend, Instant::now());
-        self.tell();
+        self.notify_changed();
     }
 
     /// Records that a failed backend accepted a connection.
     pub fn succeeded(self: &Arc<Self>, backend: &Load) {
         self.balancer.lock().succeeded(backend);
-        self.tell();
+        self.notify_changed();
     }
 
     /// Records that a backend reset a connection that it had accepted.
     pub fn reset(self: &Arc<Self>, backend: SocketAddr) {
         self.balancer.lock().reset(backend, Instant::now());
-        self.tell();
+        self.notify_changed();
     }
 
     /// Records that a backend sent data on a connection.
@@ -154,11 +154,11 @@ impl Shared {
         let had_reset = backend.resets();
         backend.answered();
         if had_reset {
-            self.tell();
+            self.notify_changed();
         }
     }
 
-    fn tell(self: &Arc<Self>) {
+    fn notify_changed(self: &Arc<Self>) {
         if let Some(changed) = &self.changed {
             let _ = changed.send(Arc::clone(self));
         }
@@ -166,14 +166,14 @@ impl Shared {
 }
 
 /// Counts a connection on its backend for as long as it lives.
-pub(crate) struct Held {
+pub(crate) struct ConnectionGuard {
     pub port: Arc<Shared>,
     pub load: Arc<Load>,
     /// Covers both sockets of a TCP connection, once the backend has accepted it.
     pub permit: Option<Permit>,
 }
 
-impl Held {
+impl ConnectionGuard {
     /// For a connection that was counted when `load` was picked.
     pub fn new(port: &Arc<Shared>, load: Arc<Load>) -> Self {
         port.metrics.in_flight.fetch_add(1, Relaxed);
@@ -185,7 +185,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.port.metrics.in_flight.fetch_sub(1, Relaxed);
         self.load.finished();
@@ -194,7 +194,7 @@ impl Drop for Held {
 
 /// The namespace and kind of address of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum ListenerScope {
     /// The node namespace.
     Node,
     /// The host namespace.
@@ -209,7 +209,7 @@ pub(crate) struct Environment {
     pub host: Arc<Namespace>,
     pub dialer: Arc<dyn Dialer>,
     pub workers: Workers,
-    pub listened: Arc<Listened>,
+    pub listened: Arc<ListenerRegistry>,
     /// Programs the kernel's translation, if there is any.
     pub carrier: Option<Arc<Carrier>>,
     pub listeners: Listeners,
@@ -217,10 +217,10 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    pub fn namespace(&self, place: Place) -> &Namespace {
+    pub fn namespace(&self, place: ListenerScope) -> &Namespace {
         match place {
-            Place::Node => &self.node,
-            Place::Host | Place::External => &self.host,
+            ListenerScope::Node => &self.node,
+            ListenerScope::Host | ListenerScope::External => &self.host,
         }
     }
 
@@ -239,7 +239,7 @@ impl Environment {
 }
 
 enum Listener {
-    Tcp(Listening),
+    Tcp(ListenerId),
     Udp {
         task: AbortOnDropHandle<()>,
         flows: Arc<udp::Flows>,
@@ -263,7 +263,7 @@ impl Listener {
 /// A port with its open listeners.
 pub(crate) struct RunningPort {
     shared: Arc<Shared>,
-    listeners: HashMap<(Place, SocketAddr), (Listener, Permit)>,
+    listeners: HashMap<(ListenerScope, SocketAddr), (Listener, Permit)>,
 }
 
 impl RunningPort {
@@ -317,22 +317,32 @@ impl RunningPort {
         !refused.is_empty()
     }
 
-    fn check(&self, environment: &Environment, place: Place, address: SocketAddr) -> Result<(), Reserved> {
+    fn check(
+        &self,
+        environment: &Environment,
+        place: ListenerScope,
+        address: SocketAddr,
+    ) -> Result<(), Reserved> {
         let claimant = match place {
-            Place::Node => return Ok(()),
-            Place::Host => Claimant::HostPort,
-            Place::External => Claimant::External(&self.shared.service),
+            ListenerScope::Node => return Ok(()),
+            ListenerScope::Host => Claimant::HostPort,
+            ListenerScope::External => Claimant::External(&self.shared.service),
         };
         environment.check(claimant, self.shared.protocol, address)
     }
 
     /// Checks that a listener may be opened, and counts it against the service's namespace.
-    fn admit(&self, environment: &Environment, place: Place, address: SocketAddr) -> io::Result<Permit> {
+    fn admit(
+        &self,
+        environment: &Environment,
+        place: ListenerScope,
+        address: SocketAddr,
+    ) -> io::Result<Permit> {
         self.check(environment, place, address)?;
         Ok(DESCRIPTORS.take(Pool::Listeners, Holder::namespace_of(&self.shared.service), 1)?)
     }
 
-    async fn close_listener(&mut self, environment: &Environment, key: (Place, SocketAddr)) {
+    async fn close_listener(&mut self, environment: &Environment, key: (ListenerScope, SocketAddr)) {
         if let Some((listener, _permit)) = self.listeners.remove(&key) {
             listener.close(environment).await;
             let mut listened = environment.listened.0.write();
@@ -397,20 +407,20 @@ impl RunningPort {
     async fn listen(
         &self,
         environment: &Environment,
-        place: Place,
+        place: ListenerScope,
         address: SocketAddr,
     ) -> io::Result<Listener> {
         let namespace = environment.namespace(place);
         let shared = Arc::clone(&self.shared);
         match shared.protocol {
             Protocol::Tcp => {
-                let foreign = place == Place::External;
+                let foreign = place == ListenerScope::External;
                 let listen = |address| environment.listeners.listener(namespace, address, foreign);
                 let listener = match listen(address).await {
                     Err(error) if no_ipv6(&error, address) => listen(ipv4_instead(address)).await?,
                     other => other?,
                 };
-                let inside = place == Place::Node;
+                let inside = place == ListenerScope::Node;
                 Ok(Listener::Tcp(environment.workers.listen(
                     listener.into(),
                     &shared,
@@ -418,9 +428,9 @@ impl RunningPort {
                 )))
             }
             Protocol::Udp => {
-                let flows = Arc::new(udp::Flows::new(place == Place::Node));
-                let mut socket = udp::listen(namespace, address, place == Place::External).await?;
-                socket.inside = place == Place::Node;
+                let flows = Arc::new(udp::Flows::new(place == ListenerScope::Node));
+                let mut socket = udp::listen(namespace, address, place == ListenerScope::External).await?;
+                socket.inside = place == ListenerScope::Node;
                 let task = tokio::spawn(udp::serve(shared, socket, Arc::clone(&flows)));
                 Ok(Listener::Udp {
                     task: AbortOnDropHandle::new(task),
@@ -474,14 +484,14 @@ fn fronts(service: &Service, port: &Port) -> Vec<Front> {
 }
 
 /// No backends, no listeners: a connection is then refused at once.
-fn wanted_listeners(service: &Service, port: &Port) -> Vec<(Place, SocketAddr)> {
+fn wanted_listeners(service: &Service, port: &Port) -> Vec<(ListenerScope, SocketAddr)> {
     if port.backends.is_empty() {
         return Vec::new();
     }
     let mut wanted: Vec<_> = service
         .addresses
         .iter()
-        .map(|&ip| (Place::Node, SocketAddr::new(ip, port.port)))
+        .map(|&ip| (ListenerScope::Node, SocketAddr::new(ip, port.port)))
         .collect();
     if let Some(node_port) = port.node_port {
         if service.host_addresses.is_empty() {
@@ -493,10 +503,10 @@ fn wanted_listeners(service: &Service, port: &Port) -> Vec<(Place, SocketAddr)> 
                 Protocol::Udp if is_v6 => SocketAddr::from(([0_u16; 8], node_port)),
                 Protocol::Udp => SocketAddr::from(([0_u8; 4], node_port)),
             };
-            wanted.push((Place::Host, all));
+            wanted.push((ListenerScope::Host, all));
         }
         let each = service.host_addresses.iter();
-        wanted.extend(each.map(|&ip| (Place::Host, SocketAddr::new(ip, node_port))));
+        wanted.extend(each.map(|&ip| (ListenerScope::Host, SocketAddr::new(ip, node_port))));
     }
     // Host-network pods may bind the port themselves, and the next one may be scheduled on any node.
     let is_host = |backend: &Backend| {
@@ -504,7 +514,7 @@ fn wanted_listeners(service: &Service, port: &Port) -> Vec<(Place, SocketAddr)> 
     };
     if !port.backends.iter().any(is_host) {
         let external = service.external.iter();
-        wanted.extend(external.map(|&ip| (Place::External, SocketAddr::new(ip, port.port))));
+        wanted.extend(external.map(|&ip| (ListenerScope::External, SocketAddr::new(ip, port.port))));
     }
     wanted
 }
@@ -517,19 +527,19 @@ mod tests {
     fn an_address_of_another_host_leads_there_though_each_host_listens_on_it() {
         let to: SocketAddr = "192.0.2.1:80".parse().unwrap();
         let leads_back = |place, address, is_own| {
-            let listened = Listened(RwLock::new(
+            let listened = ListenerRegistry(RwLock::new(
                 [((Protocol::Tcp, place, address), Weak::new())].into(),
             ));
             listened.leads_back(Protocol::Tcp, to, || is_own)
         };
         for (place, address) in [
-            (Place::External, to),
-            (Place::Host, to),
-            (Place::Host, "[::]:80".parse().unwrap()),
+            (ListenerScope::External, to),
+            (ListenerScope::Host, to),
+            (ListenerScope::Host, "[::]:80".parse().unwrap()),
         ] {
             assert!(leads_back(place, address, true) && !leads_back(place, address, false));
         }
-        assert!(leads_back(Place::Node, to, false), "a cluster address");
+        assert!(leads_back(ListenerScope::Node, to, false), "a cluster address");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::{
 use crate::{
     Protocol,
     parking::Ticket,
-    port::{Environment, Place},
+    port::{Environment, ListenerScope},
 };
 
 /// The outcome of a pre-dial.
@@ -86,7 +86,11 @@ impl Predialer {
 }
 
 async fn predial(environment: &Environment, client: SocketAddr, to: SocketAddr, inside: bool) -> Predial {
-    let place = if inside { Place::Node } else { Place::Host };
+    let place = if inside {
+        ListenerScope::Node
+    } else {
+        ListenerScope::Host
+    };
     // Checked first: a listener moves from the inherited ones to the registered ones.
     let is_inherited = environment
         .listeners

@@ -51,12 +51,12 @@ fn now(stream: &impl AsFd, asked: PollFlags) -> PollFlags {
 }
 
 /// A stream with its unconsumed readiness.
-struct Watched {
+struct WatchedStream {
     stream: TcpStream,
     ready: Readiness,
 }
 
-impl Watched {
+impl WatchedStream {
     fn new(stream: TcpStream) -> Self {
         Self {
             stream,
@@ -87,7 +87,7 @@ impl Watched {
     }
 
     /// Clears in the runtime the readiness that was consumed since `before`.
-    fn use_up(&self, before: Readiness) {
+    fn clear_consumed(&self, before: Readiness) {
         let forget = |interest, flags| {
             let _ = self.stream.try_io(interest, || {
                 // The runtime may already have seen a later event, and would not report it again.
@@ -109,8 +109,8 @@ impl Watched {
 /// Moves as many bytes as possible in one direction.
 fn pump(
     direction: &mut Direction,
-    from: &mut Watched,
-    to: &mut Watched,
+    from: &mut WatchedStream,
+    to: &mut WatchedStream,
     moved: &AtomicU64,
 ) -> io::Result<Progress> {
     let before = (from.ready, to.ready);
@@ -125,8 +125,8 @@ fn pump(
     };
     let progress = direction.pump(&mut source, &mut destination, &mut count);
     moved.fetch_add(count, Ordering::Relaxed);
-    from.use_up(before.0);
-    to.use_up(before.1);
+    from.clear_consumed(before.0);
+    to.clear_consumed(before.1);
     progress
 }
 
@@ -136,7 +136,7 @@ fn pump(
 /// # Errors
 /// The first failure of either stream, such as `ConnectionReset`.
 pub async fn relay(first: TcpStream, second: TcpStream, moved: &Moved) -> io::Result<()> {
-    let (mut first, mut second) = (Watched::new(first), Watched::new(second));
+    let (mut first, mut second) = (WatchedStream::new(first), WatchedStream::new(second));
     let (mut forward, mut back) = (Direction::default(), Direction::default());
     let outcome = poll_fn(|cx| {
         while first.refresh(cx)? | second.refresh(cx)? {
@@ -147,8 +147,8 @@ pub async fn relay(first: TcpStream, second: TcpStream, moved: &Moved) -> io::Re
             }
             if one == Progress::Again || other == Progress::Again {
                 // Readiness that is already set may bring no new event.
-                first.ready = Watched::unknown();
-                second.ready = Watched::unknown();
+                first.ready = WatchedStream::unknown();
+                second.ready = WatchedStream::unknown();
                 cx.waker().wake_by_ref();
                 break;
             }
@@ -196,7 +196,7 @@ mod tests {
     #[tokio::test]
     async fn what_comes_while_the_last_is_used_up_is_not_forgotten() {
         let ((mut client, server), (mut other, witness)) = (pair().await, pair().await);
-        let mut watched = Watched::new(server);
+        let mut watched = WatchedStream::new(server);
         let empty = watched.ready;
         client.write_all(b"a").await.unwrap();
         watched.stream.readable().await.unwrap();
@@ -208,7 +208,7 @@ mod tests {
         client.write_all(b"b").await.unwrap();
         other.write_all(b"c").await.unwrap();
         witness.readable().await.unwrap();
-        watched.use_up(before);
+        watched.clear_consumed(before);
         let has_news = poll_fn(|cx| Poll::Ready(watched.refresh(cx).unwrap() && watched.ready.readable));
         assert!(has_news.await);
     }

@@ -60,14 +60,14 @@ pub trait Opener: Send + Sync {
 
 /// Bytes that the destination had no room for yet.
 #[derive(Default)]
-struct Held {
+struct PendingBytes {
     bytes: Box<[u8]>,
     from: usize,
     /// The last one is urgent.
     is_urgent: bool,
 }
 
-impl Held {
+impl PendingBytes {
     fn keep(bytes: &[u8], is_urgent: bool) -> Option<Self> {
         (!bytes.is_empty()).then(|| Self {
             bytes: bytes.into(),
@@ -80,7 +80,7 @@ impl Held {
 /// One direction.
 enum Direction {
     Copying,
-    Held(Held),
+    PendingBytes(PendingBytes),
     /// End of file is being passed on.
     Ending,
     Closed,
@@ -145,7 +145,7 @@ fn poll_forward(
                 ready!(Pin::new(&mut *far).poll_shutdown(cx))?;
                 *state = Direction::Closed;
             }
-            Direction::Held(held) => {
+            Direction::PendingBytes(held) => {
                 let written = write_far(cx, far, &held.bytes[held.from..])?;
                 moved.fetch_add(written as u64, Ordering::Relaxed);
                 held.from += written;
@@ -171,8 +171,8 @@ fn poll_forward(
                         }
                         let written = write_far(cx, far, &scratch[..count])?;
                         moved.fetch_add(written as u64, Ordering::Relaxed);
-                        let held = Held::keep(&scratch[written..count], is_urgent);
-                        Ok(held.map_or(Direction::Copying, Direction::Held))
+                        let held = PendingBytes::keep(&scratch[written..count], is_urgent);
+                        Ok(held.map_or(Direction::Copying, Direction::PendingBytes))
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Direction::Copying),
                     Err(error) => Err(error),
@@ -244,7 +244,7 @@ fn poll_back(
                 finish(near)?;
                 *state = Direction::Closed;
             }
-            Direction::Held(held) => {
+            Direction::PendingBytes(held) => {
                 ready!(near.poll_write_ready(cx))?;
                 let written = write_near(near, &held.bytes[held.from..], held.is_urgent)?;
                 moved.fetch_add(written as u64, Ordering::Relaxed);
@@ -267,8 +267,8 @@ fn poll_back(
                     if let Some(failure) = failure {
                         return Poll::Ready(Err(failure));
                     }
-                    let held = Held::keep(&bytes[written..], is_urgent);
-                    Poll::Ready(Ok(held.map_or(Direction::Copying, Direction::Held)))
+                    let held = PendingBytes::keep(&bytes[written..], is_urgent);
+                    Poll::Ready(Ok(held.map_or(Direction::Copying, Direction::PendingBytes)))
                 });
                 *state = ready!(next)?;
             }

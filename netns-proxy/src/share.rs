@@ -13,12 +13,12 @@ pub struct Shares {
     most_of_one: usize,
     /// The pool and the number of descriptors that a slot draws from the budget.
     cost: Option<(Pool, usize)>,
-    taken: Mutex<Taken>,
+    taken: Mutex<Usage>,
 }
 
 /// The slots in use.
 #[derive(Debug, Default)]
-struct Taken {
+struct Usage {
     all: usize,
     /// Per holder that has any.
     by: HashMap<Holder, usize>,

@@ -28,11 +28,11 @@ use tracing::debug;
 
 use crate::{
     accept::is_local_failure,
-    balance::Asking,
+    balance::Requester,
     budget::{Holder, Pool},
     metrics::add,
     netns::Namespace,
-    port::{Held, Shared},
+    port::{ConnectionGuard, Shared},
     pump::with_scratch,
     share::{Share, Shares},
 };
@@ -41,19 +41,19 @@ use crate::{
 pub(crate) const IDLE: Duration = Duration::from_secs(60);
 
 /// Flows per listener: each costs a descriptor.
-const MOST_FLOWS: usize = 8192;
+const MAX_FLOWS: usize = 8192;
 
 /// Flows per client address: a flood from many ports of one pod leaves room for the others.
-const MOST_FLOWS_OF_A_CLIENT: usize = 2048;
+const MAX_FLOWS_PER_CLIENT: usize = 2048;
 
 /// A client with this many flows evicts only its own.
 const HEAVY_CLIENT: usize = 64;
 
 /// When no slot is free, flows that have been idle this long are evicted: resolvers start one per query.
-const LEAST_IDLE: Duration = Duration::from_secs(1);
+const MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// Interval between eviction scans, so that a flood does not cause a scan of all flows per datagram.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
+const EVICTION_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Datagrams taken in one go before other tasks of the thread get their turn.
 const TURNS: usize = 64;
@@ -221,7 +221,7 @@ impl Flows {
         let pool = if inside { Pool::ClusterIp } else { Pool::HostUdp };
         Self {
             table: Mutex::default(),
-            shares: Shares::budgeted(MOST_FLOWS, MOST_FLOWS_OF_A_CLIENT, pool, 1),
+            shares: Shares::budgeted(MAX_FLOWS, MAX_FLOWS_PER_CLIENT, pool, 1),
             holder: if inside { Holder::pod } else { Holder::outside },
             looked: Mutex::default(),
         }
@@ -245,7 +245,7 @@ impl Flows {
     fn make_room(&self, table: &mut HashMap<Key, Flow>, client: Holder) {
         let now = Instant::now();
         let mut looked = self.looked.lock();
-        if looked.is_some_and(|looked| now - looked < BETWEEN_LOOKS) {
+        if looked.is_some_and(|looked| now - looked < EVICTION_INTERVAL) {
             return;
         }
         *looked = Some(now);
@@ -254,7 +254,7 @@ impl Flows {
         let candidates = table.iter().filter(|(key, _)| !is_heavy || is_own(key));
         let mut silent: Vec<(Instant, Key)> = candidates
             .map(|(key, flow)| (*flow.used.lock(), *key))
-            .filter(|(used, _)| now - *used >= LEAST_IDLE)
+            .filter(|(used, _)| now - *used >= MIN_IDLE)
             .collect();
         silent.sort_unstable_by_key(|(used, _)| *used);
         for (_, key) in silent.iter().take(table.len().div_ceil(8)) {
@@ -340,7 +340,7 @@ async fn begin(
     share: Share,
     data: &[u8],
 ) {
-    let asking = Asking {
+    let asking = Requester {
         client: key.client.ip().to_canonical(),
         inside: socket.inside,
     };
@@ -351,7 +351,7 @@ async fn begin(
     let Some(load) = picked else { return };
     let backend = load.address;
     // Owns the count from here on, even if the flow is denied.
-    let held = Held::new(port, load);
+    let held = ConnectionGuard::new(port, load);
     if !port.dialer.allows(crate::Protocol::Udp, key.client, backend) {
         return;
     }
@@ -415,7 +415,7 @@ async fn answers(
     from_backend: Arc<UdpSocket>,
     used: Arc<Mutex<Instant>>,
     key: Key,
-    held: Held,
+    held: ConnectionGuard,
     port: Arc<Shared>,
     flows: Arc<Flows>,
 ) {

@@ -27,18 +27,18 @@ use crate::{budget::Pool, share::Shares};
 
 /// Payload limits: without EDNS that of RFC 1035, with EDNS the size that fits into a packet on any path.
 const PLAIN_PAYLOAD: u16 = 512;
-const LARGEST_PAYLOAD: u16 = 1232;
+const MAX_PAYLOAD: u16 = 1232;
 
 /// Longest chain of aliases inside the cluster.
-const MOST_ALIASES: usize = 8;
+const MAX_ALIASES: usize = 8;
 
 /// Limits on concurrent upstream queries, in total and per client. Further ones get SERVFAIL at once.
-const MOST_WAITING: usize = 1024;
-const MOST_WAITING_OF_A_CLIENT: usize = 256;
+const MAX_UPSTREAM_QUERIES: usize = 1024;
+const MAX_UPSTREAM_QUERIES_PER_CLIENT: usize = 256;
 
 /// Limits on TCP connections, in total and per client, and their idle timeout. Further ones are closed at once.
-const MOST_CONNECTIONS: usize = 256;
-const MOST_CONNECTIONS_OF_A_CLIENT: usize = 64;
+const MAX_CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
 const IDLE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Server {
@@ -48,7 +48,7 @@ pub(crate) struct Server {
 }
 
 /// The result of a zone lookup.
-enum Asked {
+enum Lookup {
     /// A complete answer.
     Ready(Message),
     /// Needs upstream servers: the partial answer (perhaps an alias) and the query for the rest.
@@ -60,7 +60,12 @@ impl Server {
         Self {
             zone,
             upstream,
-            waiting: Shares::budgeted(MOST_WAITING, MOST_WAITING_OF_A_CLIENT, Pool::Dns, 1),
+            waiting: Shares::budgeted(
+                MAX_UPSTREAM_QUERIES,
+                MAX_UPSTREAM_QUERIES_PER_CLIENT,
+                Pool::Dns,
+                1,
+            ),
         }
     }
 
@@ -78,8 +83,8 @@ impl Server {
             };
             let limit = payload(question.as_ref().ok());
             match self.look_up(question) {
-                Asked::Ready(answer) => send(&socket, client, &answer, limit).await,
-                Asked::Upstream(asked) => {
+                Lookup::Ready(answer) => send(&socket, client, &answer, limit).await,
+                Lookup::Upstream(asked) => {
                     let (server, socket) = (Arc::clone(&self), Arc::clone(&socket));
                     tokio::spawn(async move {
                         let (answer, query) = *asked;
@@ -92,7 +97,7 @@ impl Server {
     }
 
     pub async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
-        let connections = Shares::budgeted(MOST_CONNECTIONS, MOST_CONNECTIONS_OF_A_CLIENT, Pool::Dns, 1);
+        let connections = Shares::budgeted(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_CLIENT, Pool::Dns, 1);
         loop {
             match listener.accept().await {
                 Ok((stream, client)) => {
@@ -127,8 +132,8 @@ impl Server {
                 return Ok(());
             };
             let answer = match self.look_up(question) {
-                Asked::Ready(answer) => answer,
-                Asked::Upstream(asked) => self.complete(client, asked.0, &asked.1).await,
+                Lookup::Ready(answer) => answer,
+                Lookup::Upstream(asked) => self.complete(client, asked.0, &asked.1).await,
             };
             let bytes = encode(&answer, u16::MAX);
             let mut framed = Vec::with_capacity(bytes.len() + 2);
@@ -139,36 +144,36 @@ impl Server {
     }
 
     /// Answers from the zone as far as possible.
-    fn look_up(&self, question: Result<Message, Message>) -> Asked {
+    fn look_up(&self, question: Result<Message, Message>) -> Lookup {
         let question = match question {
             Ok(question) => question,
-            Err(refusal) => return Asked::Ready(refusal),
+            Err(refusal) => return Lookup::Ready(refusal),
         };
         let mut answer = response(&question, ResponseCode::NoError);
         let [query] = question.queries.as_slice() else {
             answer.metadata.response_code = ResponseCode::FormErr;
-            return Asked::Ready(answer);
+            return Lookup::Ready(answer);
         };
         if question.metadata.op_code != OpCode::Query {
             answer.metadata.response_code = ResponseCode::NotImp;
-            return Asked::Ready(answer);
+            return Lookup::Ready(answer);
         }
         if question.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
             answer.metadata.response_code = ResponseCode::BADVERS;
-            return Asked::Ready(answer);
+            return Lookup::Ready(answer);
         }
         if query.query_class() != DNSClass::IN {
             answer.metadata.response_code = ResponseCode::Refused;
-            return Asked::Ready(answer);
+            return Lookup::Ready(answer);
         }
         let zone = self.zone.read();
         let mut name = query.name().clone();
-        for _ in 0..MOST_ALIASES {
+        for _ in 0..MAX_ALIASES {
             let code = match zone.answer(&name, query.query_type()) {
                 Answer::Elsewhere => {
                     let mut rest = Query::query(name, query.query_type());
                     rest.set_query_class(DNSClass::IN);
-                    return Asked::Upstream(Box::new((answer, rest)));
+                    return Lookup::Upstream(Box::new((answer, rest)));
                 }
                 Answer::Alias { alias, target } => {
                     answer.metadata.authoritative = true;
@@ -202,10 +207,10 @@ impl Server {
                 }
             };
             answer.metadata.response_code = code;
-            return Asked::Ready(answer);
+            return Lookup::Ready(answer);
         }
         answer.metadata.response_code = ResponseCode::ServFail;
-        Asked::Ready(answer)
+        Lookup::Ready(answer)
     }
 
     /// Adds the upstream servers' answer to `query`.
@@ -252,7 +257,7 @@ fn response(question: &Message, code: ResponseCode) -> Message {
     answer.queries.clone_from(&question.queries);
     if let Some(asked) = &question.edns {
         let mut edns = Edns::new();
-        edns.set_max_payload(LARGEST_PAYLOAD);
+        edns.set_max_payload(MAX_PAYLOAD);
         edns.set_dnssec_ok(asked.flags().dnssec_ok);
         answer.set_edns(edns);
     }
@@ -270,9 +275,7 @@ fn payload(question: Option<&Message>) -> u16 {
     let asked = question
         .and_then(|question| question.edns.as_ref())
         .map(Edns::max_payload);
-    asked
-        .unwrap_or(PLAIN_PAYLOAD)
-        .clamp(PLAIN_PAYLOAD, LARGEST_PAYLOAD)
+    asked.unwrap_or(PLAIN_PAYLOAD).clamp(PLAIN_PAYLOAD, MAX_PAYLOAD)
 }
 
 /// Encodes the answer in at most `limit` bytes. Additional records are dropped first, then as many answers as needed, which

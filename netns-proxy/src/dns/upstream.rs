@@ -29,13 +29,13 @@ use tracing::debug;
 use crate::netns::Namespace;
 
 /// The timeouts for one server and for all of them: clients give up after five seconds.
-const SERVER_DEADLINE: Duration = Duration::from_millis(1500);
-const DEADLINE: Duration = Duration::from_millis(4500);
+const SERVER_TIMEOUT: Duration = Duration::from_millis(1500);
+const TOTAL_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// Cache entries; each is a few hundred bytes.
-const CACHED: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
+const CACHE_ENTRIES: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
 /// Caps the time in the cache, whatever the answer's TTL.
-const LONGEST_KEPT: Duration = Duration::from_secs(30);
+const MAX_CACHE_TTL: Duration = Duration::from_secs(30);
 
 /// The payload that fits into one unfragmented datagram on any path (DNS flag day 2020).
 const PAYLOAD: u16 = 1232;
@@ -47,7 +47,7 @@ struct Key {
     dnssec: bool,
 }
 
-struct Kept {
+struct CacheEntry {
     message: Message,
     since: Instant,
     until: Instant,
@@ -68,7 +68,7 @@ pub(crate) struct Upstream {
     servers: Mutex<Servers>,
     /// The server that answered last is asked first.
     first: AtomicUsize,
-    cache: Mutex<LruCache<Key, Kept>>,
+    cache: Mutex<LruCache<Key, CacheEntry>>,
 }
 
 impl Upstream {
@@ -79,7 +79,7 @@ impl Upstream {
             own,
             servers: Mutex::default(),
             first: AtomicUsize::new(0),
-            cache: Mutex::new(LruCache::new(CACHED)),
+            cache: Mutex::new(LruCache::new(CACHE_ENTRIES)),
         }
     }
 
@@ -95,7 +95,7 @@ impl Upstream {
             return Some(message);
         }
         let servers = self.servers();
-        let message = timeout(DEADLINE, self.ask_all(&servers, query, dnssec))
+        let message = timeout(TOTAL_TIMEOUT, self.ask_all(&servers, query, dnssec))
             .await
             .ok()??;
         self.keep(key, &message);
@@ -127,7 +127,7 @@ impl Upstream {
         let now = Instant::now();
         self.cache.lock().put(
             key,
-            Kept {
+            CacheEntry {
                 message: message.clone(),
                 since: now,
                 until: now + time,
@@ -166,7 +166,7 @@ impl Upstream {
             let mut refusal = None;
             for index in left {
                 let server = servers[index];
-                match timeout(SERVER_DEADLINE, self.ask(server, query, dnssec)).await {
+                match timeout(SERVER_TIMEOUT, self.ask(server, query, dnssec)).await {
                     Ok(Ok(message)) => match message.metadata.response_code {
                         ResponseCode::NoError | ResponseCode::NXDomain => {
                             self.first.store(index, Ordering::Relaxed);
@@ -270,7 +270,7 @@ fn keep_for(message: &Message) -> Option<Duration> {
     };
     seconds
         .filter(|&seconds| seconds > 0)
-        .map(|seconds| Duration::from_secs(seconds.into()).min(LONGEST_KEPT))
+        .map(|seconds| Duration::from_secs(seconds.into()).min(MAX_CACHE_TTL))
 }
 
 /// Returns the name servers that the C library would ask, given this file. Zones are looked up in the calling thread's network
@@ -340,7 +340,7 @@ mod tests {
             absent.authorities.push(zone(100, 7));
             assert_eq!(keep_for(&absent), Some(Duration::from_secs(7)), "{code}");
             absent.authorities = vec![zone(3600, 3600)];
-            assert_eq!(keep_for(&absent), Some(LONGEST_KEPT), "{code}");
+            assert_eq!(keep_for(&absent), Some(MAX_CACHE_TTL), "{code}");
         }
         let mut failed = answer(ResponseCode::ServFail);
         failed.authorities.push(zone(100, 7));

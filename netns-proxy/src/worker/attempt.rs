@@ -7,24 +7,24 @@ use tracing::debug;
 
 use crate::{
     accept::is_local_failure,
-    balance::Asking,
+    balance::Requester,
     budget::{DESCRIPTORS, Holder, OverBudget, Permit, Pool},
     metrics::add,
-    port::{Held, Shared},
+    port::{ConnectionGuard, Shared},
     predial::ClientKey,
     relay::{LONGEST_CONNECT, abort, has_hung_up},
     remote::RemoteStream,
 };
 
 /// Backends tried for one connection.
-const MOST_ATTEMPTS: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 
 /// The client that a backend is dialled for.
 pub(super) enum Client {
     /// Its handshake is complete.
     Accepted(OwnedFd),
     /// Its SYN is held until a connection is sent here.
-    Pending(oneshot::Sender<Dialled>),
+    Pending(oneshot::Sender<BackendConnection>),
 }
 
 impl Client {
@@ -37,8 +37,8 @@ impl Client {
 }
 
 /// A connection that a backend has accepted.
-pub(crate) struct Dialled {
-    pub(super) held: Held,
+pub(crate) struct BackendConnection {
+    pub(super) held: ConnectionGuard,
     pub(super) transport: Transport,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Attempt {
     begun: Instant,
     tried: Vec<SocketAddr>,
     /// The backend being tried.
-    pub held: Option<Held>,
+    pub held: Option<ConnectionGuard>,
     permit: Option<Permit>,
 }
 
@@ -78,7 +78,7 @@ impl Attempt {
     }
 
     /// Claims the client's pre-dialled connection, which has its descriptors already, or else draws two from the budget.
-    pub fn admit(&mut self) -> Result<Option<Dialled>, OverBudget> {
+    pub fn admit(&mut self) -> Result<Option<BackendConnection>, OverBudget> {
         if let Client::Accepted(_) = self.client
             && let Some(parked) = self.port.parked.claim(ClientKey::new(self.from, self.inside))
         {
@@ -93,14 +93,14 @@ impl Attempt {
     }
 
     /// Records that the backend being tried has accepted.
-    pub fn taken(&mut self, transport: Transport) -> Option<Dialled> {
+    pub fn taken(&mut self, transport: Transport) -> Option<BackendConnection> {
         let mut held = self.held.take()?;
         held.permit = self.permit.take();
         self.port.metrics.connect.observe(self.begun.elapsed());
         if held.load.has_failed() {
             self.port.succeeded(&held.load);
         }
-        Some(Dialled { held, transport })
+        Some(BackendConnection { held, transport })
     }
 
     /// Records that the backend being tried did not accept.
@@ -122,17 +122,17 @@ impl Attempt {
         let balancer = self.port.balancer.lock();
         let is_left = |other| Some(other) != backend && !self.tried.contains(&other);
         self.begun.elapsed() >= LONGEST_CONNECT
-            || self.tried.len() + 1 < MOST_ATTEMPTS && balancer.loads().any(|load| is_left(load.address))
+            || self.tried.len() + 1 < MAX_ATTEMPTS && balancer.loads().any(|load| is_left(load.address))
     }
 
     /// Picks and counts the next backend that policies allow; none when all have been tried.
     pub fn next_backend(&mut self) -> Option<SocketAddr> {
         let port = &self.port;
-        let asking = Asking {
+        let asking = Requester {
             client: self.from.ip().to_canonical(),
             inside: self.inside,
         };
-        while self.tried.len() < MOST_ATTEMPTS {
+        while self.tried.len() < MAX_ATTEMPTS {
             let load = port
                 .balancer
                 .lock()
@@ -140,7 +140,7 @@ impl Attempt {
             if !self.tried.is_empty() {
                 add(&port.metrics.retries, 1);
             }
-            let held = Held::new(port, load);
+            let held = ConnectionGuard::new(port, load);
             let backend = held.load.address;
             if port.dialer.allows(crate::Protocol::Tcp, self.from, backend) {
                 self.held = Some(held);

@@ -14,23 +14,23 @@ use tracing::warn;
 
 use super::{
     Command, Entry, Pair, Side, Token, Worker,
-    attempt::{Attempt, Client, Dialled, Transport},
-    far,
+    attempt::{Attempt, BackendConnection, Client, Transport},
+    relayed,
 };
 use crate::{
     accept::is_exhaustion,
     metrics::add,
-    netns::{Namespace, settle},
+    netns::{Namespace, set_tcp_options},
     port::Shared,
     source::{keep_client, kept},
 };
 
 /// How long one backend may take to accept before the next one is tried. If there is none, the interval for checking that the client
 /// still waits.
-pub(super) const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connect in progress.
-pub(super) struct Dialling {
+pub(super) struct PendingConnect {
     attempt: Box<Attempt>,
     socket: OwnedFd,
 }
@@ -64,7 +64,7 @@ fn make_socket(to: SocketAddr) -> io::Result<Socket> {
         Type::STREAM.nonblocking(),
         Some(Protocol::TCP),
     )?;
-    settle(&socket)?;
+    set_tcp_options(&socket)?;
     Ok(socket)
 }
 
@@ -77,7 +77,7 @@ impl Worker {
             };
             if let Some(opener) = attempt.port.dialer.remote(backend.ip()) {
                 let mailbox = Arc::clone(self.mailbox());
-                self.runtime.spawn(far::carry(attempt, opener, mailbox));
+                self.runtime.spawn(relayed::carry(attempt, opener, mailbox));
                 return;
             }
             let namespace = attempt.port.dialer.namespace(backend.ip());
@@ -176,9 +176,9 @@ impl Worker {
 
     /// Waits for a connect to end.
     fn wait_for(&mut self, attempt: Box<Attempt>, socket: OwnedFd) {
-        let dialling = Dialling { attempt, socket };
-        let (index, generation) = self.insert(Entry::Dialling(Box::new(dialling)));
-        let Some((_, Entry::Dialling(dialling))) = self.entries.get(index as usize) else {
+        let dialling = PendingConnect { attempt, socket };
+        let (index, generation) = self.insert(Entry::PendingConnect(Box::new(dialling)));
+        let Some((_, Entry::PendingConnect(dialling))) = self.entries.get(index as usize) else {
             return;
         };
         let side = Side::Backend;
@@ -191,21 +191,21 @@ impl Worker {
             self.refuse(index, &error);
             return;
         }
-        self.deadlines.insert((Instant::now() + CONNECT_DEADLINE, token));
+        self.deadlines.insert((Instant::now() + CONNECT_TIMEOUT, token));
     }
 
     /// Handles an event on a connecting socket.
     pub(super) fn connect_ended(&mut self, index: u32) {
-        let Some((_, Entry::Dialling(dialling))) = self.entries.get(index as usize) else {
+        let Some((_, Entry::PendingConnect(dialling))) = self.entries.get(index as usize) else {
             return;
         };
         match rustix::net::sockopt::socket_error(&dialling.socket) {
             Ok(Ok(())) if rustix::net::getpeername(&dialling.socket).is_err() => {}
             Ok(Ok(())) => {
-                if let Some(Entry::Dialling(dialling)) = self.remove(index) {
+                if let Some(Entry::PendingConnect(dialling)) = self.remove(index) {
                     // It is registered again under its new token.
                     let _ = rustix::event::epoll::delete(&self.epoll, &dialling.socket);
-                    let Dialling { attempt, socket } = *dialling;
+                    let PendingConnect { attempt, socket } = *dialling;
                     self.connected(*attempt, socket);
                 }
             }
@@ -215,8 +215,8 @@ impl Worker {
 
     /// Tries the next backend for a connection that waited for one.
     fn refuse(&mut self, index: u32, error: &io::Error) {
-        if let Some(Entry::Dialling(dialling)) = self.remove(index) {
-            let Dialling { mut attempt, socket } = *dialling;
+        if let Some(Entry::PendingConnect(dialling)) = self.remove(index) {
+            let PendingConnect { mut attempt, socket } = *dialling;
             drop(socket);
             attempt.refused(error);
             self.dial(attempt);
@@ -238,7 +238,7 @@ impl Worker {
             let (true, Token::Socket { index, .. }) = (waits, token) else {
                 continue;
             };
-            let Some((_, Entry::Dialling(dialling))) = self.entries.get(index as usize) else {
+            let Some((_, Entry::PendingConnect(dialling))) = self.entries.get(index as usize) else {
                 continue;
             };
             if dialling.attempt.client.has_left() {
@@ -246,7 +246,7 @@ impl Worker {
             } else if dialling.attempt.is_late() {
                 self.refuse(index, &io::ErrorKind::TimedOut.into());
             } else {
-                self.deadlines.insert((deadline + CONNECT_DEADLINE, token));
+                self.deadlines.insert((deadline + CONNECT_TIMEOUT, token));
             }
         }
     }
@@ -259,15 +259,18 @@ impl Worker {
     }
 
     /// Begins to move bytes, or hands a pre-dialled connection over to be parked.
-    pub(super) fn join(&mut self, client: Client, dialled: Dialled) {
+    pub(super) fn join(&mut self, client: Client, dialled: BackendConnection) {
         match (client, dialled.transport) {
             (Client::Accepted(client), Transport::Socket(socket)) => {
                 self.pair(Pair::new(client, socket, dialled.held))
             }
             (Client::Accepted(client), Transport::Stream(stream)) => {
-                self.runtime.spawn(far::move_bytes(client, dialled.held, stream));
+                self.runtime
+                    .spawn(relayed::move_bytes(client, dialled.held, stream));
             }
-            (Client::Pending(sender), transport) => drop(sender.send(Dialled { transport, ..dialled })),
+            (Client::Pending(sender), transport) => {
+                drop(sender.send(BackendConnection { transport, ..dialled }))
+            }
         }
     }
 

@@ -13,8 +13,8 @@
 
 mod attempt;
 mod dial;
-mod far;
 mod pair;
+mod relayed;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -41,22 +41,22 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, warn};
 
 use crate::{
-    accept::{LastResort, Reserve, is_exhaustion},
+    accept::{Reserve, ReserveOutcome, is_exhaustion},
     handover,
     metrics::add,
     netns::Namespace,
     port::Shared,
 };
-pub(crate) use attempt::Dialled;
+pub(crate) use attempt::BackendConnection;
 use attempt::{Attempt, Client};
-use dial::Dialling;
+use dial::PendingConnect;
 use pair::Pair;
 
 /// A worker's stack: nothing here recurses, and scratch buffers are on the heap.
 const STACK_BYTES: usize = 256 * 1024;
 
 /// More threads than this gain nothing on pods of one node.
-const MOST_WORKERS: usize = 8;
+const MAX_WORKERS: usize = 8;
 
 /// Connections accepted before other ready events are handled.
 const ACCEPTS: usize = 16;
@@ -79,7 +79,7 @@ enum Command {
         _done: mpsc::Sender<()>,
     },
     /// A connection from a busier worker with what was pre-dialled for it, or a pre-dial.
-    Serve(Box<Attempt>, Option<Dialled>),
+    Serve(Box<Attempt>, Option<BackendConnection>),
     /// The socket for an attempt, made in a namespace that workers don't enter.
     Made(Box<Attempt>, io::Result<OwnedFd>),
     /// The result of asking another node for a connection.
@@ -117,14 +117,14 @@ pub(crate) struct Workers {
 }
 
 /// A listening socket that the workers accept from.
-pub(crate) struct Listening(u32);
+pub(crate) struct ListenerId(u32);
 
 impl Workers {
     /// Starts a thread per core, at home in `node`. Needs a running tokio runtime.
     pub fn start(node: &Arc<Namespace>) -> io::Result<Self> {
         let count = std::thread::available_parallelism()
             .map_or(1, Into::into)
-            .min(MOST_WORKERS);
+            .min(MAX_WORKERS);
         let mailbox = || {
             io::Result::Ok(Arc::new(Mailbox {
                 commands: Mutex::default(),
@@ -152,7 +152,7 @@ impl Workers {
 
     /// Accepts from `socket`, which is non-blocking, until [`Workers::unlisten`].
     /// `inside`: at a cluster address.
-    pub fn listen(&self, socket: OwnedFd, port: &Arc<Shared>, inside: bool) -> Listening {
+    pub fn listen(&self, socket: OwnedFd, port: &Arc<Shared>, inside: bool) -> ListenerId {
         let id = self.next_listener.fetch_add(1, Relaxed);
         let listener = Arc::new(Listener {
             socket,
@@ -163,11 +163,11 @@ impl Workers {
             let listener = Arc::clone(&listener);
             mailbox.post(Command::Listen { id, listener });
         }
-        Listening(id)
+        ListenerId(id)
     }
 
     /// Returns when the socket is closed. Its connections stay.
-    pub async fn unlisten(&self, listening: Listening) {
+    pub async fn unlisten(&self, listening: ListenerId) {
         let (done, mut all_done) = mpsc::channel(1);
         for mailbox in &*self.mailboxes {
             mailbox.post(Command::Unlisten {
@@ -181,7 +181,12 @@ impl Workers {
     }
 
     /// Connects to a backend of `port` for a client that has not been accepted yet. The sender is dropped if none takes it.
-    pub fn predial(&self, port: &Arc<Shared>, from: SocketAddr, inside: bool) -> oneshot::Receiver<Dialled> {
+    pub fn predial(
+        &self,
+        port: &Arc<Shared>,
+        from: SocketAddr,
+        inside: bool,
+    ) -> oneshot::Receiver<BackendConnection> {
         let (sender, dialled) = oneshot::channel();
         let mut attempt = Attempt::new(Arc::clone(port), Client::Pending(sender), from, inside);
         if attempt.admit().is_err() {
@@ -278,7 +283,7 @@ struct Listener {
     reason = "nearly all entries are pairs, which a box would slow down"
 )]
 enum Entry {
-    Dialling(Box<Dialling>),
+    PendingConnect(Box<PendingConnect>),
     Pair(Pair),
 }
 
@@ -348,7 +353,7 @@ impl Worker {
         let mut events: Vec<epoll::Event> = Vec::with_capacity(EVENTS);
         loop {
             events.clear();
-            let timeout = self.patience();
+            let timeout = self.poll_timeout();
             match epoll::wait(&self.epoll, spare_capacity(&mut events), timeout.as_ref()) {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => {
@@ -359,7 +364,7 @@ impl Worker {
             for event in &events {
                 match Token::of(event.data) {
                     Token::Mailbox => {
-                        if !self.obey() {
+                        if !self.run_commands() {
                             return;
                         }
                     }
@@ -382,7 +387,7 @@ impl Worker {
     }
 
     /// Returns the epoll timeout: zero with work pending, else the time to the next deadline.
-    fn patience(&mut self) -> Option<Timespec> {
+    fn poll_timeout(&mut self) -> Option<Timespec> {
         if !self.again.is_empty() {
             return Some(Timespec::default());
         }
@@ -405,11 +410,11 @@ impl Worker {
         else {
             return false;
         };
-        matches!(self.entries.get(index as usize), Some((known, Entry::Dialling(_))) if *known == generation)
+        matches!(self.entries.get(index as usize), Some((known, Entry::PendingConnect(_))) if *known == generation)
     }
 
     /// Runs the queued commands. Returns false to stop the worker.
-    fn obey(&mut self) -> bool {
+    fn run_commands(&mut self) -> bool {
         let _ = rustix::io::read(&self.mailbox().wake, &mut [0; 8]);
         let commands = std::mem::take(&mut *self.mailbox().commands.lock());
         for command in commands {
@@ -452,12 +457,12 @@ impl Worker {
                 Ok(accepted) => accepted,
                 Err(rustix::io::Errno::AGAIN) => return,
                 Err(error) if is_exhaustion(&error.into()) => match self.reserve.accept(&listener.socket) {
-                    LastResort::Accepted(client, from) => (client, from),
-                    LastResort::Reset => {
+                    ReserveOutcome::Accepted(client, from) => (client, from),
+                    ReserveOutcome::Reset => {
                         add(&self.shed, 1);
                         continue;
                     }
-                    LastResort::Nobody => {
+                    ReserveOutcome::NoConnection => {
                         // Retry when descriptors may have been freed.
                         std::thread::sleep(Duration::from_millis(1));
                         return;
@@ -496,7 +501,7 @@ impl Worker {
     }
 
     /// Joins an accepted client with the connection that was pre-dialled for it, or else dials.
-    fn serve(&mut self, attempt: Box<Attempt>, parked: Option<Dialled>) {
+    fn serve(&mut self, attempt: Box<Attempt>, parked: Option<BackendConnection>) {
         match parked {
             Some(dialled) => self.join(attempt.client, dialled),
             None => self.dial(attempt),
@@ -521,7 +526,7 @@ impl Worker {
     fn socket_event(&mut self, index: u32, side: Side, generation: u32, flags: epoll::EventFlags) {
         match self.entries.get_mut(index as usize) {
             Some((known, entry)) if *known == generation => match entry {
-                Entry::Dialling(_) => self.connect_ended(index),
+                Entry::PendingConnect(_) => self.connect_ended(index),
                 Entry::Pair(pair) => {
                     pair.note(side, flags);
                     self.pump(index);

@@ -11,7 +11,7 @@ use tracing::debug;
 use super::{Entry, Side, Worker};
 use crate::{
     metrics::add,
-    port::Held,
+    port::ConnectionGuard,
     pump::{Direction, End, Progress, Readiness},
     relay::{abort, has_hung_up},
 };
@@ -25,11 +25,11 @@ pub(super) struct Pair {
     back: Direction,
     /// The backend has sent something.
     answered: bool,
-    held: Held,
+    held: ConnectionGuard,
 }
 
 impl Pair {
-    pub fn new(client: OwnedFd, backend: OwnedFd, held: Held) -> Self {
+    pub fn new(client: OwnedFd, backend: OwnedFd, held: ConnectionGuard) -> Self {
         // A client's first bytes have often arrived already; a backend's arrive with an event.
         let ready = |readable| Readiness {
             readable,

@@ -48,7 +48,11 @@ async fn a_backend_that_refuses_or_hangs_is_not_noticed_by_clients() -> Result<(
     let (_listener, hangs, _first) = hanging().await?;
     let to = service_address();
     proxy
-        .set(service(to, Protocol::Tcp, ready(&[nobody().await?, hangs, good])))
+        .set(service(
+            to,
+            Protocol::Tcp,
+            ready(&[closed_port().await?, hangs, good]),
+        ))
         .await?;
     let started = Instant::now();
     for _ in 0..50 {
@@ -120,7 +124,7 @@ async fn a_backend_that_resets_every_connection_is_passed_over() -> Result<()> {
 
 #[tokio::test]
 async fn a_backend_of_another_node_that_resets_every_connection_is_passed_over() -> Result<()> {
-    who_resets_is_passed_over(proxy_with(Arc::new(There::default()))?).await
+    who_resets_is_passed_over(proxy_with(Arc::new(RemoteDialer::default()))?).await
 }
 
 async fn who_resets_is_passed_over(proxy: Proxy) -> Result<()> {
@@ -190,7 +194,7 @@ async fn a_client_that_has_left_is_not_waited_for() -> Result<()> {
 
 #[tokio::test]
 async fn a_client_that_has_left_is_not_waited_for_on_another_node() -> Result<()> {
-    who_has_left_is_forgotten(proxy_with(Arc::new(There::default()))?).await
+    who_has_left_is_forgotten(proxy_with(Arc::new(RemoteDialer::default()))?).await
 }
 
 async fn who_has_left_is_forgotten(proxy: Proxy) -> Result<()> {
@@ -216,7 +220,7 @@ async fn who_has_left_is_forgotten(proxy: Proxy) -> Result<()> {
 #[tokio::test]
 async fn a_backend_that_a_policy_of_its_node_forbids_is_not_to_blame() -> Result<()> {
     let [(open, _), (closed, count)] = [backend(1).await?, backend(2).await?];
-    let proxy = proxy_with(Arc::new(There {
+    let proxy = proxy_with(Arc::new(RemoteDialer {
         forbidden: Some(closed),
     }))?;
     let to = service_address();

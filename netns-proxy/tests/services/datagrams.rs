@@ -129,9 +129,9 @@ async fn a_client_with_a_socket_for_each_question_gets_all_answers() -> Result<(
 }
 
 /// All backends are on another node, which knows clients by their addresses.
-struct Known(Arc<Namespace>, IpAddr);
+struct ClientAddressDialer(Arc<Namespace>, IpAddr);
 
-impl Dialer for Known {
+impl Dialer for ClientAddressDialer {
     fn namespace(&self, _: IpAddr) -> Arc<Namespace> {
         unreachable!("no backend is here")
     }
@@ -145,7 +145,10 @@ impl Dialer for Known {
 #[tokio::test]
 async fn datagrams_leave_from_where_their_client_is() -> Result<()> {
     let from = address();
-    let proxy = proxy_with(Arc::new(Known(Namespace::current("client")?, from.into())))?;
+    let proxy = proxy_with(Arc::new(ClientAddressDialer(
+        Namespace::current("client")?,
+        from.into(),
+    )))?;
     let to = service_address();
     let server = UdpSocket::bind((address(), 0)).await?;
     proxy

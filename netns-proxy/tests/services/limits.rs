@@ -112,7 +112,7 @@ async fn connections_opened_and_dropped_at_any_moment_leave_no_descriptor() -> R
     let (good, _) = backend(1).await?;
     let to = service_address();
     proxy
-        .set(service(to, Protocol::Tcp, ready(&[good, nobody().await?])))
+        .set(service(to, Protocol::Tcp, ready(&[good, closed_port().await?])))
         .await?;
     ensure!(ask(to).await? == 1);
     let before = descriptors()?;
@@ -227,7 +227,7 @@ async fn a_shortage_on_a_node_ejects_no_backend() -> Result<()> {
     ] {
         let (proxy, to) = (proxy_with(Arc::new(Failing(errno)))?, service_address());
         proxy
-            .set(service(to, Protocol::Tcp, ready(&[nobody().await?])))
+            .set(service(to, Protocol::Tcp, ready(&[closed_port().await?])))
             .await?;
         ensure!(ask(to).await.is_err());
         let is_ejected = proxy.report().await[0].backends[0].failing;

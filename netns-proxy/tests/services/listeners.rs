@@ -141,7 +141,7 @@ async fn listeners_are_handed_over_with_who_waits_and_closed_for_all_who_have_th
         found,
         keeper: Some(to.into_std()?),
     };
-    let proxy = proxy_after(Arc::new(Here(here)), handover)?;
+    let proxy = proxy_after(Arc::new(LocalDialer(here)), handover)?;
     let (backend, _) = backend(1).await?;
     proxy
         .set(service(wanted, Protocol::Tcp, ready(&[backend])))

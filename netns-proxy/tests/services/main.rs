@@ -45,9 +45,9 @@ fn address() -> Ipv4Addr {
 }
 
 /// All backends are here.
-struct Here(Arc<Namespace>);
+struct LocalDialer(Arc<Namespace>);
 
-impl Dialer for Here {
+impl Dialer for LocalDialer {
     fn namespace(&self, _: IpAddr) -> Arc<Namespace> {
         Arc::clone(&self.0)
     }
@@ -55,11 +55,11 @@ impl Dialer for Here {
 
 /// All backends are on another node, where a policy forbids one of them.
 #[derive(Clone, Copy, Default)]
-struct There {
+struct RemoteDialer {
     forbidden: Option<SocketAddr>,
 }
 
-impl Dialer for There {
+impl Dialer for RemoteDialer {
     fn namespace(&self, _: IpAddr) -> Arc<Namespace> {
         unreachable!("no backend is here")
     }
@@ -70,7 +70,7 @@ impl Dialer for There {
 }
 
 #[async_trait::async_trait]
-impl remote::Opener for There {
+impl remote::Opener for RemoteDialer {
     async fn open(&self, backend: SocketAddr, _: SocketAddr) -> io::Result<remote::Connection> {
         if self.forbidden == Some(backend) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
@@ -81,7 +81,7 @@ impl remote::Opener for There {
 }
 
 fn proxy() -> Result<Proxy> {
-    proxy_with(Arc::new(Here(Namespace::current("test")?)))
+    proxy_with(Arc::new(LocalDialer(Namespace::current("test")?)))
 }
 
 fn proxy_with(dialer: Arc<dyn Dialer>) -> Result<Proxy> {
@@ -170,7 +170,7 @@ async fn ask(to: SocketAddr) -> io::Result<u8> {
 }
 
 /// Returns a port without a listener.
-async fn nobody() -> Result<SocketAddr> {
+async fn closed_port() -> Result<SocketAddr> {
     Ok(TcpListener::bind((address(), 0)).await?.local_addr()?)
 }
 

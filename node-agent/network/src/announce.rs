@@ -85,13 +85,13 @@ fn at(address: Ipv4Addr) -> impl Fn(io::Error) -> Error {
 
 /// An address of an interface.
 #[derive(Debug)]
-struct Known {
+struct InterfaceAddress {
     interface: u32,
     net: Ipv4Net,
     is_permanent: bool,
 }
 
-impl Known {
+impl InterfaceAddress {
     /// Whether it is an address we answer for, not one of the host's own.
     fn is_lent(&self, address: Ipv4Addr) -> bool {
         self.net.addr() == address && self.net.prefix_len() == 32 && !self.is_permanent
@@ -101,7 +101,7 @@ impl Known {
 /// The interface that has an address in the smallest network with `address`.
 fn interface_for(address: Ipv4Addr) -> io::Result<Option<Interface>> {
     let all = addresses()?;
-    let is_own = |known: &&Known| known.net.addr() == address && !known.is_lent(address);
+    let is_own = |known: &&InterfaceAddress| known.net.addr() == address && !known.is_lent(address);
     if all.iter().any(|known| is_own(&known)) {
         let text = "the host has this address itself";
         return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
@@ -117,7 +117,7 @@ fn interface_for(address: Ipv4Addr) -> io::Result<Option<Interface>> {
 }
 
 /// All IPv4 addresses of the calling thread's namespace.
-fn addresses() -> io::Result<Vec<Known>> {
+fn addresses() -> io::Result<Vec<InterfaceAddress>> {
     // struct ifaddrmsg, then IFA_ADDRESS (the other end of a point-to-point link) and IFA_LOCAL.
     const HEADER_BYTES: usize = 8;
     const IFA_LOCAL: u16 = 2;
@@ -131,7 +131,7 @@ fn addresses() -> io::Result<Vec<Known>> {
     let known = replies.iter().filter_map(|reply| {
         let (header, attributes) = reply.body.split_first_chunk::<HEADER_BYTES>()?;
         let local: [u8; 4] = attribute(attributes, IFA_LOCAL)?.try_into().ok()?;
-        Some(Known {
+        Some(InterfaceAddress {
             interface: u32::from_ne_bytes([header[4], header[5], header[6], header[7]]),
             net: Ipv4Net::new(local.into(), header[1]).ok()?,
             is_permanent: header[2] & IFA_F_PERMANENT != 0,
@@ -181,17 +181,17 @@ const REPLY: u8 = 2;
 
 /// Builds a gratuitous ARP broadcast. Source: RFC 826, RFC 5227.
 fn announcement(operation: u8, hardware: [u8; 6], address: Ipv4Addr) -> [u8; ETHERNET_BYTES + ARP_BYTES] {
-    const EVERYBODY: [u8; 6] = [0xff; 6];
+    const BROADCAST: [u8; 6] = [0xff; 6];
     let mut frame = [0; ETHERNET_BYTES + ARP_BYTES];
     let (ethernet, arp) = frame.split_at_mut(ETHERNET_BYTES);
-    ethernet[..6].copy_from_slice(&EVERYBODY);
+    ethernet[..6].copy_from_slice(&BROADCAST);
     ethernet[6..12].copy_from_slice(&hardware);
     ethernet[12..].copy_from_slice(&(libc::ETH_P_ARP as u16).to_be_bytes());
     // Ethernet, IPv4, with addresses of 6 and 4 bytes.
     arp[..8].copy_from_slice(&[0, 1, 8, 0, 6, 4, 0, operation]);
     arp[8..14].copy_from_slice(&hardware);
     arp[14..18].copy_from_slice(&address.octets());
-    arp[18..24].copy_from_slice(&EVERYBODY);
+    arp[18..24].copy_from_slice(&BROADCAST);
     arp[24..].copy_from_slice(&address.octets());
     frame
 }

@@ -12,7 +12,6 @@
 mod added_ranges;
 mod address;
 mod announce;
-mod between;
 mod egress;
 mod features;
 mod hold;
@@ -21,6 +20,7 @@ mod log;
 mod netlink;
 mod nftables;
 mod node;
+mod peer_network;
 mod pod;
 pub mod policy;
 mod policy_file;
@@ -49,17 +49,17 @@ use parking_lot::RwLock;
 use policy_file::RulesFile;
 use skiff_netns_proxy::{
     Dialer, Predialer, Protocol,
-    netns::{Hopper, Namespace},
+    netns::{Namespace, SharedThread},
 };
 use tokio::sync::watch;
 use tracing::warn;
 
 pub use address::{DualRange, PodAddress};
-pub use between::public_key;
 pub use egress::{Obstacle as EgressObstacle, Status as EgressStatus, Way as EgressWay};
 pub use features::NftablesFeature;
 pub use hold::HostAddresses;
 pub use node::mount_point;
+pub use peer_network::public_key;
 pub use routes::{HostNetwork, HostRoutes};
 pub use translate::Translation;
 pub use tunnel::{Kind as TunnelKind, Peer};
@@ -152,15 +152,15 @@ pub struct PodNetwork {
     host: Arc<Namespace>,
     node_address: PodAddress,
     /// Creates sockets in pods.
-    dialers: Hopper,
+    dialers: SharedThread,
     /// Connects pods; a thread of its own, so that no new connection waits for the kernel's routing lock.
-    builders: Hopper,
+    builders: SharedThread,
     /// Held while a pod is connected or disconnected.
     addresses: tokio::sync::Mutex<Addresses>,
     pods: Pods,
     egress: tokio::sync::Mutex<Option<Egress>>,
     egress_status: watch::Receiver<EgressStatus>,
-    between: between::Between,
+    peer_network: peer_network::PeerNetwork,
     /// Shared with the relays of outbound connections.
     rules: policy::Shared,
     rules_file: RulesFile,
@@ -228,7 +228,7 @@ impl PodNetwork {
                 None
             }
         };
-        let hopper = |name| Hopper::start(name, &node).map_err(at("start a thread for pods"));
+        let hopper = |name| SharedThread::start(name, &node).map_err(at("start a thread for pods"));
         let (dialers, builders) = (hopper("pods")?, hopper("attach")?);
         let is_world_routed = egress.status().borrow().way != EgressWay::Sockets;
         let network = Self {
@@ -241,7 +241,7 @@ impl PodNetwork {
             addresses: tokio::sync::Mutex::new(addresses),
             pods,
             egress_status: egress.status(),
-            between: between::Between::new(is_world_routed),
+            peer_network: peer_network::PeerNetwork::new(is_world_routed),
             egress: tokio::sync::Mutex::new(Some(egress)),
             rules,
             rules_file,
@@ -343,12 +343,12 @@ impl PodNetwork {
             .try_clone()
             .map_err(|source| Error::new("keep the pod's namespace", source))?;
         let builder = self.builders.namespace(pod_uid, again);
-        let wire = self.between.wire();
+        let wire = self.peer_network.wire();
         let both = self.config.pod_cidr.pair(address);
         pod::connect(&self.node, self.node_address, &builder, both, wire).await?;
         let pod = self.dialers.namespace(pod_uid, netns);
         self.pods.write().insert(address, Arc::clone(&pod));
-        if self.between.wire() != wire {
+        if self.peer_network.wire() != wire {
             // The settings changed for all pods before this one was registered.
             self.rewire_pod(address, &pod).await;
         }

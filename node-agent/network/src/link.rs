@@ -191,12 +191,12 @@ pub(crate) fn index_of(name: &str) -> Result<u32, Refused> {
 /// The kernel makes an interface ready in the background when its peer comes up. Packets sent before that are dropped, and the sender
 /// retries a whole second later. Querying the interface (Linux 6.8) speeds the kernel up.
 pub(crate) async fn wait_until_running(namespace: &Namespace, name: &str) -> Result<(), Refused> {
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const READY_TIMEOUT: Duration = Duration::from_secs(2);
     let refused = |source| Refused {
         what: format!("wait for interface {name}"),
         source,
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         let wanted = name.to_owned();
         let found = namespace

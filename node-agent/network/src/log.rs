@@ -31,7 +31,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 
 /// A logged packet.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct LoggedPacket {
     pub group: u16,
     /// Its mark; zero: none.
     pub mark: u32,
@@ -40,9 +40,9 @@ pub(crate) struct Seen {
 }
 
 /// A socket bound to groups of the namespace that it was opened in, not yet registered with tokio.
-pub(crate) struct Opened(Netlink);
+pub(crate) struct LogSocket(Netlink);
 
-impl Opened {
+impl LogSocket {
     /// Registers the socket with the current tokio runtime.
     pub fn watched(self) -> io::Result<Log> {
         self.0.set_non_blocking(true)?;
@@ -66,12 +66,12 @@ pub(crate) struct Log {
     socket: Netlink,
     /// The same socket.
     readable: AsyncFd<OwnedFd>,
-    waiting: Mutex<VecDeque<Seen>>,
+    waiting: Mutex<VecDeque<LoggedPacket>>,
 }
 
 impl Log {
     /// Listens to these groups of the calling thread's namespace. At most `copied_bytes` of each packet are copied.
-    pub fn open(groups: &[u16], copied_bytes: u32) -> Result<Opened, Refused> {
+    pub fn open(groups: &[u16], copied_bytes: u32) -> Result<LogSocket, Refused> {
         const BIND: u8 = 1;
         const COPY_PACKET: u8 = 2;
         let what = "listen to logged packets";
@@ -96,11 +96,11 @@ impl Log {
             ];
             socket.execute(&requests, |_| false)?;
         }
-        Ok(Opened(socket))
+        Ok(LogSocket(socket))
     }
 
     /// Waits for the next packet.
-    pub async fn next(&self) -> io::Result<Seen> {
+    pub async fn next(&self) -> io::Result<LoggedPacket> {
         loop {
             if let Some(seen) = self.waiting.lock().pop_front() {
                 return Ok(seen);
@@ -117,12 +117,12 @@ impl Log {
     }
 }
 
-fn seen(reply: &Reply) -> Option<Seen> {
+fn seen(reply: &Reply) -> Option<LoggedPacket> {
     if reply.kind != (SUBSYSTEM << 8) | PACKET {
         return None;
     }
     let (header, attributes) = reply.body.split_first_chunk::<4>()?;
-    Some(Seen {
+    Some(LoggedPacket {
         group: u16::from_be_bytes([header[2], header[3]]),
         mark: attribute(attributes, 2).and_then(number).unwrap_or(0),
         bytes: attribute(attributes, 9)?.into(),

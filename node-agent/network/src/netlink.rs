@@ -26,10 +26,10 @@ const RECEIVE_BYTES: usize = 68 * 1024;
 /// The rules of a node with many pods are one message, larger than a socket takes by default.
 const SEND_BYTES: usize = 8 << 20;
 /// The kernel answers in microseconds; with the routing lock held by others, milliseconds.
-const DEADLINE: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the kernel may take to free replaced packet rules: a few RCU grace periods.
-const TAKING_APART: Duration = Duration::from_millis(200);
+const TEARDOWN_TIME: Duration = Duration::from_millis(200);
 
 /// The flag of an attribute type that holds nested attributes.
 const NESTED: u16 = 0x8000;
@@ -121,7 +121,7 @@ pub(crate) struct Netlink {
 }
 
 /// An idle netfilter socket.
-struct Idle {
+struct IdleSocket {
     since: Instant,
     netns: Option<u64>,
     socket: Arc<Socket>,
@@ -130,7 +130,7 @@ struct Idle {
 
 /// While the kernel frees replaced packet rules, closing any netfilter socket blocks for some 10 ms, and so does any rule change
 /// meanwhile. So sockets are reused, and a thread closes them when the changes are over.
-static IDLE: Mutex<Vec<Idle>> = Mutex::new(Vec::new());
+static IDLE: Mutex<Vec<IdleSocket>> = Mutex::new(Vec::new());
 
 static CLOSER: LazyLock<mpsc::Sender<()>> = LazyLock::new(|| {
     let (sender, receiver) = mpsc::channel();
@@ -139,9 +139,9 @@ static CLOSER: LazyLock<mpsc::Sender<()>> = LazyLock::new(|| {
         for () in receiver {
             let first = || IDLE.lock().iter().map(|idle| idle.since).min();
             while let Some(first) = first() {
-                thread::sleep(TAKING_APART.saturating_sub(first.elapsed()));
-                let is_over = |idle: &mut Idle| idle.since.elapsed() >= TAKING_APART;
-                let over: Vec<Idle> = IDLE.lock().extract_if(.., is_over).collect();
+                thread::sleep(TEARDOWN_TIME.saturating_sub(first.elapsed()));
+                let is_over = |idle: &mut IdleSocket| idle.since.elapsed() >= TEARDOWN_TIME;
+                let over: Vec<IdleSocket> = IDLE.lock().extract_if(.., is_over).collect();
                 drop(over);
             }
         }
@@ -154,7 +154,7 @@ impl Drop for Netlink {
         if self.protocol != NETLINK_NETFILTER {
             return;
         }
-        IDLE.lock().push(Idle {
+        IDLE.lock().push(IdleSocket {
             since: Instant::now(),
             netns: self.netns,
             socket: Arc::clone(&self.socket),
@@ -180,7 +180,7 @@ impl Netlink {
         rustix::net::sockopt::set_socket_timeout(
             &socket,
             rustix::net::sockopt::Timeout::Recv,
-            Some(DEADLINE),
+            Some(REPLY_TIMEOUT),
         )?;
         Ok(Self {
             socket: Arc::new(socket),
@@ -195,13 +195,13 @@ impl Netlink {
         let netns = Some(rustix::fs::stat("/proc/thread-self/ns/net")?.st_ino);
         let mut idle = IDLE.lock();
         // Sequence numbers must not wrap.
-        let has_numbers = |idle: &Idle| idle.sequence < u32::MAX / 2;
+        let has_numbers = |idle: &IdleSocket| idle.sequence < u32::MAX / 2;
         let known = idle
             .iter()
             .rposition(|idle| idle.netns == netns && has_numbers(idle));
         let known = known.map(|index| idle.swap_remove(index));
         drop(idle);
-        let Some(Idle { socket, sequence, .. }) = known else {
+        let Some(IdleSocket { socket, sequence, .. }) = known else {
             let mut made = Self::open(NETLINK_NETFILTER)?;
             made.netns = netns;
             return Ok(made);
@@ -245,7 +245,7 @@ impl Netlink {
             .filter(|request| request.flags & NLM_F_ACK != 0)
             .count();
         let mut outcome = Ok(());
-        let deadline = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + REPLY_TIMEOUT;
         while waiting > 0 {
             if Instant::now() > deadline {
                 return Err(Refused::new(&last.what, io::ErrorKind::TimedOut.into()));

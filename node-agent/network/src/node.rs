@@ -174,7 +174,7 @@ fn set_up_ipv6() -> Result<(), Refused> {
         Rule::new().from(LINK_LOCAL).to(LINK_LOCAL).accept(),
         Rule::new().from(LINK_LOCAL).to(MULTICAST).accept(),
         Rule::new().from(LINK_LOCAL).drop(),
-        Rule::new().strayed().drop(),
+        Rule::new().fails_reverse_path().drop(),
     ];
     nftables::replace(&[Table {
         name: GUARD,

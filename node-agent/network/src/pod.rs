@@ -26,7 +26,7 @@ const KEPT_PRIORITY: u32 = 100;
 
 /// The settings of pods' interfaces. They change when other nodes come and go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wire {
+pub(crate) struct LinkSettings {
     /// `None` for the kernel's default.
     pub mtu: Option<u32>,
     /// At the pod's end; the node's end always takes large ones: sockets that send there are the proxy's.
@@ -45,7 +45,7 @@ pub(crate) async fn connect(
     node_address: PodAddress,
     pod: &Arc<Namespace>,
     address: PodAddress,
-    wire: Wire,
+    wire: LinkSettings,
 ) -> Result<(), Refused> {
     let name = veth_name(address.v4);
     let run = Refused::of("enter a namespace");
@@ -178,7 +178,7 @@ pub(crate) async fn set_wire(
     node: &Namespace,
     pod: &Namespace,
     address: Ipv4Addr,
-    wire: Wire,
+    wire: LinkSettings,
 ) -> Result<(), Refused> {
     let run = Refused::of("enter a namespace");
     let name = veth_name(address);

@@ -19,7 +19,7 @@ use crate::{
 const HEADER_BYTES: usize = 12;
 
 /// Shorter prefixes stand in for the default route, as the two /1 routes of a VPN do.
-const SHORTEST_PREFIX: u8 = 8;
+const MIN_PREFIX_LEN: u8 = 8;
 
 /// A destination, address or gateway in the host's routing tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl HostRoutes {
                 _ => None,
             }
         };
-        let is_default = prefix < SHORTEST_PREFIX;
+        let is_default = prefix < MIN_PREFIX_LEN;
         self.has_default |= is_default && i32::from(family) == libc::AF_INET;
         let destination = address(libc::RTA_DST).filter(|_| !is_default);
         let destination = destination.and_then(|address| IpNet::new(address, prefix).ok());

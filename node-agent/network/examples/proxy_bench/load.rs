@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 /// The results of one thread.
 #[derive(Default)]
-struct Done {
+struct ThreadResult {
     count: u64,
     bytes: u64,
     errors: u64,
@@ -43,7 +43,7 @@ pub fn run(kind: &str, to: SocketAddr, seconds: f64) -> Result<()> {
 fn measure(
     threads: usize,
     seconds: f64,
-    work: impl Fn(&AtomicBool) -> io::Result<Done> + Clone + Send + 'static,
+    work: impl Fn(&AtomicBool) -> io::Result<ThreadResult> + Clone + Send + 'static,
 ) -> Result<()> {
     let stop = Arc::new(AtomicBool::new(false));
     let begin = Instant::now();
@@ -55,7 +55,7 @@ fn measure(
         .collect();
     thread::sleep(Duration::from_secs_f64(seconds));
     stop.store(true, Ordering::Relaxed);
-    let mut all = Done::default();
+    let mut all = ThreadResult::default();
     for thread in running {
         let done = thread.join().ok().context("a load thread panicked")??;
         all.count += done.count;
@@ -77,10 +77,10 @@ fn measure(
     Ok(())
 }
 
-fn stream(to: SocketAddr, stop: &AtomicBool) -> io::Result<Done> {
+fn stream(to: SocketAddr, stop: &AtomicBool) -> io::Result<ThreadResult> {
     let mut stream = TcpStream::connect(to)?;
     let data = vec![7; 128 * 1024];
-    let mut done = Done::default();
+    let mut done = ThreadResult::default();
     while !stop.load(Ordering::Relaxed) {
         stream.write_all(&data)?;
         done.bytes += data.len() as u64;
@@ -91,8 +91,8 @@ fn stream(to: SocketAddr, stop: &AtomicBool) -> io::Result<Done> {
     Ok(done)
 }
 
-fn connections(to: SocketAddr, stop: &AtomicBool) -> io::Result<Done> {
-    let mut done = Done::default();
+fn connections(to: SocketAddr, stop: &AtomicBool) -> io::Result<ThreadResult> {
+    let mut done = ThreadResult::default();
     let once = || -> io::Result<()> {
         let mut stream = TcpStream::connect(to)?;
         stream.write_all(b"ping")?;
@@ -109,10 +109,10 @@ fn connections(to: SocketAddr, stop: &AtomicBool) -> io::Result<Done> {
     Ok(done)
 }
 
-fn http(to: SocketAddr, stop: &AtomicBool) -> io::Result<Done> {
+fn http(to: SocketAddr, stop: &AtomicBool) -> io::Result<ThreadResult> {
     let mut stream = TcpStream::connect(to)?;
     stream.set_nodelay(true)?;
-    let mut done = Done::default();
+    let mut done = ThreadResult::default();
     let mut buffer = [0; 4096];
     while !stop.load(Ordering::Relaxed) {
         let begin = Instant::now();
@@ -131,11 +131,11 @@ fn http(to: SocketAddr, stop: &AtomicBool) -> io::Result<Done> {
     Ok(done)
 }
 
-fn datagrams(to: SocketAddr, stop: &AtomicBool) -> io::Result<Done> {
+fn datagrams(to: SocketAddr, stop: &AtomicBool) -> io::Result<ThreadResult> {
     let socket = UdpSocket::bind(("0.0.0.0", 0))?;
     socket.connect(to)?;
     socket.set_read_timeout(Some(Duration::from_secs(1)))?;
-    let mut done = Done::default();
+    let mut done = ThreadResult::default();
     let mut buffer = [0; 2048];
     while !stop.load(Ordering::Relaxed) {
         let begin = Instant::now();

@@ -30,7 +30,7 @@ pub(crate) fn address(config: &Config) -> PodAddress {
 }
 
 /// Gives the host access, unless it has other routes for the cluster's addresses.
-pub(super) async fn let_in(
+pub(super) async fn grant_access(
     config: &Config,
     names: &Names,
     node: &Namespace,
@@ -56,7 +56,7 @@ pub(super) async fn let_in(
     let routed = host.run(move || -> Result<(), Refused> {
         let index = link::index_of(&name)?;
         for (own, (pods, services)) in families {
-            lead_in(index, own, [pods.trunc(), services.trunc()])?;
+            route_to_node(index, own, [pods.trunc(), services.trunc()])?;
         }
         Ok(())
     });
@@ -83,7 +83,7 @@ pub(super) async fn update_ranges(
                 link::remove_route(&route(index, own, *range))?;
             }
             for range in wanted.iter().filter(is_of_family) {
-                lead_in(index, own, [*range, services.trunc()])?;
+                route_to_node(index, own, [*range, services.trunc()])?;
             }
         }
         Ok(())
@@ -117,7 +117,7 @@ fn one_way(own: IpAddr) -> Table<'static> {
 
 /// Routes these ranges of one family from the calling thread's namespace, the host's, to the node. If another cluster or network
 /// has one of them, it keeps both: otherwise replies from a service in the other range would be lost.
-fn lead_in(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refused> {
+fn route_to_node(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refused> {
     for range in ranges {
         if link::leads_elsewhere(range.network(), index)? {
             warn!(

@@ -26,7 +26,7 @@ use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
-use super::{Inside, Relay, set_transparent};
+use super::{InternalRanges, Relay, set_transparent};
 use crate::{
     Error,
     log::{ECHO_REQUESTS, Log},
@@ -37,23 +37,23 @@ use crate::{
 
 const ICMP_HEADER: usize = 8;
 /// The longest IP packet: fragments are reassembled before the rules see them.
-const LONGEST: u32 = 65_535;
+const MAX_PACKET_BYTES: u32 = 65_535;
 
 /// The numbers of a family's ICMP.
-struct Numbers {
+struct IcmpTypes {
     protocol: u8,
     echo_reply: u8,
     echo_request: u8,
 }
 
-fn numbers(family: Family) -> Numbers {
+fn numbers(family: Family) -> IcmpTypes {
     match family {
-        Family::V4 => Numbers {
+        Family::V4 => IcmpTypes {
             protocol: libc::IPPROTO_ICMP as u8,
             echo_reply: 0,
             echo_request: 8,
         },
-        Family::V6 => Numbers {
+        Family::V6 => IcmpTypes {
             protocol: libc::IPPROTO_ICMPV6 as u8,
             echo_reply: 129,
             echo_request: 128,
@@ -71,8 +71,8 @@ fn group(family: Family) -> u16 {
 /// How long a socket waits for another answer.
 const IDLE: Duration = Duration::from_secs(15);
 /// Limits on concurrent flows, each with two sockets, in total and per pod. Further requests are dropped.
-const MOST_FLOWS: usize = 256;
-const MOST_FLOWS_OF_A_POD: usize = 64;
+const MAX_FLOWS: usize = 256;
+const MAX_FLOWS_PER_POD: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Key {
@@ -162,11 +162,11 @@ struct Flow {
 type Flows = Arc<Mutex<HashMap<Key, Flow>>>;
 
 /// The state of the forwarding task.
-struct Carrier {
+struct EchoRelay {
     log: Log,
     node: Arc<Namespace>,
     host: Arc<Namespace>,
-    inside: Inside,
+    inside: InternalRanges,
     rules: policy::Shared,
     flows: Flows,
     shares: Arc<Shares>,
@@ -189,24 +189,24 @@ pub(super) async fn start(family: Family, relay: &Relay) -> Result<AbortOnDropHa
         };
         nftables::replace(std::slice::from_ref(&tried))?;
         nftables::remove(tried.name, family)?;
-        Log::open(&[group(family)], LONGEST)
+        Log::open(&[group(family)], MAX_PACKET_BYTES)
     });
     let at = |operation: &'static str| move |source| Error::new(operation, source);
     let opened = opened.await.map_err(at("enter the node namespace"))??;
-    let carrier = Arc::new(Carrier {
+    let carrier = Arc::new(EchoRelay {
         log: opened.watched().map_err(at("watch for echo requests"))?,
         node: Arc::clone(&relay.node),
         host: Arc::clone(&relay.host),
         inside: relay.inside.clone(),
         rules: Arc::clone(&relay.rules),
         flows: Flows::default(),
-        shares: Shares::budgeted(MOST_FLOWS, MOST_FLOWS_OF_A_POD, Pool::Egress, 2),
+        shares: Shares::budgeted(MAX_FLOWS, MAX_FLOWS_PER_POD, Pool::Egress, 2),
         refused: AtomicBool::new(false),
     });
     Ok(AbortOnDropHandle::new(tokio::spawn(carrier.run())))
 }
 
-impl Carrier {
+impl EchoRelay {
     async fn run(self: Arc<Self>) {
         loop {
             match self.log.next().await {
@@ -268,7 +268,7 @@ impl Carrier {
         let to_pod = made.await??;
         let (flows, answers) = (Arc::clone(&self.flows), Arc::clone(&to_world));
         let task = tokio::spawn(async move {
-            let mut buffer = vec![0; LONGEST as usize];
+            let mut buffer = vec![0; MAX_PACKET_BYTES as usize];
             while let Ok(Ok(length)) = timeout(IDLE, answers.recv(&mut buffer)).await {
                 let sent = reply(key, &buffer[..length]).map(|message| to_pod.send(&message));
                 if let Some(Err(error)) = sent {

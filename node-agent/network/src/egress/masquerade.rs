@@ -164,7 +164,7 @@ impl Masquerade {
         .map_err(at("enter the host namespace"))??;
 
         let names = self.names.clone();
-        node.run(move || lead_out(UPLINK, &names, hold))
+        node.run(move || route_outbound(UPLINK, &names, hold))
             .await
             .map_err(at("enter the node namespace"))??;
         Ok(link::wait_until_running(host, &self.names.host).await?)
@@ -229,7 +229,7 @@ impl Masquerade {
 }
 
 /// Routes and masquerades external traffic from the calling thread's namespace, the node's, through an interface there.
-pub(super) fn lead_out(interface: &str, names: &Names, hold: Option<Groups>) -> Result<(), Error> {
+pub(super) fn route_outbound(interface: &str, names: &Names, hold: Option<Groups>) -> Result<(), Error> {
     let index = link::index_of(interface)?;
     let default = Route {
         device: Some(index),

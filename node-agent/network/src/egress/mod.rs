@@ -12,9 +12,9 @@
 mod firewall;
 pub(crate) mod host;
 mod icmp;
+mod ipv6;
 mod masquerade;
 mod pasta;
-mod second;
 mod tcp;
 mod udp;
 
@@ -81,9 +81,9 @@ pub struct Status {
 
 /// The running egress; stops forwarding when dropped.
 pub(crate) struct Egress {
-    first: First,
+    ipv4: Ipv4Egress,
     status: watch::Receiver<Status>,
-    /// Watches the host's firewall if `first` is masquerading.
+    /// Watches the host's firewall if `ipv4` is masquerading.
     watcher: Option<AbortOnDropHandle<()>>,
     /// The families in use, for IPv6 egress.
     families: &'static [Family],
@@ -94,7 +94,7 @@ pub(crate) struct Egress {
 }
 
 /// The IPv4 egress.
-enum First {
+enum Ipv4Egress {
     Sockets { _tasks: Vec<AbortOnDropHandle<()>> },
     Masquerade(masquerade::Masquerade),
     Pasta(pasta::Pasta),
@@ -112,7 +112,7 @@ impl Egress {
         rules: &policy::Shared,
         hold: Option<Groups>,
     ) -> Result<Self, Error> {
-        let inside = Inside {
+        let inside = InternalRanges {
             ranges: config.ranges(),
             added: added.clone(),
         };
@@ -125,13 +125,13 @@ impl Egress {
             outbound: Arc::new(Outbound::new(host, inside, rules, config.families().len())),
             hold,
         };
-        let (first, obstacle) = First::start(config, &relay).await?;
+        let (ipv4, obstacle) = Ipv4Egress::start(config, &relay).await?;
         let (sender, status) = watch::channel(Status {
-            way: first.way(),
+            way: ipv4.way(),
             obstacle,
         });
-        let watcher = match &first {
-            First::Masquerade(masquerade) => {
+        let watcher = match &ipv4 {
+            Ipv4Egress::Masquerade(masquerade) => {
                 let watching =
                     firewall::watch(masquerade.clone(), relay.clone(), config.egress.is_none(), sender);
                 Some(AbortOnDropHandle::new(tokio::spawn(watching)))
@@ -140,19 +140,19 @@ impl Egress {
         };
         let families = config.families();
         let tasks = if families.contains(&Family::V6) {
-            second::start(&relay).await?
+            ipv6::start(&relay).await?
         } else {
             Vec::new()
         };
         let way_in = (!config.rootless).then(|| masquerade::Names::of(&config.dir));
         if let Some(names) = &way_in
-            && let Err(error) = host::let_in(config, names, node, host).await
+            && let Err(error) = host::grant_access(config, names, node, host).await
         {
             let cause = std::error::Error::source(&error).map(ToString::to_string);
             warn!(%error, cause, "the host's own processes do not reach all pods and services");
         }
         Ok(Self {
-            first,
+            ipv4,
             status,
             watcher,
             families,
@@ -198,10 +198,10 @@ impl Egress {
             watcher.abort();
             let _ = watcher.await;
         }
-        let mut outcome = match self.first {
-            First::Sockets { .. } => forget(node, Family::V4).await,
-            First::Masquerade(masquerade) => masquerade.stop(node, host).await,
-            First::Pasta(pasta) => pasta.stop(node).await,
+        let mut outcome = match self.ipv4 {
+            Ipv4Egress::Sockets { .. } => forget(node, Family::V4).await,
+            Ipv4Egress::Masquerade(masquerade) => masquerade.stop(node, host).await,
+            Ipv4Egress::Pasta(pasta) => pasta.stop(node).await,
         };
         if self.families.contains(&Family::V6) {
             outcome = outcome.and(forget(node, Family::V6).await);
@@ -235,7 +235,7 @@ async fn forget(node: &Namespace, family: Family) -> Result<(), Error> {
     Ok(removed.map_err(|source| Error::new("enter the node namespace", source))??)
 }
 
-impl First {
+impl Ipv4Egress {
     fn way(&self) -> Way {
         match self {
             Self::Sockets { .. } => Way::Sockets,
@@ -302,15 +302,15 @@ impl First {
 }
 
 /// The last arguments of [`Relay::hand_over`], to install them again when the pod ranges change.
-type Installed = HashMap<Family, (Vec<Rule>, bool)>;
+type InstalledRules = HashMap<Family, (Vec<Rule>, bool)>;
 
 /// The settings and shared state of egress through sockets.
 #[derive(Clone)]
 struct Relay {
     node: Arc<Namespace>,
     host: Arc<Namespace>,
-    inside: Inside,
-    installed: Arc<tokio::sync::Mutex<Installed>>,
+    inside: InternalRanges,
+    installed: Arc<tokio::sync::Mutex<InstalledRules>>,
     rules: policy::Shared,
     outbound: Arc<Outbound>,
     /// `None` if the kernel cannot hold SYNs.
@@ -319,7 +319,7 @@ struct Relay {
 
 /// The listeners for outbound packets in the node namespace.
 #[derive(Clone, Copy)]
-struct Taken {
+struct Listeners {
     /// Ports of our listeners.
     tcp: u16,
     udp: u16,
@@ -329,7 +329,7 @@ struct Taken {
 
 impl Relay {
     /// Opens the listeners for a family's outbound traffic.
-    async fn listen(&self, family: Family) -> Result<(Taken, Vec<AbortOnDropHandle<()>>), Error> {
+    async fn listen(&self, family: Family) -> Result<(Listeners, Vec<AbortOnDropHandle<()>>), Error> {
         let at = |operation: &'static str| move |source| Error::new(operation, source);
         let (tcp_port, tcp) = tcp::start(family, self)
             .await
@@ -342,7 +342,7 @@ impl Relay {
             let cause = std::error::Error::source(error).map(ToString::to_string);
             warn!(%error, cause, "pods cannot ping external hosts");
         });
-        let taken = Taken {
+        let taken = Listeners {
             tcp: tcp_port,
             udp: udp_port,
             echo: echo.is_ok(),
@@ -415,12 +415,12 @@ fn set_transparent(socket: &Socket, address: SocketAddr) -> io::Result<()> {
 
 /// Addresses that never leave the node by egress.
 #[derive(Clone, Debug)]
-struct Inside {
+struct InternalRanges {
     ranges: [DualRange; 3],
     added: AddedRanges,
 }
 
-impl Inside {
+impl InternalRanges {
     /// Whether a pod may reach `address` through a socket of the host. The host's loopback in particular is not what a pod
     /// meant, and a connect to 0.0.0.0 would go there.
     fn may_leave(&self, address: IpAddr) -> bool {
@@ -452,7 +452,7 @@ impl Inside {
 }
 
 /// Returns the rules that send outbound traffic to our sockets, or drop it.
-fn carried(taken: Taken) -> Vec<Rule> {
+fn carried(taken: Listeners) -> Vec<Rule> {
     let none = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8);
     let local = Ipv4Net::new_assert(Ipv4Addr::LOCALHOST, 8);
     let multicast = Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4);
@@ -464,7 +464,7 @@ fn carried(taken: Taken) -> Vec<Rule> {
 }
 
 /// Returns the rules that send a family's outbound traffic to our sockets.
-fn to_sockets(family: Family, taken: Taken) -> [Rule; 3] {
+fn to_sockets(family: Family, taken: Listeners) -> [Rule; 3] {
     let to = |protocol: libc::c_int, port| {
         Rule::new()
             .protocol(protocol as u8)
@@ -494,7 +494,7 @@ mod tests {
             "10.43.0.0/16,fd00:43::/112",
         ];
         let ranges = ranges.map(|range| range.parse().unwrap());
-        let inside = Inside {
+        let inside = InternalRanges {
             ranges,
             added: AddedRanges::default(),
         };

@@ -25,10 +25,10 @@ const PROGRAM: &str = "pasta";
 /// The interface that pasta creates in the node namespace.
 pub(super) const INTERFACE: &str = "pasta";
 /// Timeout for the interface to appear.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Delay before a restart; doubles up to [`LONGEST_PAUSE`].
-const PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before a restart; doubles up to [`MAX_RESTART_DELAY`].
+const FIRST_RESTART_DELAY: Duration = Duration::from_millis(200);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
 
 /// A running pasta; it ends when this is dropped.
 pub(crate) struct Pasta {
@@ -89,7 +89,7 @@ struct Launcher {
 }
 
 impl Launcher {
-    async fn launch(&self) -> Result<Running, Error> {
+    async fn launch(&self) -> Result<PastaProcess, Error> {
         remove_interface(&self.node).await?;
         let log = File::create(&self.log).map_err(|source| Error::new("write the log of pasta", source))?;
         let mut command = self.command(log);
@@ -99,11 +99,11 @@ impl Launcher {
             .run(move || command.spawn())
             .await
             .and_then(|spawned| spawned);
-        let running = spawned.and_then(Running::new);
+        let running = spawned.and_then(PastaProcess::new);
         let mut running = running.map_err(|source| Error::new("start pasta", source))?;
         let connected = tokio::select! {
             connected = self.connect() => connected,
-            () = running.ended() => Err(Error::new("start pasta", io::Error::other(self.last_words()))),
+            () = running.ended() => Err(Error::new("start pasta", io::Error::other(self.last_output_line()))),
         };
         connected.map(|()| running)
     }
@@ -164,12 +164,12 @@ impl Launcher {
                 }
             }
         };
-        match tokio::time::timeout(PATIENCE, appears).await {
+        match tokio::time::timeout(START_TIMEOUT, appears).await {
             Ok(found) => found?,
             Err(_) => {
                 let text = format!(
-                    "it created no interface within {PATIENCE:?}: {}",
-                    self.last_words()
+                    "it created no interface within {START_TIMEOUT:?}: {}",
+                    self.last_output_line()
                 );
                 return Err(Error::new(
                     "start pasta",
@@ -180,27 +180,27 @@ impl Launcher {
         let (names, hold) = (self.names.clone(), self.hold);
         let led = self
             .node
-            .run(move || masquerade::lead_out(INTERFACE, &names, hold))
+            .run(move || masquerade::route_outbound(INTERFACE, &names, hold))
             .await;
         led.map_err(|source| Error::new("enter the node namespace", source))?
     }
 
     /// Restarts pasta whenever it exits.
-    async fn keep(self, mut running: Running) {
-        let mut pause = PAUSE;
+    async fn keep(self, mut running: PastaProcess) {
+        let mut pause = FIRST_RESTART_DELAY;
         loop {
             let begun = tokio::time::Instant::now();
             running.ended().await;
             warn!(
-                reason = self.last_words(),
+                reason = self.last_output_line(),
                 "pasta exited: pods have no egress until it restarts"
             );
-            if begun.elapsed() > LONGEST_PAUSE {
-                pause = PAUSE;
+            if begun.elapsed() > MAX_RESTART_DELAY {
+                pause = FIRST_RESTART_DELAY;
             }
             running = loop {
                 tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(LONGEST_PAUSE);
+                pause = (pause * 2).min(MAX_RESTART_DELAY);
                 match self.launch().await {
                     Ok(running) => break running,
                     Err(error) => {
@@ -214,7 +214,7 @@ impl Launcher {
     }
 
     /// Returns the last line that pasta wrote.
-    fn last_words(&self) -> String {
+    fn last_output_line(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let last = text.lines().rfind(|line| !line.trim().is_empty());
         last.unwrap_or("no output").to_owned()
@@ -222,12 +222,12 @@ impl Launcher {
 }
 
 /// The process. It is killed when this is dropped.
-struct Running {
+struct PastaProcess {
     child: Child,
     pidfd: AsyncFd<std::os::fd::OwnedFd>,
 }
 
-impl Running {
+impl PastaProcess {
     fn new(mut child: Child) -> io::Result<Self> {
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let watched = pid
@@ -254,7 +254,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for PastaProcess {
     fn drop(&mut self) {
         // Both are no-ops for a reaped process.
         let _ = self.child.kill();

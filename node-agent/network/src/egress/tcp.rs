@@ -21,7 +21,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
-use super::{Inside, Relay, set_transparent};
+use super::{InternalRanges, Relay, set_transparent};
 use crate::{hold::Verdict, nftables::Family, policy};
 
 static SHED: Shed = Shed::new(
@@ -84,7 +84,7 @@ type Ends = (SocketAddr, SocketAddr);
 /// Opens host sockets for pods' connections of both families.
 pub(crate) struct Outbound {
     host: Arc<Namespace>,
-    inside: Inside,
+    inside: InternalRanges,
     rules: policy::Shared,
     shares: Arc<Shares>,
     /// Connections to the world whose pods have not been accepted yet.
@@ -94,7 +94,7 @@ pub(crate) struct Outbound {
 impl Outbound {
     pub(super) fn new(
         host: &Arc<Namespace>,
-        inside: Inside,
+        inside: InternalRanges,
         rules: &policy::Shared,
         families: usize,
     ) -> Self {

@@ -27,7 +27,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use super::{Inside, set_transparent};
+use super::{InternalRanges, set_transparent};
 use crate::{nftables::Family, policy};
 
 /// Idle time after which a flow ends: as long as connection tracking keeps one that is answered (RFC 4787 wants two
@@ -36,11 +36,11 @@ const IDLE: Duration = Duration::from_secs(120);
 const IDLE_LOOKUP: Duration = Duration::from_secs(10);
 
 /// Limit on concurrent flows; each costs two descriptors. Datagrams of further flows are dropped.
-const MOST_FLOWS: usize = 4096;
+const MAX_FLOWS: usize = 4096;
 /// Limit per pod, so that a flood from one leaves room for others.
-const MOST_FLOWS_OF_A_POD: usize = 1024;
+const MAX_FLOWS_PER_POD: usize = 1024;
 
-const LARGEST: usize = 64 * 1024;
+const MAX_DATAGRAM_BYTES: usize = 64 * 1024;
 
 /// A pod's socket address and its remote address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,7 +62,7 @@ pub(crate) async fn start(
     family: Family,
     node: &Arc<Namespace>,
     host: &Arc<Namespace>,
-    inside: Inside,
+    inside: InternalRanges,
     rules: &policy::Shared,
 ) -> io::Result<(u16, AbortOnDropHandle<()>)> {
     let listener = node
@@ -80,8 +80,8 @@ pub(crate) async fn start(
     let (node, host, rules) = (Arc::clone(node), Arc::clone(host), Arc::clone(rules));
     let task = tokio::spawn(async move {
         let flows = Flows::default();
-        let shares = Shares::budgeted(MOST_FLOWS, MOST_FLOWS_OF_A_POD, Pool::Egress, 2);
-        let mut buffer = vec![0; LARGEST];
+        let shares = Shares::budgeted(MAX_FLOWS, MAX_FLOWS_PER_POD, Pool::Egress, 2);
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         loop {
             match receive(&listener, &mut buffer).await {
                 Ok((length, key)) if inside.may_leave(key.far.ip()) => {

@@ -8,7 +8,7 @@ use super::packet::{ACK, RST, SYN};
 use crate::{
     LINK_LOCAL,
     link::LOOPBACK,
-    log::{HELD_SYNS, Log, Opened},
+    log::{HELD_SYNS, Log, LogSocket},
     netlink::{Netlink, Refused},
     nftables::{self, Chain, Family, Hook, Rule, Set, Table},
     policy,
@@ -38,7 +38,7 @@ pub(crate) struct Groups {
 
 impl Groups {
     /// Listens to unused groups of the calling thread's namespace, and checks that the kernel supports the rules.
-    pub(super) fn open() -> Result<(Self, Vec<Opened>), Refused> {
+    pub(super) fn open() -> Result<(Self, Vec<LogSocket>), Refused> {
         let listen = |range: u16| {
             let first = HELD_SYNS + range * SHARDS;
             let logs = (first..first + SHARDS).map(|group| Log::open(&[group], COPIED_BYTES));

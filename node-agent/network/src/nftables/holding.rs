@@ -40,7 +40,7 @@ impl Rule {
 /// Checks that the kernel accepts a chain, without leaving it in the calling thread's namespace.
 pub(crate) fn try_out(chain: &Chain, family: Family) -> Result<(), Refused> {
     const TRIAL: &str = "skiff-trial";
-    transact(Changes::anew_in(family, TRIAL).chain(chain).requests)?;
+    transact(Changes::recreate_in(family, TRIAL).chain(chain).requests)?;
     transact(remove_requests(TRIAL, family).into())
 }
 
@@ -49,6 +49,6 @@ pub(crate) fn replace_owned(owner: &mut Netlink, table: &Table<'_>) -> Result<()
     let flags = Attributes::default().number(2, TABLE_IS_OWNED);
     transact_on(
         owner,
-        fill(Changes::anew_with(table.family, table.name, flags), table),
+        fill(Changes::recreate_with(table.family, table.name, flags), table),
     )
 }

@@ -300,7 +300,7 @@ impl Rule {
     }
 
     /// Matches packets whose sender is not reached by the interface they came in on.
-    pub fn strayed(self) -> Self {
+    pub fn fails_reverse_path(self) -> Self {
         let lookup = Attributes::default()
             .number(1, REGISTER)
             .number(2, FIB_RESULT_INTERFACE)
@@ -509,7 +509,7 @@ fn remove_requests(name: &str, family: Family) -> [Request; 2] {
 
 /// Atomically replaces the tables of the same names and families in the calling thread's namespace.
 pub(crate) fn replace(tables: &[Table<'_>]) -> Result<(), Refused> {
-    let requests = |table: &Table<'_>| fill(Changes::anew_in(table.family, table.name), table);
+    let requests = |table: &Table<'_>| fill(Changes::recreate_in(table.family, table.name), table);
     transact(tables.iter().flat_map(requests).collect())
 }
 

@@ -174,7 +174,7 @@ impl Rule {
             .change_set(times, ADD)
     }
 
-    /// Records a client and the time of its request: see [`Changes::stop_watch`].
+    /// Records a client and the time of its request: see [`Changes::timing_sets`].
     pub fn note_question(self, asking: &str, times: &str) -> Self {
         self.load_client(End::From)
             .change_set(asking, ADD)
@@ -332,17 +332,17 @@ impl<'a> Changes<'a> {
     }
 
     /// Starts with an empty IPv4 table, which replaces any of this name.
-    pub fn anew(table: &'a str) -> Self {
-        Self::anew_in(Family::V4, table)
+    pub fn recreate(table: &'a str) -> Self {
+        Self::recreate_in(Family::V4, table)
     }
 
-    /// Like [`Self::anew`], in any family.
-    pub fn anew_in(family: Family, table: &'a str) -> Self {
-        Self::anew_with(family, table, Attributes::default())
+    /// Like [`Self::recreate`], in any family.
+    pub fn recreate_in(family: Family, table: &'a str) -> Self {
+        Self::recreate_with(family, table, Attributes::default())
     }
 
-    /// Like [`Self::anew_in`], with further table attributes.
-    pub(super) fn anew_with(family: Family, table: &'a str, attributes: Attributes) -> Self {
+    /// Like [`Self::recreate_in`], with further table attributes.
+    pub(super) fn recreate_with(family: Family, table: &'a str, attributes: Attributes) -> Self {
         let mut changes = Self {
             family,
             ..Self::of(table)
@@ -414,7 +414,7 @@ impl<'a> Changes<'a> {
 
     /// Creates the sets that rules record times in: the clients that are `asking`, for five seconds, and the `times` of requests and
     /// replies, for a minute or until they are read: see [`take_spans`].
-    pub fn stop_watch(self, asking: &str, times: &str) -> Self {
+    pub fn timing_sets(self, asking: &str, times: &str) -> Self {
         let sets = [(asking, TYPE_OF_CLIENT, 8, 5), (times, TYPE_OF_TIMES, 24, 60)];
         sets.into_iter()
             .fold(self, |changes, (name, kind, length, seconds)| {
@@ -580,11 +580,11 @@ pub(crate) fn take_spans(table: &str, times: &str) -> io::Result<Vec<Span>> {
     let mut request = message("list nftables set", Family::V4, GETSETELEM, 0, set.clone());
     request.flags = NLM_F_REQUEST | NLM_F_DUMP;
     let listed = Netlink::netfilter()?.query(&request)?;
-    let noted: Vec<Noted> = listed
+    let noted: Vec<Timestamp> = listed
         .iter()
         .filter_map(|reply| attribute(reply.body.get(4..)?, 3))
         .flat_map(attributes)
-        .filter_map(|(_, element)| Noted::of(attribute(attribute(element, 1)?, 1)?))
+        .filter_map(|(_, element)| Timestamp::of(attribute(attribute(element, 1)?, 1)?))
         .collect();
     if !noted.is_empty() {
         let emptied = message("empty nftables set", Family::V4, DELSETELEM, 0, set);
@@ -595,7 +595,7 @@ pub(crate) fn take_spans(table: &str, times: &str) -> io::Result<Vec<Span>> {
 
 /// An element of the set of times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Noted {
+struct Timestamp {
     /// Nanoseconds.
     at: u64,
     is_answer: bool,
@@ -603,7 +603,7 @@ struct Noted {
     mark: u32,
 }
 
-impl Noted {
+impl Timestamp {
     fn of(key: &[u8]) -> Option<Self> {
         let (client, rest) = key.split_first_chunk()?;
         let (mark, rest) = rest.split_first_chunk()?;
@@ -618,7 +618,7 @@ impl Noted {
 }
 
 /// Pairs every reply with the last request before it.
-fn spans(mut noted: Vec<Noted>) -> Vec<Span> {
+fn spans(mut noted: Vec<Timestamp>) -> Vec<Span> {
     noted.sort_unstable();
     let mut questions = HashMap::new();
     let mut spans = Vec::new();
@@ -654,8 +654,8 @@ mod tests {
             let client = [10, 42, 3, client, 156, 64, 0, 0];
             let parts = [mark.to_ne_bytes(), [direction as u8, 0, 0, 0]].concat();
             let key = [&client[..], &parts, &at.to_ne_bytes()].concat();
-            assert_eq!(Noted::of(&key[..23]), None);
-            Noted::of(&key).unwrap()
+            assert_eq!(Timestamp::of(&key[..23]), None);
+            Timestamp::of(&key).unwrap()
         };
         let (question, answer) = (Direction::Original, Direction::Reply);
         let found = spans(vec![

@@ -95,7 +95,7 @@ pub(super) fn forget(unwanted: impl Fn(&Entry) -> bool) -> io::Result<()> {
             requests.push(forget_request(entry.original));
         }
     })?;
-    carry_out(&mut netlink, &requests)
+    execute_all(&mut netlink, &requests)
 }
 
 /// Deletes the connection of a client to a front.
@@ -109,7 +109,7 @@ pub(super) fn forget_one(front: Front, client: SocketAddrV4) -> io::Result<()> {
         .bytes(3, &front.address.port().to_be_bytes());
     let original = Attributes::default().nest(1, ip).nest(2, transport);
     let mut netlink = Netlink::netfilter()?;
-    carry_out(&mut netlink, &[forget_request(original)])
+    execute_all(&mut netlink, &[forget_request(original)])
 }
 
 fn forget_request(original: Attributes) -> Request {
@@ -118,7 +118,7 @@ fn forget_request(original: Attributes) -> Request {
 }
 
 /// Executes requests about connections that may have ended meanwhile.
-fn carry_out(netlink: &mut Netlink, requests: &[Request]) -> io::Result<()> {
+fn execute_all(netlink: &mut Netlink, requests: &[Request]) -> io::Result<()> {
     // A netlink message holds some hundred.
     for some in requests.chunks(128) {
         netlink

@@ -36,7 +36,7 @@ use std::{
 
 use async_trait::async_trait;
 use ipnet::Ipv4Net;
-use skiff_netns_proxy::{Counts, Failure, Front, Protocol, Translator, Trouble, Turns, netns::Namespace};
+use skiff_netns_proxy::{Counts, Failure, FailureKind, Front, Protocol, Translator, Turns, netns::Namespace};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::Mutex;
 use tracing::{debug, warn};
@@ -44,26 +44,26 @@ use tracing::{debug, warn};
 use crate::{
     Pods,
     added_ranges::AddedRanges,
-    log::{Log, Seen},
+    log::{Log, LoggedPacket},
     netlink::Refused,
     policy::{self, Flow},
 };
 pub(crate) use table::set_up;
-use table::{Counted, TCP_HEADERS, UDP_HEADERS, changes, group, number, without};
+use table::{ChainCounters, TCP_HEADERS, UDP_HEADERS, changes, group, number, without};
 
 /// Bytes copied of each packet: its headers, including those that an ICMP error quotes.
 const HEADERS: u32 = 192;
 
 /// A front that is translated.
 #[derive(Clone, Default)]
-struct Translated {
+struct FrontState {
     turns: Turns,
     /// Connections of backends that have no turns any more.
     earlier: u64,
 }
 
 /// Fronts by their numbers.
-type Fronts = BTreeMap<u32, (Front, Translated)>;
+type Fronts = BTreeMap<u32, (Front, FrontState)>;
 
 /// Has the kernel of the node namespace translate service addresses.
 pub struct Translation {
@@ -100,7 +100,7 @@ impl Translation {
         let made = node.run(move || -> Result<_, Refused> {
             let log = Log::open(&group::ALL, HEADERS);
             // A table whose failures cannot be monitored is not kept.
-            let is_earlier = log.is_ok() && Counted::read().is_ok_and(|counted| !counted.is_empty());
+            let is_earlier = log.is_ok() && ChainCounters::read().is_ok_and(|counted| !counted.is_empty());
             if !is_earlier {
                 set_up(pods)?;
             }
@@ -155,15 +155,15 @@ impl Translation {
     }
 
     /// Derives the failure from a logged packet, if it shows one.
-    async fn understand(&self, seen: Seen) -> Option<Failure> {
+    async fn parse_failure(&self, seen: LoggedPacket) -> Option<Failure> {
         let packet::Ends { client, backend } = packet::ends(&seen.bytes)?;
         let (trouble, waits) = match seen.group {
-            group::SWALLOWED => (Trouble::Refused, true),
-            group::REFUSED => (Trouble::Refused, false),
+            group::SWALLOWED => (FailureKind::Refused, true),
+            group::REFUSED => (FailureKind::Refused, false),
             // A policy has dropped the first one, and drops this one.
             group::SILENT if !self.allows(client, backend) => return None,
-            group::SILENT => (Trouble::Silent, true),
-            _ => (Trouble::Reset, false),
+            group::SILENT => (FailureKind::Silent, true),
+            _ => (FailureKind::Reset, false),
         };
         let front = self.fronts.lock().await.get(&seen.mark)?.0;
         if front.protocol == Protocol::Udp {
@@ -187,7 +187,7 @@ impl Translation {
                 return Err(io::Error::other("another service has the same number"));
             }
             Some((_, translated)) => translated.clone(),
-            None => Translated::default(),
+            None => FrontState::default(),
         };
         let gone = without(&before.turns.backends, &turns.backends);
         let changes = changes(number, front, &before.turns, turns);
@@ -217,7 +217,7 @@ impl Translation {
             fronts.remove(&number);
         } else {
             let turns = turns.clone();
-            fronts.insert(number, (front, Translated { turns, earlier }));
+            fronts.insert(number, (front, FrontState { turns, earlier }));
         }
         Ok(())
     }
@@ -260,7 +260,7 @@ impl Translator for Translation {
 
     async fn failure(&self) -> io::Result<Failure> {
         loop {
-            if let Some(failure) = self.understand(self.log.next().await?).await {
+            if let Some(failure) = self.parse_failure(self.log.next().await?).await {
                 return Ok(failure);
             }
         }
@@ -272,11 +272,11 @@ impl Translator for Translation {
         };
         let front = failure.front;
         let first = match failure.trouble {
-            Trouble::Silent => {
+            FailureKind::Silent => {
                 self.forget(front, client).await;
                 packet::redirected(&failure.packet, front.address)
             }
-            Trouble::Refused | Trouble::Reset => packet::first(&failure.packet, front.address),
+            FailureKind::Refused | FailureKind::Reset => packet::first(&failure.packet, front.address),
         };
         // From the client's own namespace, as its first packet came.
         let pod = self.clients.read().get(client.ip()).cloned();
@@ -303,7 +303,7 @@ impl Translator for Translation {
 
     async fn counts(&self) -> io::Result<HashMap<Front, Counts>> {
         let (counted, entries) = self
-            .in_node(|| Ok((Counted::read()?, conntrack::open()?)))
+            .in_node(|| Ok((ChainCounters::read()?, conntrack::open()?)))
             .await?;
         let mut counts: HashMap<Front, Counts> = HashMap::new();
         let fronts = self.fronts.lock().await;

@@ -70,7 +70,7 @@ pub(super) fn ends(packet: &[u8]) -> Option<Ends> {
 }
 
 /// Derives the client's initial sequence number from the refusal.
-fn first_number(packet: &[u8]) -> Option<u32> {
+fn initial_sequence(packet: &[u8]) -> Option<u32> {
     let (protocol, _, _, rest) = parse(packet)?;
     let number = |at: usize, tcp: &[u8]| Some(u32::from_be_bytes(*tcp.get(at..)?.first_chunk::<4>()?));
     match protocol {
@@ -95,7 +95,7 @@ pub(super) fn first(refusal: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
     packet[9] = TCP;
     packet[12..16].copy_from_slice(&client.ip().octets());
     packet[20..22].copy_from_slice(&client.port().to_be_bytes());
-    packet[24..28].copy_from_slice(&first_number(refusal)?.to_be_bytes());
+    packet[24..28].copy_from_slice(&initial_sequence(refusal)?.to_be_bytes());
     packet[32] = 6 << 4;
     packet[33] = SYN;
     packet[34..36].copy_from_slice(&WINDOW_BYTES.to_be_bytes());
@@ -190,7 +190,7 @@ mod tests {
         error.extend([ICMP_UNREACHABLE, 3, 0, 0, 0, 0, 0, 0]);
         error.extend(&question);
         assert_eq!(ends(&error), Some(both()));
-        assert_eq!(first_number(&error), Some(5));
+        assert_eq!(initial_sequence(&error), Some(5));
         error[21] = ICMP_TOO_LONG;
         assert_eq!(ends(&error), None, "the next packet will be shorter");
         error[20] = 8;

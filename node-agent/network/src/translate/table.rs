@@ -62,10 +62,10 @@ pub(super) const UDP_HEADERS: u16 = 28;
 /// New UDP flows per second that one client may start to one front, so that a flood from a pod leaves room for others. A flow that is
 /// answered once, like a DNS query, stays for 30 s, so these take 60 000 of the 262 144 conntrack entries. It limits the rate, not the
 /// count: to count flows, the kernel walks all of a client's for each new one.
-const MOST_NEW_FLOWS: u32 = 2000;
+const MAX_NEW_FLOWS: u32 = 2000;
 
 /// Resets examined per second: each costs a query to the kernel.
-const MOST_RESETS: u32 = 20;
+const MAX_RESETS: u32 = 20;
 
 /// The number of a front, the same in every run, since connections outlive the agent: its FNV-1a hash.
 pub(super) fn number(front: Front) -> u32 {
@@ -130,10 +130,10 @@ pub(crate) fn set_up(pods: Ipv4Net) -> Result<(), Refused> {
 }
 
 fn make_table(pods: Ipv4Net) -> Result<(), Refused> {
-    Changes::anew(TABLE)
+    Changes::recreate(TABLE)
         .map(FRONTS, Key::Destination(0, NOWHERE))
         .map(CONNECTIONS, Key::Mark(0))
-        .stop_watch(ASKING, TIMES)
+        .timing_sets(ASKING, TIMES)
         .chain(&Chain::at(
             Hook::DestinationNat,
             "prerouting",
@@ -290,7 +290,7 @@ fn in_turns(number: u32, turns: &Turns, limit: Option<&(String, String)>) -> Vec
     };
     let too_many = limit.map(|(flows, flood)| {
         Rule::new()
-            .more_from_source_per_second_than(MOST_NEW_FLOWS, flows)
+            .more_from_source_per_second_than(MAX_NEW_FLOWS, flows)
             .goto(flood)
     });
     let each = (0..).zip(&turns.backends).map(turn);
@@ -329,7 +329,7 @@ fn counted(number: u32) -> Vec<Rule> {
         Rule::new()
             .tcp_flags(RST, RST)
             .answers_average_at_most(NO_DATA)
-            .at_most_per_second(MOST_RESETS)
+            .at_most_per_second(MAX_RESETS)
             .mark_as_connection()
             .log(group::RESETS),
     ]
@@ -349,9 +349,9 @@ pub(super) fn given(number: u32, backend: SocketAddrV4) -> io::Result<u64> {
 }
 
 /// The rules' counters, by chain name.
-pub(super) struct Counted(HashMap<String, Vec<nftables::Counter>>);
+pub(super) struct ChainCounters(HashMap<String, Vec<nftables::Counter>>);
 
-impl Counted {
+impl ChainCounters {
     /// Reads the counters in the calling thread's namespace.
     pub fn read() -> io::Result<Self> {
         let mut chains: HashMap<String, Vec<_>> = HashMap::new();

@@ -29,11 +29,11 @@ use tokio::{
 /// Packets that wait for a stream.
 const QUEUE: usize = 256;
 /// Interval between UDP probes, and between their acknowledgements.
-const PROBE: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long an acknowledged probe counts.
-const TRUST: Duration = Duration::from_secs(10);
+const ACK_LIFETIME: Duration = Duration::from_secs(10);
 /// UDP that has got through for this long needs no stream.
-const SETTLED: Duration = Duration::from_secs(30);
+const SETTLE_TIME: Duration = Duration::from_secs(30);
 
 /// The streams to one peer.
 #[derive(Default)]
@@ -56,7 +56,7 @@ struct State {
 impl State {
     fn is_direct(&self, now: Instant) -> bool {
         self.direct
-            .is_some_and(|(_, last)| now.duration_since(last) < TRUST)
+            .is_some_and(|(_, last)| now.duration_since(last) < ACK_LIFETIME)
     }
 
     fn in_use(&self, now: Instant) -> Option<&mpsc::Sender<Vec<u8>>> {
@@ -73,10 +73,10 @@ impl State {
         self.is_direct(now)
             && self
                 .direct
-                .is_some_and(|(since, _)| now.duration_since(since) >= SETTLED)
+                .is_some_and(|(since, _)| now.duration_since(since) >= SETTLE_TIME)
     }
 
-    fn is_word_due(&mut self, now: Instant) -> bool {
+    fn is_ack_due(&mut self, now: Instant) -> bool {
         !self.streams.is_empty() && due(&mut self.told, now)
     }
 
@@ -94,7 +94,7 @@ impl State {
 }
 
 fn due(last: &mut Option<Instant>, now: Instant) -> bool {
-    let is_due = last.is_none_or(|last| now.duration_since(last) >= PROBE);
+    let is_due = last.is_none_or(|last| now.duration_since(last) >= PROBE_INTERVAL);
     if is_due {
         *last = Some(now);
     }
@@ -115,7 +115,7 @@ impl Carriers {
     /// Records an authenticated UDP packet, and acknowledges it to the peer.
     pub fn heard_directly(&self) {
         let mut state = self.state.lock();
-        if state.is_word_due(Instant::now()) {
+        if state.is_ack_due(Instant::now()) {
             for (_, stream) in &state.streams {
                 let _ = stream.try_send(Vec::new());
             }
@@ -133,12 +133,12 @@ impl Carriers {
     }
 
     /// Registers a stream until the handle is dropped.
-    pub fn attach(self_: &Arc<super::peers::Link>) -> Attached {
+    pub fn attach(self_: &Arc<super::peers::Link>) -> StreamHandle {
         let (queue, packets) = mpsc::channel(QUEUE);
         let carriers = &self_.carriers;
         let id = carriers.next.fetch_add(1, Ordering::Relaxed);
         carriers.state.lock().add(id, queue);
-        Attached {
+        StreamHandle {
             link: Arc::clone(self_),
             id,
             packets,
@@ -147,13 +147,13 @@ impl Carriers {
 }
 
 /// A registered stream of a peer.
-pub(crate) struct Attached {
+pub(crate) struct StreamHandle {
     link: Arc<super::peers::Link>,
     id: u64,
     packets: mpsc::Receiver<Vec<u8>>,
 }
 
-impl Attached {
+impl StreamHandle {
     /// Moves packets until the stream ends, and passes received ones to the callback.
     pub async fn run(
         &mut self,
@@ -198,7 +198,7 @@ impl Attached {
     }
 }
 
-impl Drop for Attached {
+impl Drop for StreamHandle {
     fn drop(&mut self) {
         self.link
             .carriers
@@ -270,13 +270,13 @@ mod tests {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
         let mut bare = State::default();
-        assert!(!bare.is_probe_due(at(0)) && !bare.is_word_due(at(0)));
+        assert!(!bare.is_probe_due(at(0)) && !bare.is_ack_due(at(0)));
         let (mut state, _packets) = carried();
         let times = [0, 1, 1_999, 2_000, 3_999, 4_500, 6_499, 6_500];
         let is_due = [true, false, false, true, false, true, false, true];
         assert_eq!(times.map(|millis| state.is_probe_due(at(millis))), is_due);
         assert_eq!(
-            times.map(|millis| state.is_word_due(at(millis))),
+            times.map(|millis| state.is_ack_due(at(millis))),
             is_due,
             "of their own"
         );

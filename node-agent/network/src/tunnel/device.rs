@@ -20,7 +20,7 @@ fn far_end(name: &str) -> String {
 /// Length of an Ethernet header.
 const ETHERNET_BYTES: usize = 14;
 /// Larger than any packet with its preceding headers.
-const LONGEST: usize = 66 * 1024;
+const MAX_FRAME_BYTES: usize = 66 * 1024;
 
 /// The kind of tunnel interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl Device {
     /// Reads a packet: its offload header, and where in `buffer` it is. `WouldBlock` when there is none. `buffer` is
     /// made as long as it has to be.
     pub fn read(&self, buffer: &mut Vec<u8>) -> io::Result<(Header, std::ops::Range<usize>)> {
-        buffer.resize(LONGEST, 0);
+        buffer.resize(MAX_FRAME_BYTES, 0);
         let length = (&self.file).read(buffer)?;
         let room = self.room();
         let mut header = Header::parse(buffer).unwrap_or_default();

@@ -9,13 +9,13 @@ use super::offload::{self, GSO_TCP4, GSO_TCP6, HEADER_BYTES, Header, NEEDS_CHECK
 /// Flows merged at once.
 const FLOWS: usize = 8;
 /// An IP packet has no more than 65535 bytes.
-const LONGEST: usize = 65_000;
+const MAX_MERGED_BYTES: usize = 65_000;
 
 const ACK: u8 = 0x10;
 const PSH: u8 = 0x08;
 
 /// A packet that is being merged.
-struct Growing {
+struct MergeBuffer {
     /// Headroom, then the packet.
     bytes: Vec<u8>,
     /// Length of the IP header.
@@ -32,7 +32,7 @@ struct Growing {
 /// first.
 pub(crate) struct Merger {
     room: usize,
-    growing: Vec<Growing>,
+    growing: Vec<MergeBuffer>,
     spare: Vec<Vec<u8>>,
 }
 
@@ -92,7 +92,7 @@ fn same_flow(one: &[u8], other: &[u8], ip: usize) -> bool {
     one[0] >> 4 == other[0] >> 4 && one[addresses..ip + 4] == other[addresses..ip + 4]
 }
 
-impl Growing {
+impl MergeBuffer {
     fn packet(&self, room: usize) -> &[u8] {
         &self.bytes[room..]
     }
@@ -112,7 +112,7 @@ impl Growing {
             && (ip, headers) == (segment.ip, segment.headers)
             && self.next_sequence == segment.sequence
             && segment.data().len() <= self.size
-            && first.len() + segment.data().len() <= LONGEST
+            && first.len() + segment.data().len() <= MAX_MERGED_BYTES
             // Acknowledgement; TCP options.
             && alike(ip + 8..ip + 12)
             && alike(ip + 20..headers)
@@ -176,7 +176,7 @@ impl Merger {
         let (ip, headers, size) = segment.map_or((0, 0, 0), |segment| {
             (segment.ip, segment.headers, segment.data().len())
         });
-        self.growing.push(Growing {
+        self.growing.push(MergeBuffer {
             bytes,
             ip,
             headers,

@@ -66,7 +66,7 @@ const TIMERS: Timespec = Timespec {
 /// Packets read from the device before the batch is sent.
 const BURST: usize = 64;
 /// Routes per netlink call, whose answers must fit the socket's buffer.
-const ROUTES_AT_ONCE: usize = 64;
+const ROUTES_PER_BATCH: usize = 64;
 
 /// The state that both threads share.
 struct Shared {
@@ -154,7 +154,7 @@ impl Tunnel {
                     link::remove_route(&route(range))?;
                 }
                 let requests: Vec<_> = new.iter().map(|range| route(range).request()).collect();
-                requests.chunks(ROUTES_AT_ONCE).try_for_each(link::ensure)
+                requests.chunks(ROUTES_PER_BATCH).try_for_each(link::ensure)
             })
             .await
             .map_err(|source| Error::new("enter the node namespace", source))??;

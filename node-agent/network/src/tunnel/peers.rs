@@ -30,7 +30,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(300);
 /// Type of a packet that asks for a handshake.
 const HANDSHAKE: u8 = 1;
 /// After a handshake is unanswered for this long, UDP counts as blocked.
-const PATIENCE: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,7 +134,9 @@ impl Link {
 
     /// Whether UDP seems not to get through.
     pub fn is_unreached(&self) -> bool {
-        self.asked.lock().is_some_and(|since| since.elapsed() >= PATIENCE)
+        self.asked
+            .lock()
+            .is_some_and(|since| since.elapsed() >= HANDSHAKE_TIMEOUT)
     }
 
     /// Records its announced endpoint. Repeating the previous one changes nothing.

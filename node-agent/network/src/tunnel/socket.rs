@@ -12,8 +12,8 @@ use nix::sys::socket::{
 };
 
 /// The most segments that the kernel splits one message into (`UDP_MAX_SEGMENTS`), and the longest message.
-const MOST_SEGMENTS: usize = 64;
-const LONGEST: usize = 65_000;
+const MAX_SEGMENTS: usize = 64;
+const MAX_MESSAGE_BYTES: usize = 65_000;
 
 /// Wanted size of the kernel's buffers. It grants what `net.core.[rw]mem_max` allows.
 const BUFFER_BYTES: usize = 4 << 20;
@@ -53,7 +53,8 @@ impl Socket {
     /// Adds a packet of at most `room` bytes, which `fill` writes (returning its length; 0: none). Sends the batch first
     /// if the packet cannot join it.
     pub fn add(&self, batch: &mut Batch, to: SocketAddr, room: usize, fill: impl FnOnce(&mut [u8]) -> usize) {
-        if batch.to != Some(to) || batch.count == MOST_SEGMENTS || batch.bytes.len() + room > LONGEST {
+        if batch.to != Some(to) || batch.count == MAX_SEGMENTS || batch.bytes.len() + room > MAX_MESSAGE_BYTES
+        {
             self.send(batch);
         }
         let start = batch.bytes.len();

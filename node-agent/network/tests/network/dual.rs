@@ -14,12 +14,12 @@ pub fn dual(dir: &Path) -> Config {
 }
 
 /// A pod with its addresses, IPv4 first.
-struct Both {
+struct DualStackPod {
     namespace: Arc<Namespace>,
     addresses: [IpAddr; 2],
 }
 
-impl Both {
+impl DualStackPod {
     async fn attach(network: &PodNetwork, uid: &str) -> Result<Self> {
         let namespace = Namespace::create(uid)?;
         let address = network
@@ -51,8 +51,8 @@ pub async fn pods_reach_each_other_and_a_service_in_both_families() -> Result<()
     let dir = tempfile::tempdir()?;
     let network = PodNetwork::start(dual(dir.path())).await?;
     let (one, two) = (
-        Both::attach(&network, "one").await?,
-        Both::attach(&network, "two").await?,
+        DualStackPod::attach(&network, "one").await?,
+        DualStackPod::attach(&network, "two").await?,
     );
     ensure!(one.addresses[1] == "fd00:42:0:3::2".parse::<IpAddr>()?);
     two.serve("two").await?;
@@ -94,18 +94,18 @@ pub async fn pods_reach_each_other_and_a_service_in_both_families() -> Result<()
     }
 
     // Unassigned addresses are refused at once, not sent to the world.
-    for nobody in [
+    for unassigned in [
         "[fd00:43::8]:80",
         "[fd00:42:0:3::99]:80",
         "[fd00:42:0:9::1]:80",
         "[2001:db8::1]:80",
     ] {
-        let to: SocketAddr = nobody.parse()?;
+        let to: SocketAddr = unassigned.parse()?;
         let asked = Instant::now();
         let refused = timeout(SOON, one.namespace.tcp_connect(to, None)).await?;
         ensure!(
             refused.is_err() && asked.elapsed() < Duration::from_secs(2),
-            "{nobody}: {refused:?} after {:?}",
+            "{unassigned}: {refused:?} after {:?}",
             asked.elapsed()
         );
     }
@@ -127,9 +127,9 @@ pub async fn a_pod_has_no_other_ipv6_address_than_its_own() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let network = PodNetwork::start(dual(dir.path())).await?;
     let (liar, victim, target) = (
-        Both::attach(&network, "liar").await?,
-        Both::attach(&network, "victim").await?,
-        Both::attach(&network, "target").await?,
+        DualStackPod::attach(&network, "liar").await?,
+        DualStackPod::attach(&network, "victim").await?,
+        DualStackPod::attach(&network, "target").await?,
     );
     let addresses = liar
         .namespace
@@ -206,7 +206,7 @@ pub async fn as_root_processes_of_the_host_reach_pods_in_both_families() -> Resu
         ..dual(dir.path())
     };
     let network = PodNetwork::start(config).await?;
-    let one = Both::attach(&network, "one").await?;
+    let one = DualStackPod::attach(&network, "one").await?;
     one.serve("one").await?;
     let proxy = proxy_of(&network);
     let backend = SocketAddr::from((one.addresses[1], 80));
@@ -233,7 +233,7 @@ async fn outbound(rootless: bool) -> Result<()> {
     };
     let network = PodNetwork::start(config).await?;
     loopback_up(&network.host()).await?;
-    let one = Both::attach(&network, "one").await?;
+    let one = DualStackPod::attach(&network, "one").await?;
     let address: IpAddr = "2001:db8::1".parse()?;
     let refused = timeout(SOON, one.namespace.tcp_connect((address, 80).into(), None)).await?;
     ensure!(

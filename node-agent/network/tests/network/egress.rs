@@ -141,8 +141,8 @@ pub async fn a_flood_of_outbound_datagrams_from_one_pod_leaves_room_for_others()
         let socket = flooder.udp(0).await?;
         socket.send_to(b"flood", to).await?;
         let mut answer = [0; 64];
-        let patience = Duration::from_millis(if sockets.len() < 1000 { 5000 } else { 500 });
-        if timeout(patience, socket.recv(&mut answer)).await.is_err() {
+        let wait = Duration::from_millis(if sockets.len() < 1000 { 5000 } else { 500 });
+        if timeout(wait, socket.recv(&mut answer)).await.is_err() {
             break;
         }
         sockets.push(socket);

@@ -12,7 +12,7 @@ use skiff_netns_proxy::netns::Namespace;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::{Relay, Taken, to_sockets};
+use super::{Listeners, Relay, to_sockets};
 use crate::{
     Error, LINK_LOCAL,
     nftables::{Family, Rule},
@@ -22,12 +22,12 @@ use crate::{
 const MAPPED: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0, 0, 0, 0, 0, 0xffff, 0, 0), 96);
 
 /// Interval between checks of the host's routes. A check sends nothing.
-const LOOK: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Opens the listeners, and follows the host's routes.
 pub(super) async fn start(relay: &Relay) -> Result<Vec<AbortOnDropHandle<()>>, Error> {
     let (taken, mut tasks) = relay.listen(Family::V6).await?;
-    let second = Second {
+    let second = Ipv6Egress {
         relay: relay.clone(),
         taken,
     };
@@ -37,12 +37,12 @@ pub(super) async fn start(relay: &Relay) -> Result<Vec<AbortOnDropHandle<()>>, E
     Ok(tasks)
 }
 
-struct Second {
+struct Ipv6Egress {
     relay: Relay,
-    taken: Taken,
+    taken: Listeners,
 }
 
-impl Second {
+impl Ipv6Egress {
     /// Enables or disables pods' IPv6 egress.
     async fn set(&self, has_way: bool) -> Result<(), Error> {
         let rules = carried(has_way.then_some(self.taken));
@@ -50,7 +50,7 @@ impl Second {
     }
 
     async fn follow(self, mut has_way: bool) {
-        let mut looks = tokio::time::interval(LOOK);
+        let mut looks = tokio::time::interval(POLL_INTERVAL);
         looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             looks.tick().await;
@@ -81,7 +81,7 @@ async fn has_way(host: &Namespace) -> bool {
 
 /// Returns the rules that send outbound traffic to our sockets. Without sockets TCP is reset, which a client notices sooner than
 /// the kernel's "no route" error.
-fn carried(taken: Option<Taken>) -> Vec<Rule> {
+fn carried(taken: Option<Listeners>) -> Vec<Rule> {
     let mut rules = vec![Rule::new().to(LINK_LOCAL).accept(), Rule::new().to(MAPPED).drop()];
     match taken {
         Some(taken) => rules.extend(to_sockets(Family::V6, taken)),

@@ -7,18 +7,18 @@ use tracing::debug;
 
 use super::{
     Command, Mailbox,
-    attempt::{Attempt, Client, Dialled, Transport},
-    dial::CONNECT_DEADLINE,
+    attempt::{Attempt, BackendConnection, Client, Transport},
+    dial::CONNECT_TIMEOUT,
 };
 use crate::{
     metrics::add,
-    port::Held,
+    port::ConnectionGuard,
     relay::{Moved, has_hung_up},
     remote::{self, Connection, Opener, RemoteStream},
 };
 
 /// How often the byte counters of a long-lived connection are updated.
-const COUNT_EVERY: Duration = Duration::from_secs(1);
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Asks another node for a connection to the backend being tried. A stream is relayed to its end here; a socket, and an
 /// attempt that failed, go back to the worker.
@@ -34,7 +34,7 @@ pub(super) async fn carry(mut attempt: Box<Attempt>, opener: Arc<dyn Opener>, wo
             match (attempt.taken(Transport::Stream(stream)), attempt.client) {
                 (Some(dialled), Client::Pending(sender)) => drop(sender.send(dialled)),
                 (
-                    Some(Dialled {
+                    Some(BackendConnection {
                         held,
                         transport: Transport::Stream(stream),
                     }),
@@ -56,7 +56,7 @@ pub(super) async fn carry(mut attempt: Box<Attempt>, opener: Arc<dyn Opener>, wo
 async fn open(attempt: &Attempt, opener: &dyn Opener, backend: SocketAddr) -> Option<io::Result<Connection>> {
     let mut opening = opener.open(backend, attempt.from);
     loop {
-        match timeout(CONNECT_DEADLINE, &mut opening).await {
+        match timeout(CONNECT_TIMEOUT, &mut opening).await {
             Ok(opened) => return Some(opened),
             Err(_) if attempt.client.has_left() => return None,
             Err(_) if attempt.is_late() => return Some(Err(io::ErrorKind::TimedOut.into())),
@@ -66,7 +66,7 @@ async fn open(attempt: &Attempt, opener: &dyn Opener, backend: SocketAddr) -> Op
 }
 
 /// Relays a connection to its end.
-pub(super) async fn move_bytes(client: OwnedFd, held: Held, stream: Box<dyn RemoteStream>) {
+pub(super) async fn move_bytes(client: OwnedFd, held: ConnectionGuard, stream: Box<dyn RemoteStream>) {
     let client = match TcpStream::from_std(client.into()) {
         Ok(client) => client,
         Err(error) => {
@@ -87,7 +87,7 @@ pub(super) async fn move_bytes(client: OwnedFd, held: Held, stream: Box<dyn Remo
     };
     let mut relay = std::pin::pin!(remote::relay(&client, stream, &moved));
     let outcome = loop {
-        match timeout(COUNT_EVERY, relay.as_mut()).await {
+        match timeout(COUNT_INTERVAL, relay.as_mut()).await {
             Ok(outcome) => break outcome,
             Err(_) => count(),
         }

@@ -20,21 +20,21 @@ use tokio::{
 use crate::{
     Error, PodNetwork, TunnelKind,
     link::Segments,
-    pod::{self, Wire},
+    pod::{self, LinkSettings},
     tunnel::{self, OVERHEAD_BYTES, Peer, Tunnel},
 };
 
 /// The size that IPv4 guarantees, with room for the tunnel's overhead. No path is assumed to be smaller.
-const SMALLEST_MTU: u32 = 576;
+const MIN_MTU: u32 = 576;
 /// The minimum MTU of IPv6; an interface with less has no IPv6.
-const SMALLEST_MTU_V6: u32 = 1280;
+const MIN_MTU_V6: u32 = 1280;
 
 /// The public half of a key.
 pub fn public_key(secret: [u8; 32]) -> [u8; 32] {
     PublicKey::from(&StaticSecret::from(secret)).to_bytes()
 }
 
-pub(crate) struct Between {
+pub(crate) struct PeerNetwork {
     tunnel: OnceCell<Tunnel>,
     /// The MTU of pods' interfaces; 0 for the kernel's default.
     mtu: AtomicU32,
@@ -43,7 +43,7 @@ pub(crate) struct Between {
     has_peers: AtomicBool,
 }
 
-impl Between {
+impl PeerNetwork {
     /// `is_world_routed`: packets to the world leave by an interface of the host, not through sockets of this node.
     pub fn new(is_world_routed: bool) -> Self {
         Self {
@@ -55,9 +55,9 @@ impl Between {
     }
 
     /// Returns the current settings for pods' interfaces.
-    pub fn wire(&self) -> Wire {
+    pub fn wire(&self) -> LinkSettings {
         let packets_leave = self.is_world_routed || self.has_peers.load(Ordering::Relaxed);
-        Wire {
+        LinkSettings {
             mtu: Some(self.mtu.load(Ordering::Relaxed)).filter(|mtu| *mtu != 0),
             segments: if packets_leave {
                 Segments::Usual
@@ -82,15 +82,15 @@ impl PodNetwork {
     ) -> Result<(), Error> {
         let mtu = self.mtu_to(&[towards]).await?;
         let start = || Tunnel::start(&self.node, socket, secret, mtu, self.config.families());
-        self.between.tunnel.get_or_try_init(start).await?;
-        self.between.mtu.store(mtu, Ordering::Relaxed);
+        self.peer_network.tunnel.get_or_try_init(start).await?;
+        self.peer_network.mtu.store(mtu, Ordering::Relaxed);
         self.rewire().await;
         Ok(())
     }
 
     /// How packets get into the tunnel; none while it is not open.
     pub fn tunnel_kind(&self) -> Option<&TunnelKind> {
-        self.between.tunnel.get().map(Tunnel::kind)
+        self.peer_network.tunnel.get().map(Tunnel::kind)
     }
 
     /// Sets the other nodes. The MTU of pods follows the smallest path MTU to any of them.
@@ -98,13 +98,18 @@ impl PodNetwork {
     /// # Errors
     /// `NotConnected` while the tunnel is not open; the kernel's errors.
     pub async fn set_peers(&self, peers: &[Peer]) -> Result<(), Error> {
-        let tunnel = self.between.tunnel.get().ok_or_else(|| {
+        let tunnel = self.peer_network.tunnel.get().ok_or_else(|| {
             Error::new(
                 "set the peers of the tunnel",
                 std::io::ErrorKind::NotConnected.into(),
             )
         })?;
-        if self.between.has_peers.swap(!peers.is_empty(), Ordering::Relaxed) == peers.is_empty() {
+        if self
+            .peer_network
+            .has_peers
+            .swap(!peers.is_empty(), Ordering::Relaxed)
+            == peers.is_empty()
+        {
             // Before routes to them exist.
             self.rewire().await;
         }
@@ -122,9 +127,9 @@ impl PodNetwork {
             return Ok(());
         }
         let mtu = self.mtu_to(&ends).await?;
-        if Some(mtu) != self.between.wire().mtu {
+        if Some(mtu) != self.peer_network.wire().mtu {
             tunnel.set_mtu(mtu).await?;
-            self.between.mtu.store(mtu, Ordering::Relaxed);
+            self.peer_network.mtu.store(mtu, Ordering::Relaxed);
             self.rewire().await;
         }
         Ok(())
@@ -132,14 +137,14 @@ impl PodNetwork {
 
     /// Tells every peer this node's current address at once. Call it when the host's address has changed.
     pub fn greet_peers(&self) {
-        if let Some(tunnel) = self.between.tunnel.get() {
+        if let Some(tunnel) = self.peer_network.tunnel.get() {
             tunnel.greet();
         }
     }
 
     /// The peers, with the time since each one's last handshake; none: never, or too long ago to count.
     pub fn handshakes(&self) -> Vec<(Peer, Option<Duration>)> {
-        self.between
+        self.peer_network
             .tunnel
             .get()
             .map(Tunnel::handshakes)
@@ -148,7 +153,7 @@ impl PodNetwork {
 
     /// Names of the peers that UDP does not reach and that [`PodNetwork::carry`] does nothing for yet.
     pub fn unreached_peers(&self) -> Vec<String> {
-        self.between
+        self.peer_network
             .tunnel
             .get()
             .map(Tunnel::unreached)
@@ -157,7 +162,11 @@ impl PodNetwork {
 
     /// Names of the peers whose packets are carried by a stream now.
     pub fn carried_peers(&self) -> Vec<String> {
-        self.between.tunnel.get().map(Tunnel::carried).unwrap_or_default()
+        self.peer_network
+            .tunnel
+            .get()
+            .map(Tunnel::carried)
+            .unwrap_or_default()
     }
 
     /// Has `stream`, whose other end does the same, carry the packets of a peer, which stay encrypted. Returns when the stream
@@ -171,7 +180,11 @@ impl PodNetwork {
         stream: impl AsyncRead + AsyncWrite,
         until_direct: bool,
     ) -> std::io::Result<()> {
-        let tunnel = self.between.tunnel.get().ok_or(std::io::ErrorKind::NotFound)?;
+        let tunnel = self
+            .peer_network
+            .tunnel
+            .get()
+            .ok_or(std::io::ErrorKind::NotFound)?;
         tunnel.carry(peer, stream, until_direct).await
     }
 
@@ -186,8 +199,8 @@ impl PodNetwork {
         // No route yet: assume Ethernet's MTU until there is one.
         let way = found.unwrap_or(1500).min(65_000);
         let smallest = match self.config.pod_cidr.v6 {
-            None => SMALLEST_MTU,
-            Some(_) => SMALLEST_MTU_V6,
+            None => MIN_MTU,
+            Some(_) => MIN_MTU_V6,
         };
         Ok(way.saturating_sub(OVERHEAD_BYTES).max(smallest))
     }
@@ -206,7 +219,7 @@ impl PodNetwork {
     }
 
     pub(crate) async fn rewire_pod(&self, address: Ipv4Addr, pod: &Namespace) {
-        if let Err(error) = pod::set_wire(&self.node, pod, address, self.between.wire()).await {
+        if let Err(error) = pod::set_wire(&self.node, pod, address, self.peer_network.wire()).await {
             // The pod may be being removed.
             tracing::debug!(%address, %error, "set up the interface of a pod again");
         }
