@@ -80,7 +80,7 @@ fn import_dir(
 }
 
 /// An image found in a folder.
-struct Found {
+struct LocalImage {
     names: Vec<Reference>,
     /// Digests of the indexes that lead to it and of its manifest, outermost first. Empty for old `docker save` archives.
     digests: Vec<String>,
@@ -90,7 +90,7 @@ struct Found {
     layers: Vec<PathBuf>,
 }
 
-fn add(store: &ImageStore, found: &Found, progress: &Progress) -> Result<Image> {
+fn add(store: &ImageStore, found: &LocalImage, progress: &Progress) -> Result<Image> {
     let config = ImageConfig::parse(&found.config, found.layers.len())?;
     let _hold = store.hold(store.layer_dirs(&config.diff_ids));
     let missing = store.missing_layers(&config.diff_ids, &found.layers);
@@ -119,7 +119,7 @@ struct DockerImage {
     layers: Vec<String>,
 }
 
-fn docker_archive(dir: &Path) -> Result<Vec<Found>> {
+fn docker_archive(dir: &Path) -> Result<Vec<LocalImage>> {
     let images: Vec<DockerImage> = read_json(&dir.join("manifest.json"))?;
     // Since Docker 25 the archive is an OCI layout too, and only that has the digests.
     let layout = oci_layout(dir).unwrap_or_default();
@@ -133,7 +133,7 @@ fn docker_archive(dir: &Path) -> Result<Vec<Found>> {
             names.clone_from(&other.names);
         }
         let layers = image.layers.iter().map(|layer| Ok(dir.join(inside(layer)?)));
-        found.push(Found {
+        found.push(LocalImage {
             names,
             digests: in_layout.map(|other| other.digests.clone()).unwrap_or_default(),
             id,
@@ -144,7 +144,7 @@ fn docker_archive(dir: &Path) -> Result<Vec<Found>> {
     Ok(found)
 }
 
-fn oci_layout(dir: &Path) -> Result<Vec<Found>> {
+fn oci_layout(dir: &Path) -> Result<Vec<LocalImage>> {
     let index: Document = read_json(&dir.join("index.json"))?;
     let (entries, host) = (index.manifests.unwrap_or_default(), Host::current());
     let rank = |entry: &Descriptor| host.rank(entry.platform.as_ref());
@@ -181,7 +181,7 @@ fn label(entry: &Descriptor) -> Option<&String> {
 }
 
 /// Follows an entry of `index.json` to the manifest for this platform.
-fn resolve(dir: &Path, entry: &Descriptor) -> Result<Found> {
+fn resolve(dir: &Path, entry: &Descriptor) -> Result<LocalImage> {
     let (mut search, mut digests) = (Search::new(), vec![entry.digest.clone()]);
     let mut step = search.visit(&read_blob(dir, &entry.digest)?)?;
     let manifest = loop {
@@ -197,7 +197,7 @@ fn resolve(dir: &Path, entry: &Descriptor) -> Result<Found> {
     let name =
         label(entry).filter(|name| entry.annotations.contains_key(FULL_NAME) || name.contains(['/', ':']));
     let layers = manifest.layers.iter().map(|layer| blob(dir, &layer.digest));
-    Ok(Found {
+    Ok(LocalImage {
         names: name.and_then(|name| parse(name).ok()).into_iter().collect(),
         digests,
         config: read_blob(dir, &manifest.config.digest)?,

@@ -94,7 +94,7 @@ impl ImageStore {
         for layer in all.flatten().map(|entry| entry.path()) {
             let layer = std::slice::from_ref(&layer);
             if !recorded.contains(&layer[0]) && user_of(layer).is_none() {
-                gone.extend(self.take_away(layer)?.unwrap_or_default());
+                gone.extend(self.move_to_tmp(layer)?.unwrap_or_default());
             }
         }
         drop(lock);
@@ -123,7 +123,7 @@ impl ImageStore {
             return Err(in_use(pid));
         }
         let gone = self
-            .take_away(&unused)?
+            .move_to_tmp(&unused)?
             .ok_or_else(|| in_use(nix::unistd::getpid().as_raw()))?;
         // A full disk has no room for the index before the layers are gone; until then it is locked.
         let dir = &self.inner.config.dir;
@@ -136,7 +136,7 @@ impl ImageStore {
     }
 
     /// Moves layers to where they can be deleted gradually; `None` if one of them is held.
-    fn take_away(&self, layers: &[PathBuf]) -> Result<Option<Vec<PathBuf>>, Error> {
+    fn move_to_tmp(&self, layers: &[PathBuf]) -> Result<Option<Vec<PathBuf>>, Error> {
         let held = self.inner.held.lock();
         let mut held = held.iter().filter_map(Weak::upgrade);
         if held.any(|held| layers.iter().any(|layer| held.contains(layer))) {
