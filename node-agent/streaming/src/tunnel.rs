@@ -23,8 +23,8 @@ pub const PACKETS: &str = "skiff-packets/1";
 /// Streams at once: each `kubectl logs -f` or `exec` is one.
 const MAX_STREAMS: usize = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The server to dial, and the node's identity.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ pub enum TunnelError {
 
 /// Keeps a tunnel open until `stop`: reconnects with exponential backoff, which a working tunnel resets.
 pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
-    let mut pause = SHORTEST_PAUSE;
+    let mut pause = FIRST_RETRY_DELAY;
     loop {
         let ended = tokio::select! {
             ended = serve(&config, &node, &mut pause) => ended,
@@ -86,7 +86,7 @@ pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
             () = tokio::time::sleep(pause) => {}
             () = stop.cancelled() => return,
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min(MAX_RETRY_DELAY);
     }
 }
 
@@ -94,7 +94,7 @@ pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
 async fn serve(config: &Config, node: &Arc<dyn Node>, pause: &mut Duration) -> Result<(), TunnelError> {
     let path = format!("/skiff/v1/nodes/{}/tunnel", config.node);
     let socket = upgrade(config, &path, PROTOCOL).await?;
-    *pause = SHORTEST_PAUSE;
+    *pause = FIRST_RETRY_DELAY;
     tracing::debug!(server = %config.server, "tunnel to the API server is open");
     let mut settings = yamux::Config::default();
     settings.set_max_num_streams(MAX_STREAMS);

@@ -32,10 +32,10 @@ use crate::{
 /// Delay of the first message to a silent v5 client. kubectl 1.30 to 1.33, and other clients built on their library, start
 /// reading before they have created their streams, and discard data for a stream that does not exist yet (Kubernetes issue
 /// 131189); our processes answer faster than that. A terminal client sends first, so it is not delayed.
-const SETTLING: Duration = Duration::from_millis(25);
+const FIRST_MESSAGE_DELAY: Duration = Duration::from_millis(25);
 
 /// How long a client may take to close a connection that we have closed.
-const FAREWELL: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection after its handshake.
 pub type Socket = WebSocketStream<TokioIo<Upgraded>>;
@@ -162,7 +162,7 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
         }
     });
     if protocol.has_close {
-        let _ = tokio::time::timeout(SETTLING, first).await;
+        let _ = tokio::time::timeout(FIRST_MESSAGE_DELAY, first).await;
     }
     if output.send(greeting, &[]).await.is_err() {
         session.control.close();
@@ -172,7 +172,7 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
     run(session, inputs, output).await;
     // The client closes the connection when it has read everything. Dropping it before would reset it, and data in transit would
     // be lost.
-    if tokio::time::timeout(FAREWELL, &mut reader).await.is_err() {
+    if tokio::time::timeout(CLOSE_TIMEOUT, &mut reader).await.is_err() {
         reader.abort();
     }
 }

@@ -31,7 +31,7 @@ impl Connection {
     /// Begins to serve; a task reads until the end.
     pub fn start(io: impl crate::Duplex) -> Self {
         let (reader, writer) = tokio::io::split(io);
-        let shared: Shared = Arc::new(Mutex::new(Out {
+        let shared: Shared = Arc::new(Mutex::new(Outbound {
             io: Box::new(writer),
             compressor: Compressor::new(),
         }));
@@ -73,12 +73,12 @@ impl Drop for Connection {
     }
 }
 
-struct Out {
+struct Outbound {
     io: Box<dyn AsyncWrite + Send + Unpin>,
     compressor: Compressor,
 }
 
-type Shared = Arc<Mutex<Out>>;
+type Shared = Arc<Mutex<Outbound>>;
 
 /// A stream opened by the client.
 pub struct Stream {
@@ -149,7 +149,7 @@ impl Writer {
     }
 }
 
-impl Out {
+impl Outbound {
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.io.write_all(bytes).await?;
         self.io.flush().await
