@@ -7,8 +7,6 @@
 //! next open). `layers/<hex>.dirs` is a layer that the store makes itself; see `stack.rs`.
 
 mod credentials;
-#[cfg(test)]
-mod golden_tests;
 mod import;
 mod index;
 mod layer;
@@ -21,9 +19,9 @@ mod remove;
 mod scratch;
 mod stack;
 #[cfg(test)]
-mod stack_tests;
-#[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod tests;
 mod user_files;
 
 use std::{
