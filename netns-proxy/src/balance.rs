@@ -374,7 +374,7 @@ fn shares(in_flight: &[u64], others: &mut u32) -> Vec<usize> {
 
 /// Returns the pause of a backend with this many earlier failures.
 fn pause(failures: u32) -> Duration {
-    FIRST_PAUSE.saturating_mul(1 << failures.min(10)).min(MAX_PAUSE)
+    skiff_backoff::delay(FIRST_PAUSE, MAX_PAUSE, failures)
 }
 
 impl Load {

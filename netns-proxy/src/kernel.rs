@@ -283,7 +283,7 @@ impl Carrier {
                 pause = if self.rebalance().await {
                     MIN_REBALANCE_INTERVAL
                 } else {
-                    (pause * 2).min(MAX_REBALANCE_INTERVAL)
+                    skiff_backoff::doubled(pause, MAX_REBALANCE_INTERVAL)
                 };
             }
         };

@@ -86,7 +86,7 @@ pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
             () = tokio::time::sleep(pause) => {}
             () = stop.cancelled() => return,
         }
-        pause = (pause * 2).min(MAX_RETRY_DELAY);
+        pause = skiff_backoff::doubled(pause, MAX_RETRY_DELAY);
     }
 }
 

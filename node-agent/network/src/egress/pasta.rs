@@ -187,7 +187,7 @@ impl Launcher {
 
     /// Restarts pasta whenever it exits.
     async fn keep(self, mut running: PastaProcess) {
-        let mut pause = FIRST_RESTART_DELAY;
+        let mut backoff = skiff_backoff::Backoff::new(FIRST_RESTART_DELAY, MAX_RESTART_DELAY);
         loop {
             let begun = tokio::time::Instant::now();
             running.ended().await;
@@ -196,11 +196,10 @@ impl Launcher {
                 "pasta exited: pods have no egress until it restarts"
             );
             if begun.elapsed() > MAX_RESTART_DELAY {
-                pause = FIRST_RESTART_DELAY;
+                backoff.reset();
             }
             running = loop {
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(MAX_RESTART_DELAY);
+                tokio::time::sleep(backoff.next_delay()).await;
                 match self.launch().await {
                     Ok(running) => break running,
                     Err(error) => {
