@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     fs::{File, OpenOptions},
-    io::Write,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     time::SystemTime,
@@ -11,6 +10,7 @@ use std::{
 
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
+use skiff_atomic_file::AtomicFile;
 
 use crate::{Error, ImageProcess, Reference, repository};
 
@@ -121,19 +121,7 @@ impl Index {
     pub fn write(&mut self, dir: &Path) -> Result<(), Error> {
         self.version = VERSION;
         let path = dir.join("index.json");
-        let temporary = dir.join("index.json.tmp");
-        let write = || -> std::io::Result<()> {
-            let mut file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&temporary)?;
-            file.write_all(&serde_json::to_vec(self)?)?;
-            file.sync_all()?;
-            std::fs::rename(&temporary, &path)?;
-            File::open(dir)?.sync_all()
-        };
+        let write = || AtomicFile::new(&path).private().write(serde_json::to_vec(self)?);
         write().map_err(|e| Error::store("write", &path, e))
     }
 

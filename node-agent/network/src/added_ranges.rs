@@ -7,6 +7,7 @@ use std::{fs, io, net::IpAddr, path::Path, sync::Arc};
 
 use ipnet::IpNet;
 use parking_lot::RwLock;
+use skiff_atomic_file::AtomicFile;
 
 use crate::{DualRange, Error, PodNetwork, link, netlink::Refused, node};
 
@@ -45,9 +46,7 @@ pub(crate) fn networks(ranges: &[DualRange]) -> Vec<IpNet> {
 
 fn save(dir: &Path, ranges: &[DualRange]) -> io::Result<()> {
     let text: String = ranges.iter().map(|range| format!("{range}\n")).collect();
-    let temporary = dir.join(FILE).with_extension("tmp");
-    fs::write(&temporary, text)?;
-    fs::rename(temporary, dir.join(FILE))
+    AtomicFile::new(&dir.join(FILE)).unsynced().write(text)
 }
 
 impl PodNetwork {

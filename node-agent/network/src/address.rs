@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, fs, io,
+    fmt, io,
     net::{AddrParseError, IpAddr, Ipv4Addr, Ipv6Addr},
     path::Path,
     str::FromStr,
@@ -10,6 +10,7 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
+use skiff_atomic_file::AtomicFile;
 
 use crate::versioned;
 
@@ -236,14 +237,14 @@ impl Addresses {
 
     /// Replaces `file` atomically. Not synced to disk: after a reboot no pod is left to own an address.
     pub fn save(&self, file: &Path) -> io::Result<()> {
-        let temporary = file.with_extension("tmp");
-        fs::write(&temporary, serde_json::to_vec(self)?)?;
-        fs::rename(&temporary, file)
+        AtomicFile::new(file).unsynced().write(serde_json::to_vec(self)?)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn addresses(range: &str) -> Addresses {

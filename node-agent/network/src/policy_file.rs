@@ -4,12 +4,14 @@
 //! everything; later versions must have one.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Write as _},
     net::IpAddr,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use skiff_atomic_file::AtomicFile;
 use tracing::error;
 
 use crate::{
@@ -53,15 +55,17 @@ impl RulesFile {
 
     /// Replaces the file atomically. Not synced to disk: after a reboot there are no pods that rules could be for.
     pub fn save(&self, rules: &Rules) -> io::Result<()> {
-        let temporary = self.path.with_extension("tmp");
-        fs::write(&temporary, serde_json::to_vec(rules)?)?;
-        if self.is_unreadable.load(Relaxed) {
-            match fs::rename(&self.path, self.path.with_file_name(UNREADABLE)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => self.is_unreadable.store(false, Relaxed),
+        AtomicFile::new(&self.path).unsynced().write_with(|file| {
+            file.write_all(&serde_json::to_vec(rules)?)?;
+            // Moved only after the write, so that a failed write leaves the file that makes the next agent fail closed.
+            if self.is_unreadable.load(Relaxed) {
+                match fs::rename(&self.path, self.path.with_file_name(UNREADABLE)) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                    _ => self.is_unreadable.store(false, Relaxed),
+                }
             }
-        }
-        fs::rename(&temporary, &self.path)
+            Ok(())
+        })
     }
 }
 
