@@ -1,13 +1,12 @@
-//! How many records of the log are on disk for certain, in a small file beside it.
+//! Counts the log's fsynced records, in a small file beside the log.
 //!
-//! A record that is not whole at the end of the log is cut off when it is opened: a crash may have torn it, and then nobody was
-//! told that it is there. But a record that was fsynced, acknowledged, and damaged afterwards looks the same, and with it
-//! everything behind it in its file would go, unnoticed. This file tells one from the other: each record has a number, and
-//! after its fsync the number is noted here.
+//! Opening the log truncates an incomplete record at its end: a crash may have torn it, and then it was never acknowledged. But
+//! a record that was fsynced, acknowledged and later corrupted looks the same, and would silently be dropped with the rest of
+//! its file. This file distinguishes the two: each record has a number, which is written here after the record's fsync.
 //!
-//! The note is not fsynced itself, which would double the cost of a write. It need not be: it never says more than what the log
-//! has, so no crash makes a whole log look damaged. After a kill it is exact; after a loss of power it may be some seconds
-//! old, and damage to what came later goes unnoticed.
+//! This file is not fsynced, which would double the cost of a write. It need not be: it never claims more than the log has, so
+//! no crash makes an intact log look corrupt. After a kill it is exact; after a power loss it may be some seconds old, and
+//! corruption of later records goes unnoticed.
 
 use std::{
     fs::File,
@@ -39,19 +38,19 @@ impl Confirmed {
                 );
                 0
             }),
-            // Written by a version that had none, or a first start that was cut short.
+            // The log is from a version without this file, or the first start was interrupted.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,
             Err(error) => return Err(error),
         };
         Ok(Self { file, records })
     }
 
-    /// How many there were when it was opened.
+    /// Returns the count at the time the file was opened.
     pub fn records(&self) -> u64 {
         self.records
     }
 
-    /// So many are on disk. What can't be noted is only found out less well; it is never taken back.
+    /// Stores the number of fsynced records. A failure only weakens the detection; it undoes nothing.
     pub fn note(&self, records: u64) {
         if records > self.records
             && let Err(error) = self.file.write_all_at(&encode(records), 0)
@@ -61,7 +60,7 @@ impl Confirmed {
     }
 }
 
-/// Forgets what the log in `dir` should hold: what is there is taken for all there was.
+/// Resets the record count of the log in `dir`, so that its remaining records are accepted as complete.
 ///
 /// # Errors
 /// Those of the file system.

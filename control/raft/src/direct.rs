@@ -1,8 +1,8 @@
-//! Appending to a log file past the page cache (`O_DIRECT`, open(2)), into blocks that have been written before.
+//! Appends to a log file with `O_DIRECT` (open(2)), into blocks that have been written before.
 //!
-//! Space from fallocate(2) is marked as unwritten: the fsync of a record that begins a new block has to write that mark as well, and
-//! on most file systems a journal. So a short record takes zeros along, and the next ones only overwrite. And what is fsynced at
-//! once gains nothing by the page cache, whose write-back is a third to a half of an fsync's processor time.
+//! Space from fallocate(2) is marked as unwritten: the fsync of a record that starts a new block also has to write that metadata,
+//! and on most file systems a journal. So a short record is padded with zeros, which the next ones only overwrite. And data that is
+//! fsynced at once gains nothing from the page cache, whose write-back is a third to a half of an fsync's CPU time.
 //!
 //! ```text
 //!   │ block             │ block             │ block             │
@@ -10,8 +10,9 @@
 //!   └──────────────────── one write ────────────────────────────┘
 //! ```
 //!
-//! The file reads as it would without this: reserved space is zeros, and the page cache too writes a last block again and again.
-//! Nothing is durable before the fsync. Reads stay with the page cache, from which Linux drops what a direct write covers.
+//! The file's content is the same as with buffered writes: reserved space reads as zeros, and the page cache also rewrites the last
+//! block repeatedly. Nothing is durable before the fsync. Reads use the page cache, which Linux invalidates for the range of a
+//! direct write.
 
 use std::{
     fs::File,
@@ -22,17 +23,17 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 
-/// What offsets, lengths and addresses are multiples of. A disk with larger sectors refuses, and is written as usual.
+/// The alignment of offsets, lengths and addresses. A disk with larger sectors rejects it, and gets buffered writes.
 const BLOCK: usize = 4096;
-/// Zeros that a record takes along: for some hundred short ones, and no long wait on a slow disk.
-const AHEAD: usize = 128 << 10;
-/// Longest record that takes zeros along. For longer ones, writing all blocks twice costs more than their marks.
-const SHORT: usize = AHEAD / 4;
-/// Longest record that is written here; it bounds the buffer.
-const LONGEST: usize = 256 << 10;
+/// The zeros written after a record: enough for a few hundred short ones, without a long wait on a slow disk.
+const PADDING_BYTES: usize = 128 << 10;
+/// The longest record that is padded. For longer ones, writing every block twice costs more than the metadata updates.
+const MAX_PADDED_RECORD: usize = PADDING_BYTES / 4;
+/// The longest record that is written directly; it bounds the buffer.
+const MAX_DIRECT_RECORD: usize = 256 << 10;
 
 enum Descriptor {
-    /// Opened with the first record: when a file is begun, the engine may need the last free descriptor itself.
+    /// Opened with the first record: when it creates a file, the engine may need the last free file descriptor itself.
     Unopened(PathBuf),
     Open(File),
     Refused,
@@ -41,11 +42,11 @@ enum Descriptor {
 /// Writes at the end of one file.
 pub(crate) struct Appender {
     descriptor: Descriptor,
-    /// Where reserved space ends. Zeros beyond would make the file longer than the engine knows.
+    /// The end of the reserved space. Padding beyond it would make the file longer than the engine expects.
     reserved: u64,
-    /// Where the blocks end that were written.
+    /// The end of the blocks that have been written.
     written: u64,
-    /// Where the last record ended, and what its last block has up to there.
+    /// The end of the last record, and the content of its last block up to there.
     end: u64,
     tail: Vec<u8>,
     buffer: Vec<u8>,
@@ -63,13 +64,14 @@ impl Appender {
         }
     }
 
-    /// Tells that the file has `length` bytes now, with space for all of them.
+    /// Records that the file is `length` bytes long, all of them allocated.
     pub fn resized(&mut self, length: u64) {
         self.reserved = length;
         self.written = self.written.min(length);
     }
 
-    /// Writes `record` at `offset` of `file`, behind which there is nothing to keep. Directly where that can be done, else as usual.
+    /// Writes `record` at `offset` of `file`, and may overwrite anything after it. Uses direct I/O where possible, else a buffered
+    /// write.
     ///
     /// # Errors
     /// Those of pwrite(2); a part may have been written.
@@ -90,11 +92,11 @@ impl Appender {
         let (start, filled) = (offset - earlier as u64, earlier + record.len());
         let room = usize::try_from(self.reserved.saturating_sub(start)).unwrap_or(usize::MAX) / BLOCK * BLOCK;
         let mut length = filled.next_multiple_of(BLOCK);
-        if record.len() > LONGEST || length > room {
+        if record.len() > MAX_DIRECT_RECORD || length > room {
             return Ok(false);
         }
-        if start + length as u64 > self.written && record.len() <= SHORT {
-            length = room.min(length + AHEAD);
+        if start + length as u64 > self.written && record.len() <= MAX_PADDED_RECORD {
+            length = room.min(length + PADDING_BYTES);
         }
         self.open();
         let Descriptor::Open(direct) = &self.descriptor else {
@@ -131,7 +133,7 @@ impl Appender {
     }
 }
 
-/// `length` bytes of `buffer` that begin at a block's address.
+/// Returns `length` bytes of `buffer` that start at a block-aligned address.
 fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
     if buffer.len() < length + BLOCK {
         *buffer = vec![0; length + BLOCK];
@@ -155,15 +157,16 @@ mod tests {
             let (mut expected, mut end) = (Vec::new(), 0);
             for step in 1..=60 {
                 if random.random_ratio(1, 6) {
-                    // Space is reserved, or the file is cut, also in what was written.
-                    let length = random.random_range(end - end.min(SHORT)..end + 3 * AHEAD);
+                    // Reserve space or truncate the file, possibly within the written part.
+                    let length =
+                        random.random_range(end - end.min(MAX_PADDED_RECORD)..end + 3 * PADDING_BYTES);
                     file.set_len(length as u64).unwrap();
                     appender.resized(length as u64);
                     expected.resize(length, 0);
                     end = end.min(length);
                 }
                 let length = match random.random_range(0..10) {
-                    0 => random.random_range(SHORT..2 * LONGEST),
+                    0 => random.random_range(MAX_PADDED_RECORD..2 * MAX_DIRECT_RECORD),
                     1 => BLOCK - end % BLOCK,
                     _ => random.random_range(1..BLOCK),
                 };

@@ -1,10 +1,10 @@
-//! What the log is written to, as the core sees it: the real one is [`Log`](crate::log::Log), the simulation has its own.
+//! The core's interface to the log on disk. [`Log`](crate::log::Log) is the real implementation; the simulation has its own.
 
 use raft::eraftpb::{Entry, HardState};
 
 use crate::machine::Position;
 
-/// Why the log could not do something.
+/// A failed log operation.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// Opening or recovering the log.
@@ -18,7 +18,8 @@ pub enum LogError {
     /// Writing a record.
     #[error("write to the log")]
     Write(#[source] raft_engine::Error),
-    /// The disk is full, or there is no descriptor for the next file; nothing was written, and the write may be tried again.
+    /// The disk is full, or there is no file descriptor for the next file. Nothing was written, and the write may be
+    /// retried.
     #[error("no space left for the Raft log")]
     NoSpace,
     /// An fsync failed: nothing may be acknowledged from here on.
@@ -27,15 +28,15 @@ pub enum LogError {
     /// Reading entries.
     #[error("read the log")]
     Read(#[source] raft_engine::Error),
-    /// What is on disk contradicts itself.
+    /// The data on disk is inconsistent.
     #[error("the Raft log is corrupt: {0}")]
     Damaged(String),
-    /// Records that were fsynced are gone: not what a crash leaves.
+    /// Fsynced records are missing, which a crash cannot cause.
     #[error(
         "its last {records} records, which were on disk and may have been acknowledged, are corrupt or missing"
     )]
     Lost {
-        /// How many.
+        /// The number of missing records.
         records: u64,
     },
     /// A snapshot of another member could not be made durable.
@@ -44,7 +45,7 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// Whether what was once on disk is damaged or gone, as opposed to a disk that can't be used just now.
+    /// Whether persisted data is corrupt or missing, as opposed to a temporarily unusable disk.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Open { source, .. } | Self::Read(source) => !matches!(source, raft_engine::Error::Io(_)),
@@ -63,8 +64,8 @@ pub struct Record {
     pub hard: Option<HardState>,
 }
 
-/// A log on disk: entries, the hard state, and the position it begins after. Writes come from one thread at a time,
-/// reads from any. What a write has returned from is durable.
+/// A log on disk: entries, the hard state, and the position it begins after. Writes come from one thread at a time, reads
+/// from any. A write is durable when it returns.
 pub trait LogDisk: Send + Sync + 'static {
     /// Term, vote and commit as last written; `None` in a new log.
     fn hard_state(&self) -> Result<Option<HardState>, LogError>;
@@ -84,7 +85,7 @@ pub trait LogDisk: Send + Sync + 'static {
     /// Writes a record and returns when it is on disk.
     fn append(&self, record: &Record) -> Result<(), LogError>;
 
-    /// Forgets everything and begins after `base`.
+    /// Discards all entries and restarts the log after `base`.
     fn reset(&self, base: &Position, hard: &HardState) -> Result<(), LogError>;
 
     /// Drops the entries up to `base.index`. After `NoSpace` they may be dropped or not.

@@ -1,5 +1,5 @@
-//! Runs the core on threads: "raft", which feeds it, "raft-log", which writes the log, and one for each checkpoint or snapshot under
-//! way. With other members "raft" never waits for the disk.
+//! Runs the core on threads: "raft" feeds it, "raft-log" writes the log, and each running checkpoint or snapshot has its own. In a
+//! group of several members, "raft" never waits for the disk.
 
 use std::{
     sync::{
@@ -20,16 +20,16 @@ use crate::{
     writer::{self, Report},
 };
 
-/// Bytes of proposals taken before Raft gets to work on them.
+/// Bytes of proposals collected before Raft processes them.
 const TAKE_BYTES: usize = 1 << 20;
-/// Inputs taken before Raft gets to work on them.
+/// Inputs collected before Raft processes them.
 const TAKE_INPUTS: usize = 4096;
-/// Most entries that the thread "raft" writes itself. With more writers at once, what the next ones propose had better be taken in while
-/// the disk works.
-const WRITTEN_HERE: usize = 8;
+/// The most entries that the thread "raft" writes itself. With more concurrent writers it is better to collect the next proposals
+/// while the disk works.
+const MAX_INLINE_ENTRIES: usize = 8;
 
 struct Driver<S: StateMachine, T> {
-    /// Goes before the core, whose machine may hold a lock on the directory: who gets that next opens the log.
+    /// Dropped before the core, whose machine may hold the directory's lock: the next holder of the lock opens the log.
     log: Arc<Log>,
     core: Core<S, Log>,
     transport: T,
@@ -55,7 +55,7 @@ pub(crate) fn start<S: StateMachine, T: Transport>(
     let writer_thread = std::thread::Builder::new()
         .name("raft-log".into())
         .spawn(move || {
-            // When the raft thread is gone nobody needs the report.
+            // The report is not needed once the raft thread has exited.
             writer::run(&*writers_log, &tasks, |report| {
                 drop(reports.send(Input::Report(report)))
             });
@@ -83,7 +83,7 @@ pub(crate) fn start<S: StateMachine, T: Transport>(
     Ok(inputs)
 }
 
-/// A panic while applying must not leave a group that looks alive.
+/// Marks the group closed on drop, so that a panic while applying does not leave it looking alive.
 struct MarkClosed(Arc<Shared>);
 
 impl Drop for MarkClosed {
@@ -116,7 +116,7 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
         let mut next_tick = self.now() + tick;
         loop {
             self.core.progress(self.now())?;
-            while let Some(report) = self.carry_out() {
+            while let Some(report) = self.execute_outputs() {
                 let now = self.now();
                 self.core.take(now, Input::Report(report))?;
                 self.core.progress(now)?;
@@ -146,24 +146,23 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
                 Err(RecvTimeoutError::Disconnected) => return Err(End::Gone),
             }
             if now >= next_tick {
-                // A thread that was held up ticks once, not once per missed tick: being late is no reason to
-                // think that the leader is gone.
+                // A stalled thread ticks once, not once per missed tick: its own delay is no evidence that the leader is gone.
                 next_tick = now + tick;
                 self.core.tick(now);
             }
         }
     }
 
-    /// Does what the core wants. Returns what became of a write that was done here.
-    fn carry_out(&mut self) -> Option<Report> {
+    /// Executes the core's outputs. Returns the report of a write that was done on this thread.
+    fn execute_outputs(&mut self) -> Option<Report> {
         let mut written = None;
         for output in self.core.outputs() {
             match output {
                 Output::Send(message) => self.transport.send(message),
                 Output::Members(others) => self.transport.members(&others),
-                Output::Log(mut task) => match self.write_here(&mut task) {
+                Output::Log(mut task) => match self.write_inline(&mut task) {
                     Some(report) => written = Some(report),
-                    // If it has ended, its last report, which says why, was sent before and is on its way.
+                    // If the writer has exited, its last report, with the reason, is already in the channel.
                     None => {
                         let writer = self.writer.as_ref();
                         if writer.is_none_or(|writer| writer.send(task).is_err()) {
@@ -180,10 +179,10 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
         written
     }
 
-    /// Writes the few entries that are all a group of one has to write: to wake the thread that does so, and to be woken by it, would take
-    /// a third of the time that a lone proposer waits. Who else comes meanwhile waits for the disk anyway, and reads need no thread. None
-    /// for what is left to the other thread.
-    fn write_here(&self, task: &mut Task) -> Option<Report> {
+    /// Writes a few entries of a group of one on this thread: the round trip through the writer thread would be a third of a lone
+    /// proposer's latency. Other proposers would wait for the disk anyway, and reads need no thread. Returns `None` if the task is
+    /// left to the writer.
+    fn write_inline(&self, task: &mut Task) -> Option<Report> {
         let Task::Write {
             number,
             record,
@@ -192,7 +191,7 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
         else {
             return None;
         };
-        if record.entries.len() > WRITTEN_HERE || !self.core.writes_alone() {
+        if record.entries.len() > MAX_INLINE_ENTRIES || !self.core.writes_alone() {
             return None;
         }
         match self.log.append(record) {
@@ -200,13 +199,13 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
                 number: *number,
                 messages: std::mem::take(messages),
             }),
-            // It goes on trying, and tells.
+            // The writer retries, and reports the full disk.
             Err(LogError::NoSpace) => None,
             Err(error) => Some(Report::Failed(error)),
         }
     }
 
-    /// Runs a job on a thread of its own; that there is none for it is a failure of the job.
+    /// Runs a job on its own thread. The job fails if the thread cannot be spawned.
     fn off_thread<V: 'static>(
         &self,
         name: &str,
@@ -226,7 +225,7 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
         }
     }
 
-    /// Ends: answers everybody, writes the last checkpoint if asked, closes the log.
+    /// Fails pending requests, writes the final checkpoint if asked, and closes the log.
     fn finish(mut self, end: End, inbox: mpsc::Receiver<Input<S::Output>>) {
         let (reason, last) = match end {
             End::Close { checkpoint, answer } => {
@@ -243,7 +242,7 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
         }
         let checkpoint = matches!(last, Some((true, _)));
         let result = self.core.end(&reason, checkpoint);
-        // The remaining waiters see their senders go, and then the reason. The log closes with `self`.
+        // The remaining waiters see their senders dropped, and then read the reason. The log closes with `self`.
         drop(inbox);
         drop(self);
         if let Some((_, answer)) = last {
@@ -253,7 +252,7 @@ impl<S: StateMachine, T: Transport> Driver<S, T> {
 }
 
 impl<S: StateMachine, T> Drop for Driver<S, T> {
-    /// The log is closed when the machine goes; also after a panic.
+    /// Closes the log before the machine is dropped, also after a panic.
     fn drop(&mut self) {
         self.writer = None;
         if let Some(thread) = self.writer_thread.take() {

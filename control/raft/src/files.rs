@@ -1,8 +1,8 @@
-//! The file system the log lives on, seen through `raft-engine`'s trait.
+//! Implements `raft-engine`'s file system trait for the log.
 //!
-//! Why not its default one: `raft-engine` panics when an fsync fails, and a failed disk must close the store, not
-//! end the process. So `sync` here never fails: it keeps the first error in [`FileHealth`], and whoever wrote asks
-//! afterwards (see `log.rs`). It also counts fsyncs, makes files 0600, and lets tests fail the disk.
+//! The default implementation does not do: `raft-engine` panics when an fsync fails, and a failed disk must close the store,
+//! not end the process. So `sync` never fails here: it keeps the first error in [`FileHealth`], which the writer checks
+//! afterwards (see `log.rs`). This also counts fsyncs, creates files with mode 0600, and lets tests inject disk faults.
 
 use std::{
     fs::{File, OpenOptions},
@@ -22,11 +22,11 @@ use rustix::{fs::FallocateFlags, io::Errno};
 
 use crate::{
     direct::Appender,
-    freeing::{FreedAside, Freeing},
+    freeing::{DeferredFreeFile, SpaceReclaimer},
     reserve::{Reserve, is_full},
 };
 
-/// Opens a file for reading and writing, which nobody else can read; makes an empty one if it is not there.
+/// Opens a file for reading and writing, and creates it with mode 0600 if it is missing.
 pub(crate) fn open_private(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)
@@ -46,12 +46,12 @@ pub fn free_space(path: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Whether it is for lack of what there may be again: space, or descriptors.
+/// Whether the error is a possibly temporary lack of space or file descriptors.
 pub(crate) fn is_shortage(error: &io::Error) -> bool {
     is_full(error) || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// What the log's files went through; shared with tests, which can also break things here.
+/// Counters and errors of the log's files. Tests also inject faults here.
 #[derive(Debug, Default)]
 pub struct FileHealth {
     syncs: AtomicU64,
@@ -120,31 +120,31 @@ impl FileHealth {
 /// Plain files under the log's directory.
 pub(crate) struct LogFiles {
     pub health: Arc<FileHealth>,
-    pub cuts: Cuts,
-    pub freeing: Freeing,
+    pub cuts: Truncations,
+    pub freeing: SpaceReclaimer,
 }
 
 /// An open log file.
 pub(crate) struct LogFile {
-    file: FreedAside,
+    file: DeferredFreeFile,
     path: PathBuf,
     health: Arc<FileHealth>,
-    cuts: Cuts,
+    cuts: Truncations,
 }
 
-/// What the engine has cut off the files while it was opened. Written back where it was when the last of them is dropped,
-/// unless it is [forgotten](Cuts::forget).
+/// The tails that the engine truncated during recovery. They are written back when the last clone is dropped, unless
+/// [`Truncations::forget`] was called.
 #[derive(Clone, Default)]
-pub(crate) struct Cuts(Arc<Mutex<Vec<Cut>>>);
+pub(crate) struct Truncations(Arc<Mutex<Vec<Truncation>>>);
 
-struct Cut {
+struct Truncation {
     file: File,
     at: u64,
     bytes: Vec<u8>,
 }
 
-impl Cuts {
-    /// They are cut off for good.
+impl Truncations {
+    /// Makes the truncations permanent.
     pub fn forget(&self) {
         for mut cut in self.0.lock().drain(..) {
             cut.bytes.clear();
@@ -152,7 +152,7 @@ impl Cuts {
     }
 }
 
-impl Drop for Cut {
+impl Drop for Truncation {
     fn drop(&mut self) {
         if !self.bytes.is_empty()
             && let Err(error) = self.file.write_all_at(&self.bytes, self.at)
@@ -183,7 +183,7 @@ impl FileSystem for LogFiles {
         if self.health.fault_space.load(Ordering::Relaxed) {
             return Err(self.full());
         }
-        // One more than it takes: the engine opens the directory next, to fsync it, and panics if it can't.
+        // Check for a spare file descriptor: the engine opens the directory next, to fsync it, and panics if it cannot.
         let opened = open_private(path.as_ref()).and_then(|file| file.try_clone().map(|_| file));
         let file = opened.map_err(|error| {
             if !is_shortage(&error) {
@@ -213,7 +213,7 @@ impl FileSystem for LogFiles {
         })
     }
 
-    /// Not after a failed fsync: what takes the place of the file may not be on disk.
+    /// Deletes nothing after a failed fsync: the data that replaces the file may not be on disk.
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
         match self.health.sync_error() {
             Some(error) => Err(io::Error::other(error)),
@@ -250,13 +250,13 @@ fn no_space() -> io::Error {
 }
 
 impl Handle for LogFile {
-    /// Only called while the engine is opened, for what it finds damaged.
+    /// Only called during recovery, for data that the engine finds corrupt.
     fn truncate(&self, offset: usize) -> io::Result<()> {
         let at = offset as u64;
         let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len().saturating_sub(at)).unwrap_or(0)];
         self.file.read_exact_at(&mut bytes, at)?;
         self.file.set_len(at)?;
-        self.cuts.0.lock().push(Cut {
+        self.cuts.0.lock().push(Truncation {
             file: self.file.try_clone()?,
             at,
             bytes,
@@ -353,7 +353,7 @@ impl WriteExt for Writer {
         Ok(())
     }
 
-    /// Reserves space ahead, so that an fsync need not write a new length. Only a wish: the engine logs a refusal and goes on.
+    /// Preallocates space, so that an fsync need not write a new length. Best effort: the engine logs a failure and continues.
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
         let (offset, size) = (offset as u64, size as u64);
         match rustix::fs::fallocate(&*self.at.file.file, FallocateFlags::empty(), offset, size) {

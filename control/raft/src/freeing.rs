@@ -1,8 +1,8 @@
-//! Giving the space of removed files back without holding up the log.
+//! Frees the space of unlinked files without stalling the log.
 //!
-//! The last close of a removed file frees all its blocks at once. Where the disk is told of them (`discard`), that takes as long as dozens
-//! of fsyncs, and the log's wait behind it. So a thread of its own cuts the file down in steps, with pauses, as RocksDB does
-//! (`bytes_max_delete_chunk`). After a crash the file system frees what is left.
+//! The last close of an unlinked file frees all its blocks at once. With the mount option `discard` that takes as long as dozens of
+//! fsyncs, and the log's fsyncs wait behind it. So a separate thread truncates the file in steps, with pauses, as RocksDB does
+//! (`bytes_max_delete_chunk`). After a crash the file system frees the rest.
 
 use std::{
     fs::File,
@@ -17,24 +17,24 @@ use std::{
 
 use crate::files::FileHealth;
 
-/// What is freed at once.
+/// Bytes freed per step.
 const STEP_BYTES: u64 = 1 << 20;
-/// A pause is so many times as long as its step took.
+/// The length of a pause, as a multiple of its step's duration.
 const PAUSE_STEPS: u32 = 2;
-/// So long after its removal the rest of a file goes at once: on a slow disk, files would pile up that no directory shows.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The time after unlinking at which the rest of a file is freed at once. On a slow disk, unlinked files would otherwise pile up.
+const FREE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The thread that frees the files of one directory. It ends with the last of them.
-pub(crate) struct Freeing(mpsc::Sender<Removed>);
+/// The thread that frees the files of one directory. It exits after the last of them.
+pub(crate) struct SpaceReclaimer(mpsc::Sender<UnlinkedFile>);
 
-impl Freeing {
-    /// `health` hears of an fsync that fails: the kernel may tell nobody else.
+impl SpaceReclaimer {
+    /// Starts the thread. A failed fsync is recorded in `health`, because the kernel may report it only once.
     ///
     /// # Errors
-    /// When the directory can't be opened, or there is no thread to be had.
+    /// The directory cannot be opened, or the thread cannot be spawned.
     pub fn start(dir: &Path, health: Arc<FileHealth>) -> io::Result<Self> {
         let dir = File::open(dir)?;
-        let (sender, files) = mpsc::channel::<Removed>();
+        let (sender, files) = mpsc::channel::<UnlinkedFile>();
         thread::Builder::new().name("raft-free".into()).spawn(move || {
             for removed in files {
                 if let Err(error) = removed.cut_down(&dir, &health) {
@@ -45,21 +45,21 @@ impl Freeing {
         Ok(Self(sender))
     }
 
-    pub fn adopt(&self, file: File) -> FreedAside {
-        FreedAside {
+    pub fn adopt(&self, file: File) -> DeferredFreeFile {
+        DeferredFreeFile {
             file: Some(file),
             freeing: self.0.clone(),
         }
     }
 }
 
-/// An open file that goes to [`Freeing`] if it has no name any more when it is dropped.
-pub(crate) struct FreedAside {
+/// An open file that is handed to [`SpaceReclaimer`] on drop if it has been unlinked.
+pub(crate) struct DeferredFreeFile {
     file: Option<File>,
-    freeing: mpsc::Sender<Removed>,
+    freeing: mpsc::Sender<UnlinkedFile>,
 }
 
-impl Deref for FreedAside {
+impl Deref for DeferredFreeFile {
     type Target = File;
 
     fn deref(&self) -> &File {
@@ -67,24 +67,24 @@ impl Deref for FreedAside {
     }
 }
 
-impl Drop for FreedAside {
+impl Drop for DeferredFreeFile {
     fn drop(&mut self) {
         let is_removed = |file: &mut File| file.metadata().is_ok_and(|file| file.nlink() == 0);
         if let Some(file) = self.file.take_if(is_removed) {
-            let deadline = Instant::now() + PATIENCE;
-            self.freeing.send(Removed { file, deadline }).ok();
+            let deadline = Instant::now() + FREE_TIMEOUT;
+            self.freeing.send(UnlinkedFile { file, deadline }).ok();
         }
     }
 }
 
-struct Removed {
+struct UnlinkedFile {
     file: File,
     deadline: Instant,
 }
 
-impl Removed {
+impl UnlinkedFile {
     fn cut_down(self, dir: &File, health: &FileHealth) -> io::Result<()> {
-        // Or a loss of power might bring its name back with a part of it, which is damage in the middle of the log.
+        // Otherwise a power loss might bring the file back truncated, which is corruption in the middle of the log.
         dir.sync_all().inspect_err(|error| health.sync_failed(error))?;
         let mut length = self.file.metadata()?.len();
         while length > 0 && Instant::now() < self.deadline {
@@ -107,7 +107,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (log, backup) = (dir.path().join("log"), dir.path().join("backup"));
         let (sender, removed) = mpsc::channel();
-        let freeing = Freeing(sender);
+        let freeing = SpaceReclaimer(sender);
         let [first, second] = [(); 2].map(|()| freeing.adopt(File::create(&log).unwrap()));
         std::fs::hard_link(&log, &backup).unwrap();
         std::fs::remove_file(log).unwrap();
@@ -125,7 +125,7 @@ mod tests {
         let left = |dir: &Path, seconds| {
             let same = tempfile::tempfile().unwrap();
             same.set_len(length).unwrap();
-            let removed = Removed {
+            let removed = UnlinkedFile {
                 file: same.try_clone().unwrap(),
                 deadline: Instant::now() + Duration::from_secs(seconds),
             };
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(left(&std::env::temp_dir(), 600), 0);
         assert_eq!(left(&std::env::temp_dir(), 0), length);
         assert!(health.sync_error().is_none());
-        // It has no fsync.
+        // It does not support fsync.
         assert_eq!(left("/dev/null".as_ref(), 600), length);
         assert!(health.sync_error().is_some());
     }

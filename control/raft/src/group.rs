@@ -27,10 +27,10 @@ use crate::{
     transport::Transport,
 };
 
-/// Bytes of proposals that may wait for the disk at once; more wait at the door.
+/// Bytes of proposals that may be queued for the disk at once; further proposers wait.
 const QUEUE_BYTES: usize = 32 << 20;
 
-/// Whether this member leads, and who does.
+/// A member's view of the group's leadership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// This member's Raft term.
@@ -41,18 +41,18 @@ pub struct Leadership {
     pub leader: Option<u64>,
 }
 
-/// How the first start of a member goes, when nothing is on its disk yet.
+/// The behaviour of a member that starts with an empty disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FirstStart {
-    /// It is the group: its only voter.
+    /// It creates a group, as its only voter.
     Alone,
-    /// It waits to be added by a group that exists, and gets everything from its leader.
+    /// It waits to be added to an existing group, and gets its state from the leader.
     Join,
-    /// It was before: that nothing is there is damage. Who begins anew has forgotten its votes, and what it acknowledged.
+    /// It has run before, so an empty disk means data loss. Starting afresh would forget its votes and acknowledged writes.
     Past,
 }
 
-/// How a group runs.
+/// The settings of a group member.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Directory of the log, which must exist.
@@ -61,20 +61,20 @@ pub struct Config {
     pub reserve: Option<ReserveConfig>,
     /// This member's id, not 0.
     pub member: u64,
-    /// What to do when there is no log yet.
+    /// The behaviour when there is no log yet.
     pub first_start: FirstStart,
     /// Length of a tick. A group of one does not tick.
     pub tick: Duration,
     /// Ticks between heartbeats.
     pub heartbeat_ticks: usize,
-    /// Ticks without a heartbeat before an election, at least; the timeout is random in `[shortest, 2 * shortest)`, where
-    /// the shortest is this or up to 5 times as much, by how slow the disk and the leader's messages are.
+    /// The minimum ticks without a heartbeat before an election. The timeout is random in `[shortest, 2 * shortest)`, where
+    /// `shortest` is 1 to 5 times this, depending on the latency of the disk and of the leader's messages.
     pub election_ticks: usize,
     /// How long a proposal waits for a leader to exist before it is refused.
     pub leader_wait: Duration,
     /// How long a proposal or a read waits for its answer.
     pub answer_wait: Duration,
-    /// Bytes of recent entries that stay in memory, and on disk whatever a checkpoint covers, for members that are a little behind.
+    /// Bytes of recent entries kept for slightly lagging members, in memory and on disk, even if a checkpoint covers them.
     pub follower_bytes: usize,
 }
 
@@ -97,7 +97,7 @@ impl Config {
     }
 }
 
-/// The reason of what a full disk refuses.
+/// The error message for a full disk.
 pub const NO_SPACE: &str = "no space left for the Raft log";
 
 /// Why a call failed.
@@ -106,7 +106,7 @@ pub enum Error {
     /// No leader, no quorum, or a disk too full or too slow, within the deadline. A proposal may or may not happen.
     #[error("unavailable: {0}")]
     Unavailable(String),
-    /// The group has been closed, or its disk failed: nothing is taken any more.
+    /// The group has been closed, or its disk failed. It accepts no more requests.
     #[error("closed: {0}")]
     Closed(String),
 }
@@ -114,13 +114,13 @@ pub enum Error {
 /// Why a group could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The log.
+    /// The log could not be opened.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// Raft refused what it found.
+    /// Raft rejected the recovered state.
     #[error("start raft")]
     Raft(#[from] raft::Error),
-    /// It holds an entry that this version can't apply.
+    /// The log holds an entry that this version cannot apply.
     #[error("{0}")]
     Apply(String),
     /// Starting a thread.
@@ -129,16 +129,16 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether what was once on disk is damaged or gone, as opposed to a disk that can't be used just now.
+    /// Whether persisted data is corrupt or missing, as opposed to a temporarily unusable disk.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Log(error) if error.is_damage())
     }
 }
 
-/// A change of the members: `raft`'s own type, passed through.
+/// A membership change: `raft`'s own type, passed through.
 pub type MemberChange = ConfChangeV2;
 
-/// The change of one member: made a voter (`AddNode`) or a learner, or removed.
+/// Builds the change that makes one member a voter (`AddNode`) or a learner, or removes it.
 pub fn change_of(kind: ConfChangeType, member: u64) -> MemberChange {
     let mut single = ConfChangeSingle::default();
     single.set_change_type(kind);
@@ -148,33 +148,33 @@ pub fn change_of(kind: ConfChangeType, member: u64) -> MemberChange {
     change
 }
 
-/// Where the answer to a request goes.
+/// The reply channel of a request.
 pub type Answer<T> = oneshot::Sender<Result<T, Error>>;
 
-/// What callers of a member want from it.
+/// A request to a member.
 pub enum Request<O> {
-    /// Have an entry committed and applied.
+    /// Commit and apply an entry.
     Propose {
         /// The entry.
         data: Bytes,
-        /// What applying it here returned.
+        /// Receives the result of applying it here.
         answer: Answer<O>,
     },
-    /// Know that everything acknowledged before is applied here.
+    /// Wait until all earlier acknowledged writes are applied here.
     Read {
-        /// Told then.
+        /// Notified once they are.
         answer: Answer<()>,
     },
-    /// Change the members.
+    /// Change the membership.
     Change {
-        /// How.
+        /// The change.
         change: MemberChange,
-        /// Told when it is in force here.
+        /// Notified once it is applied here.
         answer: Answer<()>,
     },
     /// A message from another member.
     Message(Box<Message>),
-    /// Hand the leadership to a member.
+    /// Transfer leadership to a member.
     Transfer {
         /// Its id.
         to: u64,
@@ -184,30 +184,30 @@ pub enum Request<O> {
         /// Its id.
         member: u64,
     },
-    /// The process of a member has ended.
+    /// A member's process has exited.
     Ended {
         /// Its id.
         member: u64,
     },
     /// Sending a snapshot has ended.
     SnapshotSent {
-        /// Who it was for.
+        /// The recipient.
         member: u64,
-        /// Whether it is there.
+        /// Whether it arrived.
         arrived: bool,
     },
-    /// End.
+    /// Stop the member.
     Close {
         /// Write a checkpoint first.
         checkpoint: bool,
-        /// Told when the log is closed.
+        /// Notified once the log is closed.
         answer: Answer<()>,
     },
     /// The last handle was dropped.
     Gone,
 }
 
-/// What a member publishes.
+/// The state that a member publishes to its handles.
 pub struct Shared {
     /// The group has one voter, this member, and it leads and has applied everything of earlier terms.
     pub(crate) solo: AtomicBool,
@@ -224,12 +224,12 @@ pub struct Shared {
     pub(crate) health: Arc<FileHealth>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) members: watch::Sender<Members>,
-    /// How far everybody is, while this member leads.
+    /// The replication progress of all members, while this member leads.
     pub(crate) progress: Mutex<Vec<Progress>>,
 }
 
 impl Shared {
-    /// Of a member that has not started.
+    /// Creates the state of a member that has not started.
     pub fn new(health: Arc<FileHealth>) -> Self {
         Self {
             solo: AtomicBool::new(false),
@@ -256,19 +256,19 @@ impl Shared {
         self.closed.lock().clone().map(Error::Closed)
     }
 
-    /// The member has ended: it neither leads nor may answer reads alone.
+    /// Marks the member as stopped: it neither leads nor may answer reads locally.
     pub(crate) fn end(&self) {
         self.solo.store(false, Ordering::Release);
         self.leadership.send_replace(Leadership::default());
     }
 }
 
-/// Figures of a group since it was opened.
+/// Statistics of a group since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Proposals taken.
+    /// Proposals accepted.
     pub proposals: u64,
-    /// Times the log reported a group of them on disk.
+    /// Batches that the log reported as persisted.
     pub records: u64,
     /// fsyncs of the log.
     pub syncs: u64,
@@ -278,8 +278,7 @@ pub struct Stats {
     pub checkpoints: u64,
     /// Index of the last applied entry.
     pub applied: u64,
-    /// The shortest time without the leader after which this member asks for an election now, as measured; the real one is
-    /// random between it and twice that.
+    /// The current minimum election timeout, as adapted to measurements. The actual one is random between this and twice this.
     pub election_timeout: Duration,
 }
 
@@ -287,7 +286,7 @@ pub struct Stats {
 ///
 /// The group ends when it is closed or the last handle is dropped; dropping writes no checkpoint.
 pub struct Group<O> {
-    requests: Arc<Door<O>>,
+    requests: Arc<RequestSender<O>>,
     room: Arc<Semaphore>,
     shared: Arc<Shared>,
     tick: Duration,
@@ -295,10 +294,10 @@ pub struct Group<O> {
     answer_wait: Duration,
 }
 
-/// Where requests go in; with the last handle goes the door, and the group ends.
-struct Door<O>(mpsc::Sender<Input<O>>);
+/// The sender of requests. It is dropped with the last handle, which stops the group.
+struct RequestSender<O>(mpsc::Sender<Input<O>>);
 
-impl<O> Drop for Door<O> {
+impl<O> Drop for RequestSender<O> {
     fn drop(&mut self) {
         self.0.send(Input::Request(Request::Gone)).ok();
     }
@@ -318,9 +317,9 @@ impl<O> Clone for Group<O> {
 }
 
 impl<O: Send + 'static> Group<O> {
-    /// Opens the log, brings `machine` up to it and joins the group. Blocks on the disk.
+    /// Opens the log, replays it into `machine` and joins the group. Blocks on the disk.
     ///
-    /// A member that is alone leads when this returns its first answer: it does not wait for an election timeout.
+    /// A sole member leads by the time it gives its first answer: it does not wait for an election timeout.
     ///
     /// # Errors
     /// The log can't be opened, is damaged, or contradicts the state machine's checkpoint.
@@ -343,7 +342,7 @@ impl<O: Send + 'static> Group<O> {
         let log = Arc::new(Log::open(&config.dir, health)?);
         let requests = driver::start(&config, log, machine, transport, shared.clone())?;
         Ok(Self {
-            requests: Arc::new(Door(requests)),
+            requests: Arc::new(RequestSender(requests)),
             room: Arc::new(Semaphore::new(QUEUE_BYTES)),
             shared,
             tick: config.tick,
@@ -352,11 +351,11 @@ impl<O: Send + 'static> Group<O> {
         })
     }
 
-    /// Proposes an entry and returns what its application here returned: after a majority has it on disk.
-    /// On a follower it is forwarded. Cancelling does not undo it.
+    /// Proposes an entry and returns the result of applying it here, after a majority has it on disk. A follower forwards it to the
+    /// leader. Cancelling does not undo it.
     ///
     /// # Errors
-    /// `Unavailable`: it may or may not happen; `Closed`: the same, and no more will be taken.
+    /// `Unavailable`: it may or may not be applied. `Closed`: the same, and no more proposals are accepted.
     pub async fn propose(&self, data: Bytes) -> Result<O, Error> {
         let bytes = u32::try_from(data.len().clamp(1, QUEUE_BYTES)).unwrap_or(u32::MAX);
         let work = async {
@@ -376,61 +375,61 @@ impl<O: Send + 'static> Group<O> {
     /// # Errors
     /// `Unavailable` without a leader or quorum.
     pub async fn read_index(&self) -> Result<(), Error> {
-        // Alone, everything acknowledged was applied here before it was acknowledged.
+        // A sole member applies every write before acknowledging it.
         if self.is_alone() {
             return Ok(());
         }
         self.within(self.ask(|answer| Request::Read { answer })).await
     }
 
-    /// Proposes a change of the members (learner first, then voter); returns when it is in force here.
+    /// Proposes a membership change (learner first, then voter), and returns once it is applied here.
     pub async fn change_members(&self, change: MemberChange) -> Result<(), Error> {
         self.within(self.ask(|answer| Request::Change { change, answer }))
             .await
     }
 
-    /// Takes in a message from another member.
+    /// Handles a message from another member.
     pub fn receive(&self, message: Message) {
         self.send(Request::Message(Box::new(message)));
     }
 
-    /// Asks for leadership to be handed to a member.
+    /// Requests a leadership transfer to a member.
     pub fn transfer_leadership(&self, to: u64) {
         self.send(Request::Transfer { to });
     }
 
-    /// Tells that the last message to a member did not get through.
+    /// Reports that the last message to a member was not delivered.
     pub fn unreachable(&self, member: u64) {
         self.send(Request::Unreachable { member });
     }
 
-    /// Tells that the process of a member has ended: nothing it held open is open any more, and its machine refuses
-    /// connections to it. If it led, an election need not wait for a timeout.
+    /// Reports that a member's process has exited: its connections are closed, and its host refuses new ones. If it was the leader,
+    /// the election need not wait for a timeout.
     pub fn ended(&self, member: u64) {
         self.send(Request::Ended { member });
     }
 
-    /// Tells how sending a snapshot to a member ended.
+    /// Reports the outcome of sending a snapshot to a member.
     pub fn snapshot_sent(&self, member: u64, arrived: bool) {
         self.send(Request::SnapshotSent { member, arrived });
     }
 
-    /// Follows leadership as this member sees it.
+    /// Subscribes to this member's view of the leadership.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.subscribe()
     }
 
-    /// Follows who the members are.
+    /// Subscribes to the membership.
     pub fn members(&self) -> watch::Receiver<Members> {
         self.shared.members.subscribe()
     }
 
-    /// How far everybody is (a tick old); empty on a member that does not lead.
+    /// Returns the replication progress of all members, up to a tick old. Empty unless this member leads.
     pub fn progress(&self) -> Vec<Progress> {
         self.shared.progress.lock().clone()
     }
 
-    /// Why this member can't write its log, if it can't: no space, or what has closed the group.
+    /// Returns why this member cannot write its log, if so: a full disk, or the error that closed the group.
     pub fn trouble(&self) -> Option<String> {
         let full = || self.shared.full.load(Ordering::Relaxed) || self.is_on_reserve();
         match self.shared.closed() {
@@ -449,7 +448,7 @@ impl<O: Send + 'static> Group<O> {
         self.shared.closed()
     }
 
-    /// Figures since opening.
+    /// Returns statistics since the group was opened.
     pub fn stats(&self) -> Stats {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Stats {
@@ -464,7 +463,7 @@ impl<O: Send + 'static> Group<O> {
         }
     }
 
-    /// The health of the log's disk; tests break it here.
+    /// Returns the health of the log's disk, where tests inject faults.
     #[doc(hidden)]
     pub fn disk(&self) -> &FileHealth {
         &self.shared.health
@@ -478,7 +477,7 @@ impl<O: Send + 'static> Group<O> {
         self.ask(|answer| Request::Close { checkpoint, answer }).await
     }
 
-    /// Tells the group something that has no answer; a closed one hears nothing.
+    /// Sends a request that has no answer. A closed group ignores it.
     fn send(&self, request: Request<O>) {
         self.requests.0.send(Input::Request(request)).ok();
     }

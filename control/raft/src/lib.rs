@@ -1,15 +1,15 @@
-//! Replication: the Raft log on disk, proposals, and the loop that applies what is committed.
+//! Replication: the Raft log on disk, proposals, and the loop that applies committed entries.
 //!
-//! The way of a proposal, by file:
+//! The main path starts at [`Group::propose`]:
 //! ```text
-//! group.rs   Group::propose ── bytes ──► core.rs (owns the RawNode; driver.rs runs it on the thread "raft")
+//! group.rs   Group::propose ── bytes ──► core/ (owns the RawNode; driver.rs runs it on the thread "raft")
 //!                                           │ Ready: entries, hard state
-//!                                        writer.rs (thread "raft-log"): all that waits, one record, one fsync
+//!                                        writer.rs (thread "raft-log"): all queued writes, one record, one fsync
 //!                                           │ persisted              (disk.rs; log.rs on raft-engine, files.rs)
 //!            answer ◄── StateMachine::apply ◄┘ committed
 //! ```
-//! Nothing is acknowledged, and no vote or acknowledgement leaves, before it is on disk. A failed fsync closes the
-//! group (writes refused, reads of the state machine go on); a full disk makes it wait.
+//! No write is acknowledged, and no vote or append response is sent, before it is on disk. A failed fsync closes the
+//! group (writes are refused, the state machine stays readable); a full disk makes it wait.
 
 mod confirmed;
 pub mod core;

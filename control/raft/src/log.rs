@@ -1,8 +1,8 @@
 //! The log on disk: entries, hard state and where the log begins, in `raft-engine`.
 //!
-//! Three keys beside the entries: `hard` (term, vote, commit), `base` (the position the log begins after) and
-//! `records` (how many were fsynced, see `confirmed.rs`). All changes of one write are one record with a checksum: after a
-//! crash a record is there as a whole or not at all.
+//! Three keys accompany the entries: `hard` (term, vote, commit), `base` (the position the log begins after) and `records` (the number
+//! of fsynced records, see `confirmed.rs`). All changes of one write are one checksummed record, which survives a crash entirely or
+//! not at all.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -18,8 +18,8 @@ use raft_engine::{Command, Engine, LogBatch, MessageExt, ReadableSize, RecoveryM
 use crate::{
     confirmed::Confirmed,
     disk::{LogDisk, LogError, Record},
-    files::{Cuts, FileHealth, LogFiles, open_private},
-    freeing::Freeing,
+    files::{FileHealth, LogFiles, Truncations, open_private},
+    freeing::SpaceReclaimer,
     machine::Position,
 };
 
@@ -29,11 +29,11 @@ const HARD: &[u8] = b"hard";
 const BASE: &[u8] = b"base";
 const RECORDS: &[u8] = b"records";
 
-/// Most parts of a record: a command or entries, and the three keys.
+/// The most parts in a record: a command or entries, and the three keys.
 const PARTS: usize = 4;
 
-/// Largest record whose memory is kept for the next one.
-const KEPT_BYTES: usize = 64 << 10;
+/// The largest record whose buffer is reused for the next one.
+const MAX_REUSED_BYTES: usize = 64 << 10;
 
 struct Entries;
 
@@ -45,11 +45,11 @@ impl MessageExt for Entries {
     }
 }
 
-/// What one write leaves for the next.
-struct Writing {
+/// The state carried from one write to the next.
+struct WriteState {
     /// Number of fsynced records.
     records: u64,
-    /// An empty one, with the memory of the last record; none after a failure.
+    /// An empty batch that reuses the last record's buffer; `None` after a failure.
     batch: Option<LogBatch>,
 }
 
@@ -58,20 +58,19 @@ pub(crate) struct Log {
     engine: Engine<LogFiles>,
     health: Arc<FileHealth>,
     confirmed: Confirmed,
-    writing: Mutex<Writing>,
-    /// Put back when the engine is closed, see [`Log::read`]: after it in this list.
-    _cut_off: Option<Cuts>,
+    writing: Mutex<WriteState>,
+    /// Restores truncated tails once the engine is closed (see [`Log::read`]), so it must be declared after the engine.
+    _cut_off: Option<Truncations>,
 }
 
 impl Log {
     /// Opens the log in `dir`, which must exist.
     ///
-    /// A torn record at the end is cut off (`TolerateTailCorruption`). That is safe for acknowledged writes: a write
-    /// is acknowledged after the fsync of its record, so a record that is not whole was never acknowledged, and
-    /// every file but the last was fsynced before the next one was made. Damage anywhere else refuses to open, and so does
-    /// a cut that took more than what a crash can tear.
+    /// A torn record at the end is truncated (`TolerateTailCorruption`). That is safe for acknowledged writes: a write is acknowledged
+    /// after the fsync of its record, so an incomplete record was never acknowledged, and every file but the last was fsynced before
+    /// the next one was created. Opening fails on corruption anywhere else, and if the truncation dropped more than a crash can tear.
     ///
-    /// What a killed process left in the page cache reads back like any other record, though no fsync may have
+    /// A record that a killed process left in the page cache reads back like any other, though no fsync may have
     /// covered it. Raft would count such entries as persisted, so the log is fsynced once, here, before it is used.
     ///
     /// # Errors
@@ -84,8 +83,8 @@ impl Log {
         }
     }
 
-    /// Opens it for reading, and says how many of its last records were fsynced and are lost. If there are any, the disk
-    /// is as it was found when the log is dropped.
+    /// Opens the log for reading, and returns how many fsynced records are missing at its end. If there are any, dropping the log
+    /// restores the files as they were found.
     pub fn read(dir: &Path, health: Arc<FileHealth>) -> Result<(Self, u64), LogError> {
         let name = dir.to_string_lossy().into_owned();
         let config = raft_engine::Config {
@@ -102,16 +101,16 @@ impl Log {
             dir: name.clone(),
             source,
         };
-        // The engine makes its own lock file, but readable to all.
+        // The engine would create its lock file world-readable.
         let lock = dir.join("LOCK");
         open_private(&lock).map_err(|source| failed(source.into()))?;
-        remove_unbegun(dir).map_err(|source| failed(source.into()))?;
+        remove_headerless_file(dir).map_err(|source| failed(source.into()))?;
         let confirmed = Confirmed::open(dir).map_err(|source| failed(source.into()))?;
-        let cuts = Cuts::default();
+        let cuts = Truncations::default();
         let files = Arc::new(LogFiles {
             health: health.clone(),
             cuts: cuts.clone(),
-            freeing: Freeing::start(dir, health.clone()).map_err(|source| failed(source.into()))?,
+            freeing: SpaceReclaimer::start(dir, health.clone()).map_err(|source| failed(source.into()))?,
         });
         let engine = Engine::open_with_file_system(config, files).map_err(failed)?;
         let records = engine
@@ -129,7 +128,7 @@ impl Log {
             engine,
             health,
             confirmed,
-            writing: Mutex::new(Writing { records, batch: None }),
+            writing: Mutex::new(WriteState { records, batch: None }),
             _cut_off: cut_off,
         };
         Ok((log, lost))
@@ -153,8 +152,8 @@ impl Log {
             Ok(())
         });
         filled.map_err(LogError::Write)?;
-        let is_small = batch.approximate_size() <= KEPT_BYTES;
-        // Writing it empties it.
+        let is_small = batch.approximate_size() <= MAX_REUSED_BYTES;
+        // Writing empties the batch.
         self.outcome(|| self.engine.write(&mut batch, sync))?;
         writing.batch = is_small.then_some(batch);
         if sync {
@@ -164,13 +163,13 @@ impl Log {
         Ok(())
     }
 
-    /// Lets go of files that hold nothing else than what was dropped. The engine may write what is left of them anew.
+    /// Deletes the files whose entries are compacted. The engine may rewrite their remaining live data.
     fn purge(&self) -> Result<(), LogError> {
         self.health.take_no_space();
         self.outcome(|| self.engine.purge_expired_files())
     }
 
-    /// Lets the engine write, and says what came of it, as the files know it. At some failures it panics.
+    /// Runs an engine write and derives its outcome from the files' health. The engine panics on some failures.
     fn outcome<T>(&self, write: impl FnOnce() -> raft_engine::Result<T>) -> Result<(), LogError> {
         let result = catch_unwind(AssertUnwindSafe(write));
         self.check()?;
@@ -270,28 +269,28 @@ impl LogDisk for Log {
                 );
                 batch.put(GROUP, BASE.to_vec(), encode(base))
             },
-            // Where the log began before is only in files that go next.
+            // The previous base is recorded only in the files that are purged next.
             true,
         )?;
         self.purge()
     }
 }
 
-/// The log in `dir`, which must exist, without a group: for a simulation that tries what recovery makes of its files.
+/// Opens the log in `dir`, which must exist, without a group. The simulation uses it to test recovery.
 ///
-/// A thread must read entries of one log only, as those of a server do: `raft-engine` keeps the record that a thread read last, and knows it
-/// by its place alone.
+/// A thread must read entries of one log only, as a server's threads do: `raft-engine` caches the record that a thread read last,
+/// keyed by its location alone.
 ///
 /// # Errors
-/// When it is damaged, or can't be written.
+/// The log is corrupt, or cannot be written.
 pub fn open_log(dir: &Path) -> Result<impl LogDisk + use<>, LogError> {
     Log::open(dir, Arc::default())
 }
 
-/// On a full disk the engine may make its next file, have no room for the header, and write on to the one before, with
-/// reserved space behind the last record until it is closed. After a kill it would find that space in a file that is not the
-/// last, and take it for damage. A file without a header was never used.
-fn remove_unbegun(dir: &Path) -> std::io::Result<()> {
+/// Removes a log file without a header, which was never used. On a full disk the engine may create its next file, fail to write the
+/// header, and keep writing to the previous one, which has reserved space after its last record until it is closed. After a kill,
+/// recovery would find that space in a file that is not the last, and treat it as corruption.
+fn remove_headerless_file(dir: &Path) -> std::io::Result<()> {
     const LEAST: u64 = 16;
     for queue in ["raftlog", "rewrite"] {
         let files = std::fs::read_dir(dir)?.map(|file| file.map(|file| file.path()));
@@ -316,13 +315,13 @@ fn encode(base: &Position) -> Vec<u8> {
     bytes
 }
 
-/// Members as [`Position`] keeps them.
+/// Encodes a membership for [`Position`].
 pub fn encode_members(members: &ConfState) -> Vec<u8> {
     // Writing to memory can only fail on a message with required fields, and this one has none.
     members.write_to_bytes().unwrap_or_default()
 }
 
-/// The group of one, as [`Position`] keeps members.
+/// Encodes the membership of a group of one for [`Position`].
 pub fn members_of_one(member: u64) -> Vec<u8> {
     encode_members(&ConfState {
         voters: vec![member],
@@ -357,7 +356,7 @@ mod tests {
         }
     }
 
-    /// What is left in the oldest files is written anew, so that they can go.
+    /// Live data in the oldest files is rewritten, so that they can be deleted.
     #[test]
     fn files_that_a_full_disk_keeps_from_going_go_when_there_is_space() {
         let dir = tempfile::tempdir().unwrap();
@@ -379,7 +378,7 @@ mod tests {
         assert_eq!((log.base().unwrap(), log.span()), (Some(base), Some((19, 20))));
     }
 
-    /// A record is written into the memory of the last one: neither what that held nor what a full disk refused comes again.
+    /// A record reuses the last one's buffer. Neither that record nor one that a full disk refused may be written again.
     #[test]
     fn a_record_holds_nothing_of_those_before() {
         let dir = tempfile::tempdir().unwrap();
@@ -434,7 +433,7 @@ mod tests {
             index,
             ..Position::default()
         };
-        // With files to let go, and with none.
+        // With files to purge, and with none.
         log.compact(&base(18)).unwrap();
         assert!(!oldest.exists());
         let syncs = log.health.syncs();

@@ -1,4 +1,4 @@
-//! `raft` logs through slog; this hands its lines to `tracing`.
+//! Forwards the slog output of `raft` to `tracing`.
 
 use std::fmt::Write as _;
 
@@ -17,7 +17,7 @@ impl slog::Drain for ToTracing {
     type Err = slog::Never;
 
     fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
-        // Nobody listens, most of the time, and putting a line together costs more than stepping Raft.
+        // The level is usually disabled, and formatting a line costs more than stepping Raft.
         let heard = match record.level() {
             slog::Level::Critical | slog::Level::Error => {
                 tracing::enabled!(target: "raft", tracing::Level::ERROR)

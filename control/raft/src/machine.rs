@@ -1,66 +1,67 @@
-//! What the log is applied to.
+//! The state machine that the log is applied to.
 
 use std::io;
 
 use bytes::Bytes;
 
-/// A place in the log, with the membership that held there.
+/// A position in the log, with the membership at that point.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Index of the last entry before this place.
+    /// Index of the last entry before this position.
     pub index: u64,
     /// Term of that entry.
     pub term: u64,
-    /// Who the members were, encoded; opaque to the state machine, which stores it with its checkpoint.
+    /// The encoded membership. It is opaque to the state machine, which stores it with its checkpoint.
     pub members: Vec<u8>,
 }
 
 /// Work to be done off the thread that applies entries.
 pub type Job<T> = Box<dyn FnOnce() -> io::Result<T> + Send>;
 
-/// The same for work that is tried again while the disk is full.
+/// A [`Job`] that is retried while the disk is full.
 pub type Attempt = Box<dyn FnMut() -> io::Result<()> + Send>;
 
-/// What committed entries are applied to. All calls come from one thread, in log order.
+/// The target of committed entries. All calls come from one thread, in log order.
 ///
 /// Applying must be deterministic: the same entries give the same state on every member and after every restart.
 /// A state machine keeps its state in memory and writes checkpoints; after a restart it begins at its last
 /// checkpoint and gets every later entry again.
 pub trait StateMachine: Send + 'static {
-    /// What the proposer of an entry gets back.
+    /// The result that an entry's proposer receives.
     type Output: Send + 'static;
 
-    /// Where the state on disk stands; asked once, at the start. `None`: no checkpoint yet.
+    /// Returns the position of the checkpoint on disk; `None` if there is none yet. Called once, at startup.
     fn restored(&self) -> Option<Position>;
 
-    /// Applies one entry. What is wrong with the request goes into the output.
+    /// Applies one entry. Errors in the request belong in the output.
     ///
     /// # Errors
-    /// Why this version can't apply what others may: the member ends with this reason, since its state would differ for ever.
+    /// This version cannot apply an entry that other members may. The member stops with this reason, since its state would
+    /// diverge permanently.
     fn apply(&mut self, index: u64, term: u64, data: Bytes) -> Result<Self::Output, String>;
 
-    /// A batch of entries has been applied, and the proposers are answered: the place for what they need not wait for.
+    /// Called after a batch is applied and its proposers are answered, for work that they need not wait for.
     fn end_batch(&mut self) {}
 
-    /// Whether it is time for a checkpoint, when the entries since the last one have this many bytes.
+    /// Whether a checkpoint is due, given the bytes of entries since the last one.
     fn checkpoint_due(&self, log_bytes: u64) -> bool;
 
-    /// Begins a checkpoint of the present state: cheap here, the slow part (writing, fsync) is the returned job,
-    /// which runs on another thread while entries go on being applied. When the job succeeds the checkpoint is
-    /// durable, and the log up to `at` may go.
+    /// Starts a checkpoint of the current state. This call must be cheap: the slow part (write, fsync) is the returned job,
+    /// which runs on another thread while entries are still applied. When the job succeeds the checkpoint is durable, and the
+    /// log may be compacted up to `at`.
     fn checkpoint(&mut self, at: Position) -> Job<()>;
 
-    /// The present state for a member that is too far behind for the log. The same rules as for `checkpoint`.
+    /// Serializes the current state for a member that is too far behind for the log. The rules of `checkpoint` apply.
     fn snapshot(&mut self, at: Position) -> Job<Vec<u8>>;
 
-    /// Takes in a snapshot of another member, in two steps, since the disk may take its time. This is the first: the
-    /// returned job, run on another thread, checks it and makes it durable in the place of the last checkpoint (unless
-    /// a later one is there). The present state stays as it is.
+    /// The first of two steps that restore another member's snapshot, since the disk may be slow. The returned job, run on
+    /// another thread, validates it and durably replaces the last checkpoint with it (unless that one is newer). The current
+    /// state is unchanged.
     fn receive(&mut self, at: Position, data: Bytes) -> Attempt;
 
-    /// The second step: what the job of [`receive`](Self::receive) made durable becomes the present state.
+    /// The second step: makes the snapshot that [`receive`](Self::receive) persisted the current state.
     fn install(&mut self, at: &Position);
 
-    /// The group has ended, for this reason; nothing will be applied any more.
+    /// Called when the group has stopped for this reason. No more entries will be applied.
     fn closed(&mut self, reason: &str);
 }

@@ -1,4 +1,4 @@
-//! What is on the disk of a member that does not run: for snapshots of it, and for going on without the others.
+//! Replays the log of a stopped member, to take a snapshot of it or to recover without the other members.
 
 use std::{path::Path, sync::Arc};
 
@@ -19,24 +19,23 @@ use crate::{
 /// Bytes of entries read at once.
 const READ_BYTES: u64 = 4 << 20;
 
-/// Where a member's disk stands.
+/// The result of replaying a member's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replayed {
-    /// After its last entry.
+    /// The position after its last entry.
     pub at: Position,
     /// The last entry that it knew to be committed. Later ones may have been acknowledged by the group, or not.
     pub committed: u64,
-    /// How many of its last records were on disk once, and are lost: see [`accept_loss`](crate::accept_loss).
+    /// The number of fsynced records missing at the end of the log: see [`accept_loss`](crate::accept_loss).
     pub lost: u64,
-    /// Who the members were, all changes in the log included.
+    /// The membership, including all changes in the log.
     pub members: Members,
 }
 
-/// Applies everything that is in the log in `dir`, after the checkpoint that `machine` stands at, to `machine`. The log
-/// must not be in use.
+/// Applies all entries in the log in `dir` after the checkpoint of `machine`. The log must not be in use.
 ///
 /// # Errors
-/// The log can't be opened, is damaged, was never written, or holds what this version can't apply.
+/// The log cannot be opened, is corrupt, was never written, or holds an entry that this version cannot apply.
 pub fn replay<S: StateMachine>(dir: &Path, member: u64, machine: &mut S) -> Result<Replayed, OpenError> {
     let (log, lost) = Log::read(dir, Arc::new(FileHealth::default()))?;
     let log = Arc::new(log);
@@ -47,7 +46,7 @@ pub fn replay<S: StateMachine>(dir: &Path, member: u64, machine: &mut S) -> Resu
     let mut at = start.applied.clone();
     let storage = LogStorage::load(log.clone(), start.base, start.members, start.hard);
     let last = storage.last();
-    // It keeps the members while they change; nothing is proposed or sent.
+    // Only tracks membership changes; nothing is proposed or sent.
     let mut raw = RawNode::new(
         &raft::Config {
             id: member,

@@ -1,4 +1,4 @@
-//! Who the members are, and how far each of them is.
+//! The membership, and each member's replication progress.
 
 use raft::{StateRole, eraftpb::ConfState};
 
@@ -10,9 +10,9 @@ use crate::{
 /// The members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Those whose votes and disks count.
+    /// The members that vote and count towards a quorum.
     pub voters: Vec<u64>,
-    /// Those that are sent everything and count for nothing yet.
+    /// The members that receive the log but do not count towards a quorum yet.
     pub learners: Vec<u64>,
 }
 
@@ -22,7 +22,7 @@ impl Members {
         self.voters == [member] && self.learners.is_empty()
     }
 
-    /// Everybody, voters first.
+    /// Returns all members, voters first.
     pub fn all(&self) -> impl Iterator<Item = u64> + '_ {
         self.voters.iter().chain(&self.learners).copied()
     }
@@ -43,17 +43,17 @@ impl From<&ConfState> for Members {
     }
 }
 
-/// How far a member is, as its leader knows.
+/// A member's replication progress, as its leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Whose.
+    /// The member's id.
     pub member: u64,
     /// Index of the last entry it is known to have on disk.
     pub matched: u64,
 }
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// How far everybody is; nobody on a member that does not lead.
+    /// Returns the progress of all members. Empty unless this member leads.
     pub(crate) fn progress_of_members(&self) -> Vec<Progress> {
         if self.raw.raft.state != StateRole::Leader {
             return Vec::new();

@@ -24,12 +24,12 @@ use crate::{
 /// A snapshot for members that are too far behind for the log.
 #[derive(Default)]
 pub(crate) enum SnapshotSlot {
-    /// Nobody asked.
+    /// Not requested.
     #[default]
     Empty,
-    /// Asked for, not begun.
+    /// Requested, not started.
     Wanted,
-    /// Being made.
+    /// Being built.
     Making,
     /// Ready to be sent.
     Ready(Snapshot),
@@ -48,7 +48,7 @@ pub(crate) struct LogStorage<D> {
 }
 
 impl<D: LogDisk> LogStorage<D> {
-    /// What is on disk. `members` are those of the checkpoint the state machine starts from.
+    /// Loads the log's state from disk. `members` are those of the checkpoint the state machine starts from.
     pub fn load(log: Arc<D>, base: Position, members: ConfState, hard: HardState) -> Self {
         let last = log.span().map_or(base.index, |(_, last)| last.max(base.index));
         Self {
@@ -87,7 +87,7 @@ impl<D: LogDisk> LogStorage<D> {
         &self.base
     }
 
-    /// Takes entries that the writer will have on disk soon; they replace what they overlap.
+    /// Caches entries that the writer is about to persist; they replace any that they overlap.
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         if first.index < self.cache_start {
@@ -102,7 +102,7 @@ impl<D: LogDisk> LogStorage<D> {
         self.cache.extend(entries.iter().cloned());
     }
 
-    /// Lets go of cached entries up to `index` (on disk and applied), but for the last `keep_bytes`.
+    /// Evicts cached entries up to `index` (persisted and applied), except for the last `keep_bytes`.
     pub fn evict(&mut self, index: u64, keep_bytes: usize) {
         while self.cache_bytes > keep_bytes && self.cache.front().is_some_and(|entry| entry.index <= index) {
             self.cache_bytes -= self.cache.pop_front().map_or(0, |entry| size(&entry));
@@ -118,12 +118,12 @@ impl<D: LogDisk> LogStorage<D> {
         self.cache_start
     }
 
-    /// The log now begins after `base`, which is before what is in memory: everything up to it is in a durable checkpoint.
+    /// Moves the start of the log to `base`, which precedes the cache. A durable checkpoint covers everything up to it.
     pub fn compacted(&mut self, base: Position) {
         self.base = base;
     }
 
-    /// The state came from another member's snapshot; the log begins anew after it.
+    /// Restarts the log after a snapshot from another member.
     pub fn reset(&mut self, base: Position, members: ConfState) {
         self.cache.clear();
         self.cache_bytes = 0;
@@ -223,7 +223,7 @@ impl<D: LogDisk> Storage for LogStorage<D> {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let mut slot = self.snapshot.borrow_mut();
         match &*slot {
-            // One made before `to` was a member would be ignored there, for ever.
+            // `to` would always ignore a snapshot taken before it was a member.
             SnapshotSlot::Ready(snapshot)
                 if snapshot.get_metadata().index >= request_index.max(self.base.index)
                     && has_member(snapshot.get_metadata().get_conf_state(), to) =>
@@ -237,7 +237,7 @@ impl<D: LogDisk> Storage for LogStorage<D> {
     }
 }
 
-/// What to start from: the log on disk, brought in line with the state machine's checkpoint.
+/// The recovered state: the log on disk, reconciled with the state machine's checkpoint.
 pub(crate) struct Start {
     pub base: Position,
     pub members: ConfState,
@@ -246,19 +246,19 @@ pub(crate) struct Start {
     pub applied: Position,
 }
 
-/// Looks at what is on disk and repairs what a crash can leave. `None`: nothing there yet.
+/// Reads the state on disk and repairs what a crash can leave. Returns `None` if there is no state yet.
 ///
 /// A checkpoint is durable before the log is compacted to it, and an entry is applied after it is on disk, so
-/// `base.index <= checkpoint.index <= last` holds after any crash. If the disk lost more than that (`last` below
-/// the checkpoint), the checkpoint is all there is, and the log begins anew after it. The same when it holds another
-/// entry at the checkpoint's index.
+/// `base.index <= checkpoint.index <= last` holds after any crash. If the disk lost more than that (`last` below the
+/// checkpoint), only the checkpoint is used, and the log restarts after it. The same happens if the log has a different entry at
+/// the checkpoint's index.
 pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Result<Option<Start>, LogError> {
     let hard = log.hard_state()?;
     let base = log.base()?;
     let (base, mut hard) = match (base, hard, &checkpoint) {
         (Some(base), Some(hard), _) => (base, hard),
         (None, None, None) => return Ok(None),
-        // A restored snapshot stands where a new group begins, and has no log yet. Any other member has had one, with its votes.
+        // A restored snapshot is at the start of a new group, and has no log yet. Any other member has had one, with its votes.
         (None, None, Some(checkpoint)) if checkpoint.index <= 1 => {
             (Position::default(), HardState::default())
         }
@@ -280,7 +280,7 @@ pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Resu
             first - 1
         )));
     }
-    // A new group begins after an entry 1 that never was, and needs none; what else is gone from the log is in a checkpoint.
+    // A new group starts after an imaginary entry 1, and needs no checkpoint; any other compacted entry must be in one.
     if checkpoint.is_none() && base.index > 1 {
         return Err(LogError::Damaged(format!(
             "it begins after entry {}, and no checkpoint covers the earlier entries",
@@ -298,8 +298,8 @@ pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Resu
     hard.commit = hard.commit.max(applied.index).min(last.max(applied.index));
     hard.term = hard.term.max(applied.term);
     let members = decode_members(&applied.members)?;
-    // A crash after another member's snapshot was durable, and before the log began after it, leaves the old log: it may
-    // end earlier, or hold entries of a leader that lost, which must not stand behind a state they never led to.
+    // A crash between persisting a received snapshot and resetting the log leaves the old log. It may end earlier, or hold a
+    // deposed leader's entries, which must not precede a state that they never led to.
     let parts =
         last >= applied.index && applied.index > base.index && log.term(applied.index)? != Some(applied.term);
     if last < applied.index || parts {
@@ -324,8 +324,7 @@ pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Resu
     }))
 }
 
-/// Reads the entries once: recovery verifies the checksum of the last record only, and Raft panics on an entry that
-/// does not read.
+/// Reads all entries once: recovery verifies the checksum of the last record only, and Raft panics on an unreadable entry.
 fn check_entries<D: LogDisk>(log: &D, first: u64, last: u64) -> Result<(), LogError> {
     let mut next = first;
     while next <= last {

@@ -1,10 +1,10 @@
-//! How messages reach the other members.
+//! The transport of messages to the other members.
 
 use bytes::Bytes;
 use protobuf::{Message as _, ProtobufError};
 use raft::eraftpb::Message;
 
-/// Appends a message as it travels.
+/// Appends a message's wire encoding to `out`.
 ///
 /// # Errors
 /// Never for a message that Raft made.
@@ -15,7 +15,7 @@ pub fn encode(message: &Message, out: &mut Vec<u8>) -> Result<(), ProtobufError>
 /// The reverse of [`encode`]. Entries are slices of `bytes`.
 ///
 /// # Errors
-/// When the bytes are no message.
+/// The bytes are not a message.
 pub fn decode(bytes: &Bytes) -> Result<Message, ProtobufError> {
     Message::parse_from_carllerche_bytes(bytes)
 }

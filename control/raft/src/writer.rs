@@ -1,4 +1,4 @@
-//! What is to be written to the log, and the thread that does it.
+//! The log's write tasks, and the thread that executes them.
 //!
 //! The thread takes everything that has queued up while the last fsync ran and writes it as one record with one fsync
 //! (group commit). The thread that runs Raft never waits for the disk, so heartbeats go on when the disk is slow.
@@ -17,42 +17,42 @@ use crate::{
     machine::{Attempt, Position},
 };
 
-/// How long to wait between attempts when the disk is full, at least.
+/// The minimum delay between attempts when the disk is full.
 const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
-/// Most bytes of entries in one record.
+/// The most bytes of entries in one record.
 const MAX_RECORD_BYTES: usize = 4 << 20;
 
-/// A change of the log, to be made durable in the order in which they were asked for.
+/// A change to the log. Tasks become durable in the order in which they were queued.
 pub enum Task {
-    /// Put a `Ready` on disk.
+    /// Persist a `Ready`.
     Write {
         /// Its number.
         number: u64,
-        /// What it holds.
+        /// Its entries and hard state.
         record: Record,
-        /// What may be sent once it is on disk.
+        /// The messages to send once it is on disk.
         messages: Vec<Message>,
     },
-    /// Take in a snapshot: make it durable, then begin the log after it.
+    /// Restore a snapshot: make it durable, then restart the log after it.
     Restore {
         /// The number of the `Ready` that holds it.
         number: u64,
-        /// Makes the snapshot durable; gone when it is.
+        /// Makes the snapshot durable; `None` once it is.
         job: Option<Attempt>,
-        /// Where the log begins then.
+        /// The position that the log restarts after.
         base: Position,
         /// Term, vote and commit.
         hard: HardState,
-        /// What may be sent once it is on disk.
+        /// The messages to send once it is on disk.
         messages: Vec<Message>,
     },
-    /// Drop what a durable checkpoint covers.
+    /// Drop the entries that a durable checkpoint covers.
     Compact(Position),
 }
 
 impl Task {
-    /// Takes its next step; true when it was the last one. After `NoSpace` the same step can be taken again.
+    /// Runs the task's next step, and returns whether it was the last. After `NoSpace` the same step can be retried.
     ///
     /// # Errors
     /// Those of the log, and `Snapshot`.
@@ -71,7 +71,7 @@ impl Task {
                 log.reset(base, hard)?;
             }
             Self::Compact(base) => match log.compact(base) {
-                // Compaction frees space; without room for what it writes itself, it is tried again at the next one.
+                // Compaction frees space. If there is no room for its own write, the next compaction retries.
                 Ok(()) | Err(LogError::NoSpace) => {}
                 Err(error) => return Err(error),
             },
@@ -79,7 +79,7 @@ impl Task {
         Ok(true)
     }
 
-    /// What is to be told when it is done.
+    /// Returns the report for the finished task.
     pub fn done(self) -> Option<Report> {
         match self {
             Self::Write { number, messages, .. } | Self::Restore { number, messages, .. } => {
@@ -90,9 +90,9 @@ impl Task {
     }
 }
 
-/// What became of a task.
+/// The outcome of a task.
 pub enum Report {
-    /// Every `Ready` up to this one is on disk; these messages may go now.
+    /// Every `Ready` up to this one is on disk; these messages may be sent.
     Persisted {
         /// The number of the last one.
         number: u64,
@@ -105,8 +105,8 @@ pub enum Report {
     Failed(LogError),
 }
 
-/// Takes the next task off the queue, with all that can share its record: entries that replace earlier ones begin a
-/// new one.
+/// Takes the next task off the queue, merged with all that can share its record. Entries that overwrite earlier ones
+/// start a new record.
 pub fn gather(queue: &mut VecDeque<Task>) -> Option<Task> {
     let mut task = queue.pop_front()?;
     if let Task::Write {
@@ -138,7 +138,7 @@ pub fn gather(queue: &mut VecDeque<Task>) -> Option<Task> {
     Some(task)
 }
 
-/// Runs until the queue's sender is gone, or the log fails.
+/// Runs until the queue's sender is dropped, or the log fails.
 pub(crate) fn run(log: &impl LogDisk, tasks: &mpsc::Receiver<Task>, report: impl Fn(Report)) {
     let mut queue = VecDeque::new();
     loop {
@@ -162,7 +162,7 @@ pub(crate) fn run(log: &impl LogDisk, tasks: &mpsc::Receiver<Task>, report: impl
                     if !std::mem::replace(&mut full, true) {
                         report(Report::Full(true));
                     }
-                    // A large snapshot is not written again and again without a pause.
+                    // Avoid rewriting a large snapshot in a tight loop.
                     if !wait(FULL_DISK_PAUSE.max(10 * begun.elapsed()), tasks, &mut queue) {
                         return;
                     }
@@ -179,7 +179,8 @@ pub(crate) fn run(log: &impl LogDisk, tasks: &mpsc::Receiver<Task>, report: impl
     }
 }
 
-/// Queues up what comes in meanwhile; false when the sender is gone, and nobody needs what is under way.
+/// Waits for `pause` while queueing new tasks. Returns false if the sender was dropped, so the current task is not
+/// needed.
 fn wait(pause: Duration, tasks: &mpsc::Receiver<Task>, queue: &mut VecDeque<Task>) -> bool {
     let end = Instant::now() + pause;
     loop {

@@ -13,7 +13,7 @@ use skiff_raft::{
     eraftpb::{ConfChangeType, Message, MessageType},
 };
 
-/// A list of everything applied; its "disk" outlives it.
+/// The checkpoint "disk" of a [`List`] of applied entries, which it outlives.
 #[derive(Default)]
 struct Disk {
     checkpoint: Option<(Position, Vec<Bytes>)>,
@@ -90,7 +90,7 @@ type Wires = Arc<Mutex<HashMap<u64, Group<usize>>>>;
 /// A proposal that is lost with its connection.
 const LOST: &[u8] = b"lost";
 
-/// Delivers at once to whoever is plugged in.
+/// Delivers at once to the members that are plugged in.
 struct Wire(Wires);
 
 impl Transport for Wire {
@@ -143,7 +143,7 @@ impl Member {
             };
             match Group::open(config.clone(), machine, Wire(self.wires.clone())) {
                 Ok(group) => break group,
-                // The threads of the run before are still letting go of the log.
+                // The previous run's threads are still closing the log.
                 Err(error) if Instant::now() < deadline => {
                     drop(error);
                     tokio::time::sleep(Duration::from_millis(5)).await;
@@ -187,7 +187,7 @@ async fn three_led_by_the_first() -> ([Member; 3], [Group<usize>; 3]) {
     (members, [first, second, third])
 }
 
-/// Proposes until it is answered; an answer that stays out may have been a write, so numbers may come twice.
+/// Proposes until it gets an answer. An unanswered proposal may have been applied, so numbers may appear twice.
 async fn write(groups: &[&Group<usize>], text: &str) {
     let deadline = Instant::now() + Duration::from_secs(30);
     for group in groups.iter().cycle() {
@@ -235,7 +235,7 @@ async fn members_join_forward_fail_over_catch_up_and_restart() {
             .unwrap();
     }
 
-    // Followers take proposals and reads.
+    // Followers accept proposals and reads.
     until("the followers know the leader", || {
         second.leadership().borrow().leader == Some(1)
     })
@@ -247,14 +247,14 @@ async fn members_join_forward_fail_over_catch_up_and_restart() {
         "a barrier passed without the write before it"
     );
 
-    // What is lost on its way to a leader that lives is given up before the patience of who waits ends.
+    // A proposal lost in transit to a live leader fails before the caller's timeout.
     let lost = tokio::time::timeout(Duration::from_secs(10), second.propose(LOST.into())).await;
     assert!(
         matches!(&lost, Ok(Err(Error::Unavailable(reason))) if reason.contains("connection")),
         "{lost:?}"
     );
 
-    // The leader goes; the others go on within a few election timeouts.
+    // The leader stops; the others resume within a few election timeouts.
     one.unplug();
     drop(first);
     write(&[&second, &third], "without one").await;
@@ -294,7 +294,7 @@ async fn members_join_forward_fail_over_catch_up_and_restart() {
         matches!(lost, Err(_) | Ok(Err(Error::Unavailable(_)))),
         "{lost:?}"
     );
-    // All start again, and have what was acknowledged.
+    // All restart, and still have the acknowledged writes.
     one.unplug();
     drop(first);
     let first = one.start(FirstStart::Alone).await;
@@ -307,7 +307,7 @@ async fn members_join_forward_fail_over_catch_up_and_restart() {
     assert!(one.items().contains(&Bytes::from("more 99")));
 }
 
-/// What is on its disk begins with others, and ends without them.
+/// Its log starts with other members, and ends without them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_left_alone_and_starts_again_leads() {
     let wires = Wires::default();
@@ -330,7 +330,7 @@ async fn who_is_left_alone_and_starts_again_leads() {
     assert_eq!(one.items(), ["alone"]);
 }
 
-/// It does not campaign any more, by which it would notice.
+/// It no longer campaigns, which is how it would otherwise notice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_taken_out_has_no_leader() {
     let (_members, [first, second, _third]) = three_led_by_the_first().await;
@@ -372,7 +372,7 @@ async fn a_follower_with_a_slow_disk_does_not_take_its_leader_for_unreachable() 
 async fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
     let (members, [first, second, third]) = three_led_by_the_first().await;
     write(&[&first], "before").await;
-    // While two have no space nobody else could be elected: it goes on leading, for those who read.
+    // While two members have no space no other could be elected, so the leader stays, to serve reads.
     for group in [&first, &second] {
         group.disk().fill_disk(true);
     }
@@ -424,7 +424,7 @@ async fn a_snapshot_that_finds_no_space_is_taken_in_when_there_is() {
         .await
         .unwrap();
     until("no space for the snapshot", || second.trouble().is_some()).await;
-    // Then there is for it, but not for the log that begins after it.
+    // Then there is space for the snapshot, but not for the log after it.
     second.disk().fill_disk(true);
     two.disk.lock().unwrap().full = false;
     until("the snapshot on disk", || {

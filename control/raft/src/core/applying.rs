@@ -1,4 +1,4 @@
-//! What comes out of Raft: committed entries, changes of the members, leadership.
+//! Handles Raft's output: committed entries, membership changes and leadership changes.
 
 use std::sync::atomic::Ordering;
 
@@ -47,7 +47,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
         self.publish_leadership();
         if self.alone() {
-            // No tick will tell.
+            // No tick will publish it.
             *self.shared.progress.lock() = self.progress_of_members();
         }
         for (answer, output) in answers {
@@ -56,7 +56,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         for answer in changed {
             answer.send(Ok(())).ok();
         }
-        self.give_up_lost();
+        self.fail_lost_proposals();
         let applied = self.applied.index;
         for (_, answers) in self.reads_indexed.extract_if(.., |(index, _)| *index <= applied) {
             for answer in answers {
@@ -69,10 +69,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         Ok(())
     }
 
-    /// Entries of a term come before those of later terms: a proposal of an earlier term than the last applied entry's
-    /// is lost, unless it was on its way to a leader and is proposed there later. Its
-    /// proposer hears that now, not when its patience ends.
-    pub(super) fn give_up_lost(&mut self) {
+    /// Fails the proposals of terms before that of the last applied entry, without waiting for their timeout. The log is ordered by
+    /// term, so such a proposal is lost, unless it was in transit to a leader and is proposed there later.
+    pub(super) fn fail_lost_proposals(&mut self) {
         let term = self.applied.term;
         let reason =
             || Error::Unavailable("the leader changed; the request may or may not have been applied".into());
@@ -85,7 +84,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     }
 
     pub(super) fn apply_change(&mut self, entry: &Entry) -> Result<(), String> {
-        // No read may skip the round any more once another member could lead.
+        // Reads need a ReadIndex round once another member could lead.
         self.shared.solo.store(false, Ordering::Release);
         let members = change_members(&mut self.raw, entry)?;
         match members {
@@ -94,16 +93,16 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 let votes = members.voters.contains(&self.member);
                 let learns = members.learners.contains(&self.member);
                 self.raw.mut_store().set_members(members);
-                // A leader that has removed itself leads no more: raft 0.7 would count on its own progress, which is
-                // gone, when the next acknowledgement comes. And who is out has no leader: it would never notice, since it does not
-                // campaign.
+                // A leader that has removed itself steps down: raft 0.7 would use its own progress, which is gone, at the next
+                // acknowledgement. Any removed member also forgets its leader: it does not campaign, so it would never notice the
+                // loss.
                 let raft = &mut self.raw.raft;
                 if !votes && (raft.state == StateRole::Leader || !learns) {
                     raft.become_follower(raft.term, raft::INVALID_ID);
                 }
                 self.tell_members();
             }
-            // Every member refuses it alike: the change has no effect.
+            // Every member rejects it alike, so the change has no effect.
             Err(error) => tracing::warn!(%error, "membership change rejected"),
         }
         Ok(())
@@ -139,7 +138,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     }
 }
 
-/// Changes the members as an entry says. `Ok(Err(_))`: every member refuses the change alike, and it has no effect.
+/// Applies a membership change entry. `Ok(Err(_))` means that every member rejects the change, and it has no effect.
 pub(crate) fn change_members<T: Storage>(
     raw: &mut RawNode<T>,
     entry: &Entry,

@@ -1,4 +1,4 @@
-//! Checkpoints, which let the log go, and snapshots, which replace it for a member that is far behind.
+//! Checkpoints, which allow log compaction, and snapshots, which replace the log of a member that is far behind.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -15,12 +15,12 @@ use crate::{
     storage::SnapshotSlot,
 };
 
-/// How long to let a failed checkpoint be.
+/// The delay before a failed checkpoint is retried.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(10);
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Begins to take in another member's snapshot, the one of the `Ready` with this number: when it is on disk, in order
-    /// with what else is to be written, the writer reports `last` and sends `messages`.
+    /// Starts restoring the received snapshot of the `Ready` with this number. Once it is on disk, in order with the other
+    /// writes, the writer reports `last` and sends `messages`.
     pub(super) fn restore(
         &mut self,
         now: Now,
@@ -51,8 +51,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         self.restoring = Some((number, at));
     }
 
-    /// The snapshot is on disk: it becomes the present state. Raft may hear that it is applied only after it heard that
-    /// its `Ready` is on disk.
+    /// Makes the persisted snapshot the current state. Raft must learn that its `Ready` is persisted before it learns that the
+    /// snapshot is applied.
     pub(super) fn install(&mut self, persisted: u64) {
         if let Some((_, at)) = self.restoring.take_if(|(number, _)| *number <= persisted) {
             self.machine.install(&at);
@@ -63,7 +63,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             self.raw.advance_apply_to(self.applied.index);
             self.tell_members();
             self.publish_leadership();
-            self.give_up_lost();
+            self.fail_lost_proposals();
         }
     }
 
@@ -101,7 +101,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             return;
         }
         self.shared.checkpoints.fetch_add(1, Ordering::Relaxed);
-        // A snapshot that nobody takes any more need not stay in memory; whoever still wants one asks again.
+        // Drop a snapshot that is no longer being sent; a follower that still needs one asks again.
         let store = self.raw.store();
         let sent = match &*store.snapshot.borrow() {
             SnapshotSlot::Ready(snapshot) => Some(snapshot.get_metadata().index),
@@ -110,13 +110,13 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         if sent.is_some() {
             store.snapshot.take();
         }
-        // Another member's snapshot may have taken its place meanwhile.
+        // A received snapshot may have superseded it meanwhile.
         if at.index <= store.base().index {
             return;
         }
         self.log_bytes = self.log_bytes.saturating_sub(bytes);
-        // Members that are a little behind should get entries, not a snapshot: what is in memory for them stays on disk too. And
-        // who was sent a snapshot since the last checkpoint needs what came after it.
+        // Slightly lagging members should get entries, not a snapshot, so the entries cached for them stay on disk too. A member
+        // that was sent a snapshot since the last checkpoint needs the entries after it.
         let index = at
             .index
             .min(store.first_cached() - 1)
@@ -124,7 +124,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         if index > store.base().index
             && let Ok(term) = store.term(index)
         {
-            // Who the members were then is not asked for: they are read from the checkpoint.
+            // The membership at that index is not needed: it is read from the checkpoint.
             let base = Position { index, term, ..at };
             self.raw.mut_store().compacted(base.clone());
             self.outputs.push(Output::Log(Task::Compact(base)));
@@ -132,7 +132,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     }
 
     pub(super) fn begin_snapshot(&mut self) {
-        // Of a state that is about to be replaced nobody needs a snapshot; it is begun when that has happened.
+        // Do not snapshot a state that is about to be replaced; start after the restore.
         if self.restoring.is_some() || !matches!(*self.raw.store().snapshot.borrow(), SnapshotSlot::Wanted) {
             return;
         }

@@ -1,4 +1,4 @@
-//! What a member does whose disk is full: what it is asked for waits in its log, and nobody knows for how long.
+//! Handles a full disk, on which proposals would wait in the log indefinitely.
 
 use std::sync::atomic::Ordering;
 
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Who proposed hears it now, not when its patience ends: nobody knows when there will be space.
+    /// Fails all pending proposals without waiting for their timeout, because space may never be freed.
     pub(super) fn give_up_on_a_full_disk(&mut self) {
         let reason = || {
             Error::Unavailable(format!(
@@ -23,9 +23,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// Who leads and can't write applies nothing either, and whatever runs on the leader stands still, though the others may go
-    /// on. So it hands over, once a majority has on disk what this one has no space for: before, nobody could be elected, and
-    /// there would be no leader for reads.
+    /// Transfers leadership away from a full disk. A leader that cannot write applies nothing, which stalls everything that
+    /// runs on the leader although the other members could go on. The transfer waits until a majority has persisted the entries
+    /// that this member has no space for: earlier, no member could be elected, and reads would have no leader.
     pub(super) fn hand_over_from_a_full_disk(&mut self) {
         let raft = &self.raw.raft;
         let (committed, persisted) = (raft.raft_log.committed, raft.raft_log.persisted);

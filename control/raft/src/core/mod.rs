@@ -1,18 +1,18 @@
-//! The core of a member: Raft, what is proposed and read, what is applied and answered, as a function of what comes in.
+//! The deterministic core of a member: it drives Raft, tracks proposals and reads, applies entries and answers callers.
 //!
-//! It has no threads, no clock, no randomness of its own and does not touch the disk but to read old entries:
+//! It has no threads, clock or randomness of its own, and touches the disk only to read old entries:
 //! ```text
 //!   inputs   requests, messages, ticks, disk completions, with the time   ──►  Core::take, Core::tick, Core::progress
 //!   outputs  messages, log records, jobs, in order                        ◄──  Core::outputs
 //! ```
-//! The same inputs give the same outputs. `driver.rs` runs it on threads with the real disk and clock; the
-//! simulation of the store runs the very same core with simulated ones.
+//! The same inputs give the same outputs. `driver.rs` runs it on threads with the real disk and clock; the store's simulation
+//! runs the same core with simulated ones.
 
 pub(crate) mod applying;
 mod checkpoints;
+mod early_election;
 mod full;
-mod hearing;
-mod orphan;
+mod isolation;
 mod pace;
 mod proposals;
 mod start;
@@ -23,8 +23,8 @@ use std::{
     time::Duration,
 };
 
-use hearing::Hearing;
-use orphan::Orphan;
+use early_election::EarlyElection;
+use isolation::IsolationDetector;
 use pace::Pace;
 use raft::{
     RawNode, SnapshotStatus, StateRole,
@@ -45,13 +45,13 @@ use crate::{
     storage::LogStorage,
 };
 
-/// Bytes of entries taken into one step of Raft.
+/// Bytes of entries proposed in one Raft step.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Time since an arbitrary moment before the core was made; never goes back.
+/// Monotonic time since an arbitrary moment before the core was created.
 pub type Now = Duration;
 
-/// What the core wants done. Nothing is waited for; what has a result is told to the core when it is there.
+/// An action for the driver. The core never blocks; a result comes back later as an [`Input`].
 pub enum Output {
     /// Send a message to another member; it may get lost.
     Send(Message),
@@ -65,29 +65,29 @@ pub enum Output {
     Snapshot(Job<Vec<u8>>),
 }
 
-/// What happens to a member.
+/// An event for the core.
 pub enum Input<O> {
-    /// A caller wants something.
+    /// A caller's request.
     Request(Request<O>),
-    /// The log's disk has done something.
+    /// A report from the log writer.
     Report(Report),
-    /// The checkpoint under way has ended.
+    /// The running checkpoint has finished.
     CheckpointDone(std::io::Result<()>),
-    /// The snapshot under way has ended.
+    /// The running snapshot has finished.
     SnapshotMade(std::io::Result<Vec<u8>>),
 }
 
-/// Why a core has come to its end.
+/// The reason why a core stopped.
 #[derive(Debug)]
 pub enum End {
-    /// Asked to, by [`Request::Close`].
+    /// [`Request::Close`] was received.
     Close {
-        /// A last checkpoint is wanted.
+        /// Whether to write a final checkpoint.
         checkpoint: bool,
-        /// Who waits for it.
+        /// The caller's reply channel.
         answer: Answer<()>,
     },
-    /// The disk failed, or what is committed can't be applied.
+    /// The disk failed, or a committed entry cannot be applied.
     Failed(String),
     /// The last handle was dropped.
     Gone,
@@ -98,7 +98,7 @@ struct Proposed<O> {
     term: u64,
     /// The leader it was proposed to.
     leader: u64,
-    /// Since when it may have been lost on its way there.
+    /// The time from which it may have been lost in transit to that leader.
     doubted: Option<Now>,
     answer: Answer<O>,
 }
@@ -109,30 +109,30 @@ struct Checkpointing {
     bytes: u64,
 }
 
-/// One member, without threads. See the module.
+/// One member, without threads. See the module documentation.
 pub struct Core<S: StateMachine, D: LogDisk> {
     member: u64,
     pub(crate) raw: RawNode<LogStorage<D>>,
     machine: S,
     shared: Arc<Shared>,
     outputs: Vec<Output>,
-    /// `Ready`s that are to be written and not reported on disk, and since when.
+    /// `Ready`s handed to the writer and not yet reported as persisted, with their start times.
     in_flight: VecDeque<(u64, Now)>,
     applied: Position,
-    /// The `Ready` with a snapshot that is not on disk yet, and where it stands.
+    /// The `Ready` whose snapshot is not on disk yet, and the snapshot's position.
     restoring: Option<(u64, Position)>,
 
     random: StdRng,
     /// Term, role and leader that the election timeout was drawn for.
     timeout_for: (u64, StateRole, u64),
-    /// Where it lies between the shortest and twice that, in parts of 2³².
+    /// The timeout's place between the minimum and twice that, as a fraction of 2³².
     timeout_drawn: u32,
     pace: Pace,
-    hearing: Hearing,
-    /// It knows that nobody leads.
-    orphan: Option<Orphan>,
+    isolation: IsolationDetector,
+    /// Set while this member knows that there is no leader.
+    early_election: Option<EarlyElection>,
 
-    /// Tells the proposals of this run from those of earlier runs and other members.
+    /// Distinguishes this run's proposals from those of earlier runs and other members.
     incarnation: u64,
     next_id: u64,
     proposed: BTreeMap<u64, Proposed<S::Output>>,
@@ -169,35 +169,35 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         is_alone(self.raw.store().members(), self.member)
     }
 
-    /// Whether this member is the whole group and leads it: then it needs no ticks.
+    /// Whether this member is the whole group and leads it, in which case it needs no ticks.
     pub fn leads_alone(&self) -> bool {
         self.alone() && self.raw.raft.state == StateRole::Leader
     }
 
-    /// Whether this member is the whole group and has one write on its way.
+    /// Whether this member is the whole group and has one write in flight.
     pub fn writes_alone(&self) -> bool {
         self.alone() && self.in_flight.len() == 1
     }
 
-    /// Who the members are, as far as this one has applied.
+    /// Returns the membership, as applied here.
     pub fn members(&self) -> &ConfState {
         self.raw.store().members()
     }
 
-    /// What it is applied to.
+    /// Returns the state machine.
     pub fn machine(&self) -> &S {
         &self.machine
     }
 
-    /// What is to be done, in order, since the last call.
+    /// Takes the actions queued since the last call, in order.
     pub fn outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Takes something in. [`progress`](Self::progress) must follow, once for any number of them.
+    /// Handles an input. [`progress`](Self::progress) must follow, once for any number of inputs.
     ///
     /// # Errors
-    /// It was the last one.
+    /// The input stopped the core.
     pub fn take(&mut self, now: Now, input: Input<S::Output>) -> Result<(), End> {
         match input {
             Input::Request(request) => self.request(now, request)?,
@@ -217,7 +217,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                     return Ok(());
                 }
                 let (id, context) = self.id();
-                // No term yet: it is not lost before it is proposed.
+                // No term yet: it cannot be lost before it is proposed.
                 self.proposed.insert(
                     id,
                     Proposed {
@@ -236,9 +236,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             }
             Request::Read { answer } => self.reads.push(answer),
             Request::Change { change, answer } => self.change(&change, answer),
-            // While a snapshot is taken in, what is committed and not applied is not in the log: raft 0.7 panics if it is
-            // to campaign then. It takes no part in elections until it is done. Nor does it take another snapshot: on a full disk
-            // they would queue up in memory.
+            // During a restore, committed but unapplied entries are not in the log, and raft 0.7 panics if it campaigns then. So
+            // this member takes no part in elections until it is done. Nor does it accept another snapshot: on a full disk they
+            // would queue up in memory.
             Request::Message(message)
                 if self.restoring.is_some()
                     && matches!(
@@ -248,7 +248,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             Request::Message(message) => {
                 let (from, term) = (message.from, message.term);
                 let (kind, refused) = (message.get_msg_type(), message.reject);
-                self.note_hearing(&message);
+                self.update_isolation(&message);
                 if let Err(error) = self.raw.step(*message) {
                     tracing::debug!(%error, "message of another member not taken");
                 }
@@ -282,12 +282,12 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     fn report(&mut self, now: Now, report: Report) -> Result<(), End> {
         match report {
             Report::Persisted { number, messages } => {
-                // All of a group wait for the same fsync: the first one has waited longest.
+                // A batch shares one fsync, and its first `Ready` has waited longest.
                 let mut written = None;
                 while let Some((_, since)) = self.in_flight.pop_front_if(|(first, _)| *first <= number) {
                     written = written.or(Some(since));
                 }
-                // A snapshot says nothing of how long votes take.
+                // A snapshot's write time does not predict that of a vote.
                 if let Some(since) = written
                     && self.restoring.is_none()
                 {
@@ -315,9 +315,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     /// Does everything that can be done without a new input.
     ///
     /// # Errors
-    /// What is committed can't be applied: the end.
+    /// A committed entry cannot be applied, which stops the core.
     pub fn progress(&mut self, now: Now) -> Result<(), End> {
-        self.refuse_unheard();
+        self.refuse_if_isolated();
         self.propose();
         self.ask_reads(now);
         while self.raw.has_ready() {
@@ -335,18 +335,18 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         Ok(())
     }
 
-    /// A tick of the clock. [`progress`](Self::progress) must follow.
+    /// Advances the clock by one tick. [`progress`](Self::progress) must follow.
     pub fn tick(&mut self, now: Now) {
         if self.restoring.is_none() {
             self.raw.tick();
             self.pace.tick();
-            self.tick_hearing();
-            self.hand_over_unanswered();
-            self.succeed();
+            self.tick_isolation();
+            self.hand_over_if_isolated();
+            self.tick_early_election();
             self.draw_timeout(now);
         }
         self.give_up_without_leader(now);
-        self.give_up_doubted(now);
+        self.fail_doubted_proposals(now);
         self.hand_over_from_a_full_disk();
         *self.shared.progress.lock() = self.progress_of_members();
         // Raft drops a read when leadership is unclear; ask again.
@@ -363,8 +363,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         self.changes.retain(|_, change| !change.answer.is_closed());
     }
 
-    /// Raft draws election timeouts from the thread's randomness; the core's own come from its seed and what it has
-    /// measured. What is measured meanwhile counts at once, in the place that was drawn.
+    /// Sets the election timeout from the core's seed and measurements, because Raft would draw it from the thread's RNG. New
+    /// measurements take effect at once, with the fraction that was already drawn.
     fn draw_timeout(&mut self, now: Now) {
         let raft = &mut self.raw.raft;
         let what_for = (raft.term, raft.state, raft.leader_id);
@@ -412,8 +412,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             }
         }
         let number = ready.number();
-        // That a heartbeat was heard promises nothing that must be on disk. If it waited, a leader would step down, and its
-        // reads would wait, while the disks of a majority are slow.
+        // A heartbeat response promises nothing that must be on disk. If it waited for the write, a leader would step down, and
+        // its reads would stall, whenever the disks of a majority are slow.
         let (heard, mut messages): (Vec<_>, Vec<_>) = ready
             .take_persisted_messages()
             .into_iter()
@@ -427,7 +427,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
         let restore = !snapshot.is_empty();
         if restore {
-            // With entries beside it, the `Ready` is on disk, and its messages may go, when those are.
+            // If the `Ready` also has entries, it is persisted, and its messages may be sent, only once those are.
             let (last, with) = if entries.is_empty() {
                 (number, std::mem::take(&mut messages))
             } else {
@@ -436,7 +436,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             self.restore(now, &snapshot, number, last, with);
         }
         self.raw.mut_store().append(&entries);
-        // A commit index alone is not written: Raft finds it again.
+        // A commit index alone is not written: Raft recovers it.
         let must_write = if restore {
             !entries.is_empty()
         } else {
@@ -458,18 +458,18 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         self.apply(committed)
     }
 
-    /// Ends: answers everybody and says why nothing more will come. `checkpoint` asks for a last checkpoint; the
-    /// checkpoint under way must have ended before.
+    /// Stops the core and fails all pending requests with `reason`. `checkpoint` asks for a final checkpoint; a running
+    /// checkpoint must have finished first.
     ///
     /// # Errors
-    /// The last checkpoint failed; nothing is lost, the log is kept.
+    /// The final checkpoint failed; nothing is lost, because the log is kept.
     pub fn end(&mut self, reason: &str, checkpoint: bool) -> Result<(), Error> {
         *self.shared.closed.lock() = Some(reason.to_owned());
         self.shared.end();
         for (_, proposed) in std::mem::take(&mut self.proposed) {
             proposed.answer.send(Err(Error::Closed(reason.to_owned()))).ok();
         }
-        // What a snapshot under way has put in its place is as new as the present state, or newer.
+        // A restore in progress replaces the checkpoint with one at least as new as the current state.
         let mut result = Ok(());
         if checkpoint && self.restoring.is_none() {
             let job = self.machine.checkpoint(self.here());

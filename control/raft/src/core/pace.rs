@@ -1,28 +1,26 @@
-//! How long a member waits before it asks for an election, by what it has measured.
+//! Adapts the election timeout to measured delays.
 //!
-//! Two things make a timeout too short, and elections that need not be, or never end:
-//! - A living leader is silent for that long, because its machine or the network is held up. Each silence that the
-//!   same leader broke again is noted; the longest counts, and is forgotten evenly within [`MEMORY`]. It is counted in
-//!   ticks, as Raft counts its timeout: a member that was held up itself has not ticked, and the leader is not to blame.
-//!   One that is longer than the timeout may become is no pace but a cut, which waiting does not help; counted, it would make
-//!   the next failover slow.
-//! - The votes do not get to the disks in time: a candidate writes its own before it asks, a voter before it answers. How
-//!   long a write takes is smoothed as RFC 6298 smooths round trips (mean and deviation), so that one slow fsync does not
-//!   make the next failover slow; the disks of others are taken to be like the own one.
+//! Two things make a timeout too short, which causes elections that are unnecessary or never finish:
+//! - A live leader is silent for that long, because its machine or the network stalls. Each silence that the same leader ends
+//!   is recorded; the longest counts, and decays linearly over [`SILENCE_DECAY_TICKS`]. It is counted in ticks, like Raft's timeout: a
+//!   member that was stalled itself has not ticked, so it does not blame the leader. A silence beyond the maximum timeout is
+//!   a partition, which waiting does not fix; counting it would slow the next failover.
+//! - Votes do not reach the disks in time: a candidate persists its own before it asks, a voter before it answers. Write
+//!   latency is smoothed as RFC 6298 smooths round trips (mean and deviation), so that one slow fsync does not slow the next
+//!   failover. The other members' disks are assumed to be like the local one.
 //!
-//! The timeout of Raft itself, by which a leader without a majority steps down and voters refuse to depose a leader they
-//! hear, stays as configured. Waiting longer than it is always safe: safety does not depend on when a member
-//! campaigns, and pre-vote and check-quorum compare with the configured one. Waiting less would ask in vain, so
-//! that is the lower bound.
+//! Raft's own timeout, by which a leader without a majority steps down and voters refuse to depose an active leader, stays as
+//! configured. Waiting longer is always safe: safety does not depend on when a member campaigns, and pre-vote and
+//! check-quorum use the configured timeout. An earlier campaign would be rejected, so that is the lower bound.
 
 use std::time::Duration;
 
-/// The shortest timeout is at most so many times the configured one: a dead leader is found out in the end.
-pub(super) const MOST: usize = 5;
-/// Ticks after which a silence no longer counts: half a minute of 50 ms.
-const MEMORY: usize = 600;
+/// Caps the shortest timeout at this multiple of the configured one, so that a dead leader is eventually detected.
+pub(super) const MAX_TIMEOUT_FACTOR: usize = 5;
+/// Ticks after which a silence no longer counts: 30 s at 50 ms per tick.
+const SILENCE_DECAY_TICKS: usize = 600;
 
-/// What one member knows of the pace of its leader and its disk.
+/// One member's measurements of its leader's silences and its disk's latency.
 pub(super) struct Pace {
     tick: Duration,
     /// Bounds of the shortest timeout, in ticks.
@@ -36,28 +34,28 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Nothing is measured yet: the timeout is the configured one, of `election_ticks`.
+    /// Starts without measurements, at the configured timeout of `election_ticks`.
     pub(super) fn new(tick: Duration, election_ticks: usize) -> Self {
         Self {
             tick,
             least: election_ticks,
-            most: MOST * election_ticks,
+            most: MAX_TIMEOUT_FACTOR * election_ticks,
             write: Smoothed::default(),
             longest: (0, 0),
             heard: (0, 0),
         }
     }
 
-    /// A tick of the clock that Raft has seen too.
+    /// Counts a tick that Raft has also seen.
     pub(super) fn tick(&mut self) {
         self.longest.1 += 1;
         self.heard.1 += 1;
     }
 
-    /// The leader of a term has sent something.
+    /// Records a message from the leader of `term`.
     pub(super) fn heard(&mut self, term: u64) {
         let (last, silence) = std::mem::replace(&mut self.heard, (term, 0));
-        // Between two leaders there was none: that is no silence of either.
+        // The gap between two leaders is not a silence of either.
         if last == term && (self.silence()..=self.most).contains(&silence) {
             self.longest = (silence, 0);
         }
@@ -68,12 +66,12 @@ impl Pace {
         if self.heard.0 == term { self.heard.1 } else { 0 }
     }
 
-    /// A write has got to the disk after so long.
+    /// Records the latency of a write.
     pub(super) fn wrote(&mut self, took: Duration) {
         self.write.add(took.min(self.longest_wait()));
     }
 
-    /// The shortest election timeout, in ticks. `waiting` is how long the oldest write under way has taken.
+    /// The shortest election timeout, in ticks. `waiting` is the age of the oldest write in flight.
     pub(super) fn shortest(&self, waiting: Duration) -> usize {
         let silence = self.silence();
         let write = self.ticks(self.write.bound().max(waiting));
@@ -82,30 +80,30 @@ impl Pace {
             .clamp(self.least, self.most)
     }
 
-    /// Nothing measured asks for a longer timeout than the configured one.
+    /// Whether the measurements leave the timeout at its configured value.
     pub(super) fn is_quick(&self) -> bool {
         self.shortest(Duration::ZERO) == self.least
     }
 
-    /// The longest silence that counts, less what is forgotten of it.
+    /// The longest silence, less its decay.
     fn silence(&self) -> usize {
         let (silence, ago) = self.longest;
-        silence - silence * ago.min(MEMORY) / MEMORY
+        silence - silence * ago.min(SILENCE_DECAY_TICKS) / SILENCE_DECAY_TICKS
     }
 
-    /// What is longer makes no difference, but would take longer to forget; a clock may jump by years.
+    /// The cap on a sample. A longer one would not raise the timeout, but would decay more slowly; a clock may jump by years.
     fn longest_wait(&self) -> Duration {
         self.tick * u32::try_from(self.most).unwrap_or(u32::MAX)
     }
 
-    /// Rounded up; not more than is of use.
+    /// Converts to ticks, rounded up and capped.
     fn ticks(&self, time: Duration) -> usize {
         let ticks = time.min(self.longest_wait()).as_nanos();
         ticks.div_ceil(self.tick.as_nanos().max(1)) as usize
     }
 }
 
-/// Mean and deviation of what was measured (RFC 6298, section 2.3). They begin at zero: quick until it is known better.
+/// Mean and deviation of the samples (RFC 6298, section 2.3). Both start at zero, so the disk counts as fast until measured.
 #[derive(Default)]
 struct Smoothed {
     mean: Duration,
@@ -118,7 +116,7 @@ impl Smoothed {
         self.mean = self.mean * 7 / 8 + sample / 8;
     }
 
-    /// What few samples exceed.
+    /// An upper bound that few samples exceed.
     fn bound(&self) -> Duration {
         self.mean + 4 * self.deviation
     }
@@ -167,11 +165,14 @@ mod tests {
         for _ in 0..50 {
             pace.wrote(Duration::from_secs(2));
             let shortest = at_rest(&pace);
-            assert!((settled..=MOST * CONFIGURED).contains(&shortest), "{shortest}");
+            assert!(
+                (settled..=MAX_TIMEOUT_FACTOR * CONFIGURED).contains(&shortest),
+                "{shortest}"
+            );
         }
         assert_eq!(
             at_rest(&pace),
-            MOST * CONFIGURED,
+            MAX_TIMEOUT_FACTOR * CONFIGURED,
             "two writes of 40 ticks are more"
         );
         let quick = (1..100).find(|_| {
@@ -195,14 +196,17 @@ mod tests {
         let pace = pace();
         assert_eq!(pace.shortest(TICK * 7), CONFIGURED);
         assert_eq!(pace.shortest(TICK * 20), 40);
-        assert_eq!(pace.shortest(Duration::from_secs(1000)), MOST * CONFIGURED);
+        assert_eq!(
+            pace.shortest(Duration::from_secs(1000)),
+            MAX_TIMEOUT_FACTOR * CONFIGURED
+        );
     }
 
     #[test]
     fn a_jump_of_the_clock_is_forgotten_like_any_slow_write() {
         let mut pace = pace();
         pace.wrote(Duration::MAX);
-        assert_eq!(at_rest(&pace), MOST * CONFIGURED);
+        assert_eq!(at_rest(&pace), MAX_TIMEOUT_FACTOR * CONFIGURED);
         (0..30).for_each(|_| pace.wrote(Duration::from_millis(2)));
         assert_eq!(at_rest(&pace), CONFIGURED);
     }
@@ -214,21 +218,21 @@ mod tests {
         silence(&mut pace, 3, 20);
         assert_eq!(at_rest(&pace), 30);
         let mut last = at_rest(&pace);
-        for _ in 0..MEMORY / 2 {
+        for _ in 0..SILENCE_DECAY_TICKS / 2 {
             silence(&mut pace, 3, 2);
             assert!(at_rest(&pace) <= last);
             last = at_rest(&pace);
         }
         assert_eq!(last, CONFIGURED);
-        silence(&mut pace, 3, MOST * CONFIGURED);
-        assert_eq!(at_rest(&pace), MOST * CONFIGURED);
+        silence(&mut pace, 3, MAX_TIMEOUT_FACTOR * CONFIGURED);
+        assert_eq!(at_rest(&pace), MAX_TIMEOUT_FACTOR * CONFIGURED);
     }
 
     #[test]
     fn a_cut_is_no_pace() {
         let mut pace = pace();
         silence(&mut pace, 3, 2);
-        silence(&mut pace, 3, MOST * CONFIGURED + 1);
+        silence(&mut pace, 3, MAX_TIMEOUT_FACTOR * CONFIGURED + 1);
         assert_eq!(at_rest(&pace), CONFIGURED);
         silence(&mut pace, 3, 20);
         silence(&mut pace, 3, 10_000);

@@ -1,9 +1,9 @@
-//! What goes into Raft: proposals, changes of the members, reads.
+//! Feeds Raft with proposals, membership changes and reads.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::eraftpb::{ConfChangeV2, Message, MessageType};
 
-use super::{Core, LogDisk, Now, Proposed, STEP_BYTES, hearing::SILENT};
+use super::{Core, LogDisk, Now, Proposed, STEP_BYTES, isolation::LEADER_SILENCE_TICKS};
 use crate::{
     group::{Answer, Error},
     machine::StateMachine,
@@ -36,8 +36,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             if raft.leader_id == raft::INVALID_ID || raft.lead_transferee.is_some() {
                 return;
             }
-            // What is sent to a leader that is no more is lost: the next one may get it.
-            if raft.leader_id != self.member && self.pace.unheard(raft.term) >= SILENT {
+            // A proposal sent to a dead leader is lost, so keep it for the next one.
+            if raft.leader_id != self.member && self.pace.unheard(raft.term) >= LEADER_SILENCE_TICKS {
                 return;
             }
             let mut message = Message {
@@ -71,7 +71,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// Messages to a member were lost: maybe with proposals.
+    /// Marks the proposals sent to `member` as possibly lost, after messages to it were dropped.
     pub(super) fn doubt(&mut self, now: Now, member: u64) {
         for proposed in self.proposed.values_mut() {
             if proposed.leader == member {
@@ -80,13 +80,13 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// What has arrived all the same is applied soon, or another leader shows that it is lost. The same one, which knows nothing of it, does
-    /// not.
-    pub(super) fn give_up_doubted(&mut self, now: Now) {
-        let patience = self.leader_wait;
+    /// Fails the proposals that have been in doubt for `leader_wait`. One that did arrive is applied soon, and a new leader reveals a
+    /// loss; but the same leader, which never saw the proposal, does not.
+    pub(super) fn fail_doubted_proposals(&mut self, now: Now) {
+        let timeout = self.leader_wait;
         let is_lost = |proposed: &Proposed<S::Output>| {
             let since = proposed.doubted;
-            since.is_some_and(|since| now.saturating_sub(since) > patience)
+            since.is_some_and(|since| now.saturating_sub(since) > timeout)
         };
         for (_, lost) in self.proposed.extract_if(.., |_, proposed| is_lost(proposed)) {
             let reason = "the connection to the leader broke; it may or may not have happened";
@@ -94,7 +94,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// Without a leader for long, whoever waits is told so.
+    /// Fails the waiting requests when there has been no leader for too long.
     pub(super) fn give_up_without_leader(&mut self, now: Now) {
         if self.raw.raft.leader_id != raft::INVALID_ID {
             self.leaderless_since = None;
@@ -145,7 +145,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             return;
         }
         if self.alone() {
-            // Needs no round: nobody else can have acknowledged anything.
+            // Needs no round: no other member can have acknowledged anything.
             if self.leadership().is_leader {
                 for answer in self.reads.drain(..) {
                     answer.send(Ok(())).ok();

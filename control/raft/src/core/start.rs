@@ -1,4 +1,4 @@
-//! Starting: what is on disk, and the `RawNode` on it.
+//! Recovers the state on disk and creates the `RawNode`.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,9 +12,8 @@ use raft::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
-    Core, LogDisk, Now, STEP_BYTES,
-    hearing::Hearing,
-    is_alone,
+    Core, LogDisk, Now, STEP_BYTES, is_alone,
+    isolation::IsolationDetector,
     pace::{self, Pace},
 };
 use crate::{
@@ -27,7 +26,7 @@ use crate::{
 };
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// A member that starts from what is on disk. `seed` decides everything that is random in it.
+    /// Starts a member from its state on disk. `seed` determines all of its randomness.
     ///
     /// # Errors
     /// The log contradicts itself or the state machine's checkpoint.
@@ -55,16 +54,16 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 id: config.member,
                 election_tick: config.election_ticks,
                 // The core draws from `[pace.shortest(), 2 * pace.shortest())`.
-                max_election_tick: 2 * pace::MOST * config.election_ticks,
+                max_election_tick: 2 * pace::MAX_TIMEOUT_FACTOR * config.election_ticks,
                 heartbeat_tick: config.heartbeat_ticks,
                 applied: applied.index,
                 max_size_per_msg: STEP_BYTES as u64,
                 max_inflight_msgs: 256,
                 check_quorum: true,
                 pre_vote: true,
-                // Not `batch_append`: it adds entries to an empty append that waits to be sent without looking at
-                // where that one stands (raft 0.7, `is_continuous_ents`). The follower then acknowledges an index it
-                // does not have, and a write may be lost. Proposals are batched before they reach Raft.
+                // `batch_append` adds entries to a queued empty append without checking that one's index (raft 0.7,
+                // `is_continuous_ents`). The follower then acknowledges an index it does not have, and a write may be
+                // lost. Proposals are batched before they reach Raft instead.
                 batch_append: false,
                 max_committed_size_per_ready: 8 << 20,
                 ..Default::default()
@@ -82,8 +81,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             timeout_for: (raw.raft.term, raw.raft.state, raw.raft.leader_id),
             timeout_drawn: random.random(),
             pace: Pace::new(config.tick, config.election_ticks),
-            hearing: Hearing::new(config.election_ticks),
-            orphan: None,
+            isolation: IsolationDetector::new(config.election_ticks),
+            early_election: None,
             incarnation: random.random(),
             random,
             raw,
@@ -115,8 +114,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     }
 }
 
-/// Writes what a new member starts from. The group of one begins after an imaginary entry 1 of term 1, so that a
-/// member that joins later, whose log is empty, always learns the members from a snapshot.
+/// Writes a new member's initial state. A group of one starts after an imaginary entry 1 of term 1, so that a member
+/// that joins later with an empty log always learns the membership from a snapshot.
 fn first_start<D: LogDisk>(config: &Config, log: &D) -> Result<Start, LogError> {
     let (mut members, mut hard) = (ConfState::default(), HardState::default());
     let mut base = Position::default();
