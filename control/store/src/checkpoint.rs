@@ -6,12 +6,11 @@
 //! then         entries in key order, then events in revision order, in blocks of about 256 KiB
 //! end:         a block of length 0
 //! ```
-//! Why a file of its own and not a database (redb): the state is in memory, so the disk copy is only ever written
-//! whole and read whole, in order. A sequential file with checksums does that at disk speed, needs no page cache in
-//! this process, and is the snapshot and backup format as well. The price, writing everything each time, is bounded
-//! by when it is written: after as many bytes of log as the state has (and at least
-//! [`Config::checkpoint_log_bytes`](crate::Config)), so at most one byte is written
-//! again for each byte that came in, and disk use stays under twice the live data (old and new file) plus that log.
+//! Why a plain file and not a database (redb): the state is in memory, so the disk copy is only ever written and read whole, in order.
+//! A sequential file with checksums does that at disk speed, needs no page cache in this process, and is the snapshot and backup
+//! format as well. The cost of rewriting everything is bounded by the schedule: a checkpoint is written after as many bytes of log as
+//! the state has (and at least [`Config::checkpoint_log_bytes`](crate::Config)). So at most one byte is rewritten per incoming byte,
+//! and disk use stays under twice the live data (old and new file) plus that log.
 
 use std::io::{self, Read, Write};
 
@@ -29,12 +28,12 @@ use crate::{
 const MAGIC: &[u8; 8] = b"skiffckp";
 const FORMAT: u32 = 1;
 const BLOCK: usize = 256 << 10;
-/// Largest block that is believed: one entry may be larger than `BLOCK`, by the largest transaction.
+/// The largest block accepted on read. An entry may exceed `BLOCK`, up to the largest transaction.
 const MAX_BLOCK: usize = 1 << 30;
-/// How much of the history goes along, so that watches survive a restart.
+/// Bytes of history included, so that watches survive a restart.
 const HISTORY_BYTES: usize = 4 << 20;
 
-/// A state as it was at one position of the log; costs little to take and keep.
+/// The state at one position of the log. Cheap to take and to keep.
 pub(crate) struct Image {
     at: Position,
     revision: Revision,
@@ -55,8 +54,8 @@ impl Image {
         }
     }
 
-    /// The same state at the beginning of another group: one of `member` alone, whose log stands at `index` and `term`, with no history, and
-    /// `ahead` revisions later, so that nobody who saw more of the old group sees time go back.
+    /// Rebases the state onto a new group of `member` alone, whose log is at `index` and `term`. Drops the history and adds `ahead` to
+    /// the revision, so that clients that saw more of the old group never see revisions go back.
     pub fn of_new_group(mut self, member: u64, (index, term): (u64, u64), ahead: u64) -> Self {
         let members = members_of_one(member);
         self.at = Position { index, term, members };
@@ -74,7 +73,7 @@ impl Image {
         self.map.iter()
     }
 
-    /// About how many bytes [`write`](Self::write) writes.
+    /// Estimates how many bytes [`write`](Self::write) writes.
     pub fn bytes(&self) -> u64 {
         (self.live_bytes() + self.events.iter().map(history::weight).sum::<usize>()) as u64
     }
@@ -85,7 +84,7 @@ impl Image {
             .sum()
     }
 
-    /// Does not flush `out`.
+    /// Serializes the image. Does not flush `out`.
     pub fn write(&self, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
         out.write_all(MAGIC)?;
         out.write_all(&FORMAT.to_le_bytes())?;
@@ -124,7 +123,7 @@ impl Image {
     /// Reads what [`Image::write`] wrote.
     ///
     /// # Errors
-    /// `InvalidData` with the reason when it is not whole, or of a format not known.
+    /// `InvalidData` with the reason when it is incomplete or corrupt, or of an unknown format.
     pub fn read(from: &mut impl Read) -> io::Result<Self> {
         let image = Self::read_parts(from).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => invalid("it is truncated"),

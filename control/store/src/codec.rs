@@ -1,4 +1,4 @@
-//! Bytes of transactions and entries, in the log and in checkpoints.
+//! The encoding of transactions and entries, in the log and in checkpoints.
 //!
 //! Numbers are LEB128; a byte string is its length and its bytes. Not a serde format, so that decoding hands out
 //! slices of the log entry instead of copies. The first byte of a transaction is its format: a member must never
@@ -155,7 +155,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     put_bytes(out, &entry.value);
 }
 
-/// Copies, so that an entry does not keep the whole block it came in.
+/// Decodes an entry. Copies it, so that it does not keep its whole block in memory.
 pub(crate) fn entry(from: &mut Bytes) -> Result<Entry, DecodeError> {
     let create_revision = number(from)?;
     let mod_revision = number(from)?;

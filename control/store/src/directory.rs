@@ -1,7 +1,7 @@
 //! The store's directory: `FORMAT`, `LOCK`, `checkpoint`, `reserve`, `log/`.
 //!
-//! A first start that is killed at any point leaves a directory that the next start completes: `FORMAT` is there
-//! before anything else, and as a whole.
+//! A first start that is killed at any point leaves a directory that the next start completes: `FORMAT` is written atomically, before
+//! anything else.
 
 use std::{
     fs::{DirBuilder, File, OpenOptions, TryLockError},
@@ -13,15 +13,15 @@ use std::{
 
 use skiff_atomic_file::AtomicFile;
 
-use crate::{checkpoint::Image, machine::Keeper};
+use crate::{checkpoint::Image, machine::CheckpointStorage};
 
-/// How long to wait for one who is just leaving: a store that was dropped, or a process that was killed.
+/// How long to wait for the lock while its holder exits: a dropped store, or a killed process.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 
-/// Version of the directory's layout; a version that reads it must know it.
+/// The version of the directory's layout. A release opens only layouts that it knows.
 pub(crate) const FORMAT: u32 = 1;
 
-/// What to do about a store that is damaged.
+/// The advice for a corrupt store.
 const REMEDY: &str = "If the cluster has other servers, run `skiff server remove` on one of them, and \
                      `skiff server reset` here, and join again. If this is the only server, move the store away and \
                      restore a snapshot (the store's `checkpoint` file, if intact, is the newest one). If only the \
@@ -36,21 +36,21 @@ pub enum OpenError {
         /// Its directory.
         dir: PathBuf,
     },
-    /// A newer version wrote it, or it is no store.
+    /// A newer version wrote it, or it is not a store.
     #[error("the store in {dir} has format {found:?}; this version supports format {FORMAT}")]
     Format {
         /// Its directory.
         dir: PathBuf,
-        /// What its format file says.
+        /// The content of its format file.
         found: String,
     },
-    /// There is data but no format file: not something to guess about.
+    /// There is data but no format file. The format is never guessed.
     #[error("{dir} contains store data but no FORMAT file")]
     NoFormat {
         /// Its directory.
         dir: PathBuf,
     },
-    /// Making, reading or writing a file.
+    /// Creating, reading or writing a file failed.
     #[error("{doing} {path}")]
     Io {
         /// The operation.
@@ -60,27 +60,27 @@ pub enum OpenError {
         /// The cause.
         source: io::Error,
     },
-    /// The checkpoint, or the log, does not read back, or has lost what it once held. Nothing was changed.
+    /// The checkpoint or the log is unreadable, or has lost data. Nothing was changed.
     #[error("{path} is corrupt: {reason}. {REMEDY}")]
     Damaged {
         /// The file, or the log's directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The defect.
         reason: String,
     },
-    /// The log can't be used, or Raft.
+    /// The log or Raft failed to start.
     #[error("open the log of the store")]
     Log(#[source] skiff_raft::OpenError),
-    /// The log opened, but what is in it could not be applied in time, or its disk takes no writes.
+    /// The log opened, but its entries could not be applied in time, or its disk is not writable.
     #[error("the store could not start: {0}")]
     Start(#[source] crate::Error),
-    /// A snapshot is to be restored where there is something already.
+    /// The directory to restore a snapshot into is not empty.
     #[error("the store in {dir} is not empty: move it away before restoring a snapshot")]
     NotEmpty {
         /// Its directory.
         dir: PathBuf,
     },
-    /// The thread that opened it ended.
+    /// The thread that was opening it exited.
     #[error("opening the store failed")]
     Failed,
 }
@@ -177,7 +177,7 @@ impl Directory {
     }
 }
 
-impl Keeper for Directory {
+impl CheckpointStorage for Directory {
     fn replace(&self, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         replace(&self.checkpoint(), |file| {
             let mut out = BufWriter::with_capacity(64 << 10, Synced(file));
@@ -189,7 +189,7 @@ impl Keeper for Directory {
     }
 }
 
-/// A file that is flushed to the disk.
+/// A file whose `flush` syncs its data to disk.
 struct Synced<'a>(&'a File);
 
 impl Write for Synced<'_> {
@@ -202,7 +202,7 @@ impl Write for Synced<'_> {
     }
 }
 
-/// What is said of a log in this directory.
+/// Returns the conversion of errors from opening the log at `path`.
 pub(crate) fn log_failed(path: &Path) -> impl FnOnce(skiff_raft::OpenError) -> OpenError {
     let path = path.to_owned();
     move |error| match error.is_damage() {
@@ -214,8 +214,7 @@ pub(crate) fn log_failed(path: &Path) -> impl FnOnce(skiff_raft::OpenError) -> O
     }
 }
 
-/// Refuses a store that has been there before and of which nothing is left, not even its directory, or only that: what it was on may not be
-/// mounted. Makes nothing there.
+/// Fails if the directory of a store that has existed is missing or empty: its file system may not be mounted. Creates nothing.
 pub(crate) fn check_not_gone(path: &Path) -> Result<(), OpenError> {
     let is_gone = match std::fs::read_dir(path) {
         Ok(mut files) => files.next().is_none(),

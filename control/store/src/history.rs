@@ -1,7 +1,7 @@
 //! The recent changes, oldest first, shared by all watchers and by reads at older revisions.
 //!
-//! Invariant: every change with a revision in `(floor, now]` is here; so the state at any revision `r >= floor` can
-//! be had by undoing the changes after `r`, and a watcher that has seen everything up to `r >= floor` misses nothing.
+//! Invariant: every change with a revision in `(floor, now]` is here. So the state at any revision `r >= floor` can be rebuilt
+//! by undoing the changes after `r`, and a watcher that has seen everything up to `r >= floor` misses nothing.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::{Entry, Event, Revision};
 
-/// What an event weighs beside its bytes.
+/// The memory that an event takes in addition to its bytes.
 const EVENT_OVERHEAD: usize = 224;
 
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl History {
             .get(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
-    /// Forgets whole revisions from the old end until the bounds hold; `forgotten` gets every change that goes, with its number.
+    /// Drops the oldest whole revisions until the bounds hold. `forgotten` gets each dropped change, with its number.
     pub fn trim(
         &mut self,
         now: Revision,
@@ -73,7 +73,7 @@ impl History {
         self.events.range(from..)
     }
 
-    /// For every key with the prefix that changed after `revision`: what it was then.
+    /// Returns the entry at `revision` of each key with the prefix that has changed since.
     pub fn undo(&self, revision: Revision, prefix: &[u8]) -> HashMap<&Bytes, Option<&Entry>> {
         let mut then = HashMap::new();
         for event in self
@@ -97,7 +97,7 @@ impl History {
             }
             from = at;
         }
-        // A revision that is only half there goes as a whole.
+        // A partially included revision is dropped entirely.
         let tail = self
             .events
             .range(from..)

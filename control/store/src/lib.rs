@@ -7,9 +7,9 @@
 //!
 //! Keys are `/registry/<group or "core">/<plural>/<namespace or "">/<name>`, see [`key`].
 //!
-//! The main path, by file: `store.rs` (the calls) → `codec.rs` → the Raft group → `machine.rs` → `state.rs` (apply,
-//! range) over `map.rs`, `index.rs` and `history.rs`; `watch.rs` reads the history, `topic.rs` and `rounds.rs` say when; `checkpoint.rs` and `directory.rs` are the disk.
-//! The design and its invariants: `docs/internals/store.md`.
+//! The main path starts at [`Store::commit`] in `store.rs`: → `codec.rs` → the Raft group → `machine.rs` → `state/mod.rs` (apply,
+//! range) over `map.rs`, `index.rs` and `history.rs`. `watch.rs` reads the history when `topic.rs` and `rounds.rs` wake it;
+//! `checkpoint.rs` and `directory.rs` handle the disk. The design and its invariants are in `docs/internals/store.md`.
 
 mod checkpoint;
 mod codec;
@@ -84,8 +84,8 @@ pub enum Compare {
 pub enum Op {
     /// Write a key.
     Put(Bytes, Value),
-    /// Delete a key. `last` is what watchers get as the deleted object (its final state with the revision of the
-    /// deletion); without it they get the last stored value.
+    /// Delete a key. The value is sent to watchers as the deleted object (its final state with the revision of the deletion); without
+    /// it they get the last stored value.
     Delete(Bytes, Option<Value>),
 }
 
@@ -98,7 +98,7 @@ pub struct Txn {
     pub ops: Vec<Op>,
 }
 
-/// What a committed transaction did.
+/// The result of a committed transaction.
 #[derive(Clone, Debug)]
 pub struct Committed {
     /// The revision of the transaction.
@@ -116,13 +116,13 @@ pub enum Error {
     Conflict {
         /// The key of the failed condition.
         key: Bytes,
-        /// What is stored under it now.
+        /// Its current entry.
         current: Option<Entry>,
     },
     /// The revision asked for is older than the retained history: list again.
     #[error("revision {requested} is compacted, oldest retained is {oldest}")]
     Compacted {
-        /// What the caller asked for.
+        /// The requested revision.
         requested: Revision,
         /// The oldest revision that can be read or watched from.
         oldest: Revision,
@@ -130,7 +130,7 @@ pub enum Error {
     /// The revision asked for lies in the future.
     #[error("revision {requested} is in the future, current is {current}")]
     Future {
-        /// What the caller asked for.
+        /// The requested revision.
         requested: Revision,
         /// The current revision.
         current: Revision,
@@ -143,7 +143,7 @@ pub enum Error {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The store holds as much as it may: nothing that makes it larger is taken, deletions are.
+    /// The store is at its limit: writes that would grow it are refused, deletions are accepted.
     #[error(
         "the store is full: {objects} objects of {bytes} bytes, limits are {max_objects} and {max_bytes}"
     )]
@@ -152,15 +152,15 @@ pub enum Error {
         objects: usize,
         /// Bytes of keys and values now.
         bytes: usize,
-        /// Most objects.
+        /// The limit on objects.
         max_objects: usize,
-        /// Most bytes.
+        /// The limit on bytes.
         max_bytes: usize,
     },
     /// No leader or no quorum within the deadline. The write may or may not have happened.
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
-    /// The store is shut down or its disk failed; no more writes are taken.
+    /// The store is shut down or its disk failed; it accepts no more writes.
     #[error("the store is closed: {0}")]
     Closed(String),
 }
@@ -196,20 +196,20 @@ pub struct Event {
     pub revision: Revision,
     /// The entry after a put; for a deletion the deleted object (see [`Op::Delete`]).
     pub entry: Entry,
-    /// What was stored before (`None`: created).
+    /// The previous entry; `None` if the key was created.
     pub previous: Option<Entry>,
     /// Whether the key was deleted.
     pub deleted: bool,
 }
 
-/// How to open a store.
+/// The settings of a store.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Directory of log and checkpoints; created when missing.
     pub dir: PathBuf,
     /// This member's id in the Raft group, not 0.
     pub member: u64,
-    /// What an empty directory means: a group of one, or a member that a group will take in.
+    /// The behaviour on an empty directory: create a group of one, or wait to be added to a group.
     pub first_start: FirstStart,
     /// How long changes stay readable and watchable, in revisions.
     pub history_revisions: u64,
@@ -217,7 +217,7 @@ pub struct Config {
     pub history_bytes: usize,
     /// Largest transaction in bytes.
     pub max_txn_bytes: usize,
-    /// Most objects that writes may bring it to; those under way at the same time may go beyond it a little.
+    /// The limit on the number of objects. Concurrent writes may exceed it slightly.
     pub max_objects: usize,
     /// The same in bytes of keys and values, which are kept in memory.
     pub max_bytes: usize,
@@ -250,7 +250,7 @@ impl Config {
 pub mod key {
     use bytes::Bytes;
 
-    // Several are made for each request: put together in one piece, a key is one allocation.
+    // Each request builds several keys, so each is concatenated in a single allocation.
 
     /// `/registry/<group or core>/<plural>/<namespace or empty>/<name>`.
     pub fn object(group: &str, plural: &str, namespace: &str, name: &str) -> Bytes {

@@ -23,26 +23,26 @@ use crate::{
     watch::Watched,
 };
 
-/// Where a member keeps its checkpoint.
-pub(crate) trait Keeper: Send + Sync + 'static {
-    /// Replaces the checkpoint: when it returns the new one is durable; after a crash it is the old one or the new
-    /// one, whole. What `write` flushes is on the disk by then.
+/// The storage of a member's checkpoint.
+pub(crate) trait CheckpointStorage: Send + Sync + 'static {
+    /// Replaces the checkpoint atomically and durably: a crash leaves the old one or the new one, complete. A flush in
+    /// `write` syncs the data written so far.
     fn replace(&self, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()>;
 }
 
 /// The checkpoint on disk, shared with the jobs that replace it.
-struct Kept {
-    keeper: Arc<dyn Keeper>,
-    /// Index of the newest one. A job that comes late, after another member's snapshot, must not bring an older state
-    /// back: the log may begin after it already.
+struct CheckpointWriter {
+    storage: Arc<dyn CheckpointStorage>,
+    /// Index of the newest checkpoint. A job that finishes after a received snapshot must not bring back an older
+    /// state: the log may already start after it.
     newest: Mutex<u64>,
-    /// Bytes of the entries applied so far, and by how many more a checkpoint lets itself be held up.
+    /// Bytes of entries applied so far. A checkpoint yields to writers for `allowance` more.
     applied: AtomicU64,
     allowance: u64,
 }
 
-impl Kept {
-    /// `bytes`: about how many `write` writes.
+impl CheckpointWriter {
+    /// Replaces the checkpoint unless it is newer than `index`. `bytes` estimates the output of `write`.
     fn replace(
         &self,
         index: u64,
@@ -55,7 +55,7 @@ impl Kept {
                 bytes,
                 allowance: self.allowance,
             };
-            self.keeper
+            self.storage
                 .replace(&|out| write(&mut Paced::new(out, &self.applied, schedule)))?;
             *newest = index;
         }
@@ -66,20 +66,20 @@ impl Kept {
 pub(crate) struct Machine {
     config: Config,
     watched: Arc<Watched>,
-    kept: Arc<Kept>,
+    checkpoints: Arc<CheckpointWriter>,
     restored: Option<Position>,
-    /// Another member's snapshot that is durable and not the present state yet.
+    /// A received snapshot that is durable but not installed yet.
     received: Arc<Mutex<Option<(Position, State)>>>,
     /// Topics changed in this batch.
     changed: Vec<Arc<Topic>>,
 }
 
 impl Machine {
-    /// Starts from the checkpoint that `keeper` has, if there is one, and shows it in `watched`.
+    /// Starts from `checkpoint`, if there is one, and publishes the state in `watched`.
     pub fn new(
         config: Config,
         watched: Arc<Watched>,
-        keeper: Arc<dyn Keeper>,
+        storage: Arc<dyn CheckpointStorage>,
         checkpoint: Option<Image>,
     ) -> Self {
         let restored = checkpoint.map(|image| {
@@ -91,8 +91,8 @@ impl Machine {
         Self {
             config,
             watched,
-            kept: Arc::new(Kept {
-                keeper,
+            checkpoints: Arc::new(CheckpointWriter {
+                storage,
                 applied: AtomicU64::new(0),
                 allowance,
                 newest: Mutex::new(restored.as_ref().map_or(0, |at| at.index)),
@@ -112,7 +112,9 @@ impl StateMachine for Machine {
     }
 
     fn apply(&mut self, index: u64, _term: u64, data: Bytes) -> Result<Self::Output, String> {
-        self.kept.applied.fetch_add(data.len() as u64, Ordering::Relaxed);
+        self.checkpoints
+            .applied
+            .fetch_add(data.len() as u64, Ordering::Relaxed);
         let txn = decode_txn(data)
             .map_err(|error| format!("entry {index} of the log can't be applied: {error}"))?;
         let mut state = self.watched.state.write();
@@ -133,8 +135,8 @@ impl StateMachine for Machine {
     fn checkpoint(&mut self, at: Position) -> Job<()> {
         let index = at.index;
         let image = Image::of(&self.watched.state.read(), at);
-        let kept = self.kept.clone();
-        Box::new(move || kept.replace(index, image.bytes(), &|out| image.write(out)))
+        let checkpoints = self.checkpoints.clone();
+        Box::new(move || checkpoints.replace(index, image.bytes(), &|out| image.write(out)))
     }
 
     fn snapshot(&mut self, at: Position) -> Job<Vec<u8>> {
@@ -147,7 +149,7 @@ impl StateMachine for Machine {
     }
 
     fn receive(&mut self, at: Position, data: Bytes) -> Attempt {
-        let (kept, received) = (self.kept.clone(), self.received.clone());
+        let (checkpoints, received) = (self.checkpoints.clone(), self.received.clone());
         let mut checked = None;
         Box::new(move || {
             if checked.is_none() {
@@ -160,7 +162,7 @@ impl StateMachine for Machine {
                 }
                 checked = Some((at.clone(), state));
             }
-            kept.replace(at.index, data.len() as u64, &|out| out.write_all(&data))?;
+            checkpoints.replace(at.index, data.len() as u64, &|out| out.write_all(&data))?;
             *received.lock() = checked.take();
             Ok(())
         })
@@ -169,7 +171,8 @@ impl StateMachine for Machine {
     fn install(&mut self, at: &Position) {
         let received = self.received.lock().take_if(|(position, _)| position == at);
         let Some((_, mut state)) = received else {
-            // The job of `receive` has succeeded, or this is not called; and a later one is not installed as this one.
+            // This is called only after the job of `receive` has succeeded. A later snapshot must not be installed in
+            // its place.
             panic!("the snapshot at {} is missing", at.index);
         };
         let (floor, revision) = (state.history.floor, state.revision);
@@ -190,7 +193,7 @@ impl StateMachine for Machine {
 }
 
 impl Drop for Machine {
-    /// Applying panicked: watchers must not wait for ever for what will not come.
+    /// Closes the watches, so that they do not hang after a panic in `apply`.
     fn drop(&mut self) {
         let closed = self.watched.state.read().closed.is_some();
         if !closed {

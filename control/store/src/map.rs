@@ -4,8 +4,8 @@
 //! ```text
 //! leaves: Arc<[ k Arc<[e e e e]>, k Arc<[e e e]>, … ]>     keys ascend within and across leaves; no leaf is empty
 //! ```
-//! A change copies what a clone still shares: at most one leaf (64 entries) and the list of leaves (40 bytes per
-//! leaf). Why not a library: the persistent maps there are carry a licence or a size that this does not need.
+//! A change copies only the parts that a clone still shares: at most one leaf (64 entries) and the list of leaves (40 bytes per leaf).
+//! The available persistent map crates have a licence or a size that this does not justify.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::Entry;
 
-/// Most entries in a leaf.
+/// The most entries in a leaf.
 const LEAF: usize = 64;
 
 /// An ordered map from [`Entry::key`] to the entry.
@@ -25,14 +25,14 @@ pub(crate) struct Map {
 
 #[derive(Clone)]
 struct Leaf {
-    /// Greater than all keys of the leaf before, and not greater than those of this one. It stands here so that a search among the leaves
-    /// looks into one of them: each is somewhere else in memory.
+    /// Greater than all keys of the previous leaf, and not greater than those of this one. Stored inline so that a search dereferences
+    /// only one leaf: each is a separate allocation.
     first: Bytes,
     entries: Arc<Vec<Entry>>,
 }
 
 impl Leaf {
-    /// Of entries, at least one.
+    /// Creates a leaf from at least one entry.
     fn of(entries: Vec<Entry>) -> Self {
         Self {
             first: entries[0].key.clone(),
@@ -41,9 +41,9 @@ impl Leaf {
     }
 }
 
-/// Where a key is or would be: leaf, and place in the leaf.
+/// The position where a key is or would be inserted: a leaf, and an index in it.
 #[derive(Clone, Copy)]
-struct Place {
+struct Slot {
     leaf: usize,
     at: usize,
     found: bool,
@@ -54,25 +54,25 @@ impl Map {
         self.len
     }
 
-    fn place(&self, key: &[u8]) -> Place {
+    fn place(&self, key: &[u8]) -> Slot {
         let leaf = self
             .leaves
             .partition_point(|leaf| leaf.first <= key)
             .saturating_sub(1);
         match self.leaves.get(leaf) {
-            None => Place {
+            None => Slot {
                 leaf: 0,
                 at: 0,
                 found: false,
             },
             Some(Leaf { entries, .. }) => match entries.binary_search_by(|entry| entry.key.as_ref().cmp(key))
             {
-                Ok(at) => Place {
+                Ok(at) => Slot {
                     leaf,
                     at,
                     found: true,
                 },
-                Err(at) => Place {
+                Err(at) => Slot {
                     leaf,
                     at,
                     found: false,
@@ -86,7 +86,7 @@ impl Map {
         place.found.then(|| &self.leaves[place.leaf].entries[place.at])
     }
 
-    /// Inserts or replaces, and returns what was there.
+    /// Inserts or replaces an entry, and returns the previous one.
     pub fn insert(&mut self, entry: Entry) -> Option<Entry> {
         let place = self.place(&entry.key);
         let leaves = Arc::make_mut(&mut self.leaves);
@@ -134,7 +134,7 @@ impl Map {
             leaves.remove(place.leaf);
             return Some(entry);
         }
-        // Small neighbours become one leaf, so that the list of leaves shrinks with the map.
+        // Merge small neighbours, so that the list of leaves shrinks with the map.
         for left in [place.leaf.wrapping_sub(1), place.leaf] {
             if let (Some(a), Some(b)) = (leaves.get(left), leaves.get(left.wrapping_add(1)))
                 && a.entries.len() + b.entries.len() <= LEAF / 2
@@ -170,7 +170,7 @@ impl Map {
         let to = match high {
             Some(high) if high <= low => return 0,
             Some(high) => self.place(high),
-            None => Place {
+            None => Slot {
                 leaf: self.leaves.len(),
                 at: 0,
                 found: false,

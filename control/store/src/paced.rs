@@ -1,9 +1,9 @@
-//! Writing a checkpoint while clients write too.
+//! Paces the writing of a checkpoint while clients write too.
 //!
-//! The log's fsyncs wait behind whatever the disk was given before: behind a whole checkpoint, if that is fsynced at its end only. So it goes
-//! to the disk in steps, with pauses that are the log's. But the log can't be dropped before the checkpoint is done, so there is a schedule,
-//! as in PostgreSQL (`checkpoint_completion_target`): done when the log has grown by an allowance. Behind it, steps are longer and there are no
-//! pauses. Where nobody writes, as at a shutdown, the rest goes at once after a few steps.
+//! The log's fsyncs queue behind earlier I/O: behind a whole checkpoint, if that is fsynced only at its end. So it is synced in steps,
+//! with pauses for the log. But the log cannot be compacted before the checkpoint is done, so there is a schedule, as in PostgreSQL
+//! (`checkpoint_completion_target`): finish by the time the log has grown by an allowance. Behind schedule, steps are longer and there
+//! are no pauses. Without writers, as at shutdown, the rest is written at once after a few steps.
 
 use std::{
     io::{self, Write},
@@ -11,30 +11,30 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What the disk is given at once: about a millisecond of an SSD's time.
+/// Bytes synced per step: about a millisecond on an SSD.
 const STEP_BYTES: u64 = 256 << 10;
-/// A pause is so many times as long as its step took, up to the longest.
+/// The length of a pause, as a multiple of its step's duration, up to a maximum.
 const PAUSE_STEPS: u32 = 4;
 const LONGEST_PAUSE: Duration = Duration::from_millis(10);
-/// Steps without an applied entry that show that nobody writes. One does not: writers may be waiting for the disk.
+/// Steps without an applied entry after which the store counts as idle. One is not enough: writers may be waiting for the disk.
 const QUIET_STEPS: u32 = 8;
 
-/// By when a checkpoint is to be done.
+/// The deadline of a checkpoint.
 #[derive(Clone, Copy)]
 pub(crate) struct Schedule {
-    /// About how long it is.
+    /// The checkpoint's estimated size.
     pub bytes: u64,
     /// Bytes of entries that may be applied meanwhile.
     pub allowance: u64,
 }
 
-/// Flushes `out` in steps; flushing it must put what it has on the disk.
+/// Flushes `out` in steps. Flushing `out` must sync its data to disk.
 pub(crate) struct Paced<'a, W> {
     out: W,
     schedule: Schedule,
     written: u64,
     flushed: u64,
-    /// Bytes of all entries that were applied: now, at the beginning, and at the last look.
+    /// Total bytes of applied entries: now, at the start, and at the last check.
     applied: &'a AtomicU64,
     first: u64,
     seen: u64,
@@ -56,7 +56,7 @@ impl<'a, W: Write> Paced<'a, W> {
         }
     }
 
-    /// Whether somebody writes, and there is the time to let them go first.
+    /// Whether clients are writing, and the schedule leaves time to yield to them.
     fn gives_way(&mut self) -> bool {
         let applied = self.applied.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.seen, applied) < applied {
@@ -93,7 +93,7 @@ impl<W: Write> Write for Paced<'_, W> {
 mod tests {
     use super::*;
 
-    /// How many steps are on the disk after each, when so much is applied before it; one is on schedule.
+    /// Returns how many steps are on disk after each step, given the bytes applied before it. One per step is on schedule.
     fn flushed<const N: usize>(more: [u64; N]) -> [usize; N] {
         let step = vec![0; STEP_BYTES as usize];
         let applied = AtomicU64::new(7);

@@ -1,4 +1,4 @@
-//! The store as a member among others: what the transport and whoever changes the members need.
+//! The store's methods for the transport and for membership changes.
 
 use skiff_raft::{MemberChange, Members, Progress, eraftpb::Message};
 use tokio::sync::watch;
@@ -6,27 +6,27 @@ use tokio::sync::watch;
 use crate::{Error, Store};
 
 impl Store {
-    /// Takes in a message from another member.
+    /// Handles a message from another member.
     pub fn receive(&self, message: Message) {
         self.group().receive(message);
     }
 
-    /// Tells that a message to a member did not get through.
+    /// Reports that a message to a member was not delivered.
     pub fn unreachable(&self, member: u64) {
         self.group().unreachable(member);
     }
 
-    /// Tells that the process of a member has ended.
+    /// Reports that a member's process has exited.
     pub fn ended(&self, member: u64) {
         self.group().ended(member);
     }
 
-    /// Tells how sending a snapshot to a member ended.
+    /// Reports the outcome of sending a snapshot to a member.
     pub fn snapshot_sent(&self, member: u64, arrived: bool) {
         self.group().snapshot_sent(member, arrived);
     }
 
-    /// Changes the members; returns when the change is in force here.
+    /// Changes the membership, and returns once the change is applied here.
     ///
     /// # Errors
     /// `Unavailable` without quorum, or while another change is under way.
@@ -34,17 +34,17 @@ impl Store {
         Ok(self.group().change_members(change).await?)
     }
 
-    /// Asks for leadership to be handed to a member.
+    /// Requests a leadership transfer to a member.
     pub fn transfer_leadership(&self, to: u64) {
         self.group().transfer_leadership(to);
     }
 
-    /// Follows who the members are.
+    /// Subscribes to the membership.
     pub fn members(&self) -> watch::Receiver<Members> {
         self.group().members()
     }
 
-    /// How far everybody is; empty on a member that does not lead.
+    /// Returns the replication progress of all members. Empty unless this member leads.
     pub fn progress(&self) -> Vec<Progress> {
         self.group().progress()
     }

@@ -1,13 +1,12 @@
-//! Rounds: the many who watch one topic are woken together, and seldom enough that waking and writing can be done in between.
+//! Rounds: wakes the watchers of a topic together, at a rate that leaves time for their wakeups and writes.
 //!
-//! What a delivery costs is mostly one write to one connection, however much is in it. So a round is followed by a pause, the
-//! longer the more watchers there are and the more changes the round had; changes in the pause are read in the next round, in one
-//! piece. When changes are not frequent the pause is over before the next one comes, which is announced at once; and a few
-//! watchers never wait.
+//! A delivery costs about one write to a connection, whatever its size. So a round is followed by a pause that grows with the number
+//! of watchers and of changes in the round; changes during the pause are batched into the next round. When changes are rare the pause
+//! ends before the next one, which is announced at once. A small number of watchers never waits.
 //!
-//! Why no change is left unannounced: it is noted in the topic before [`Rounds::changed`], which either announces it, or finds a round
-//! `scheduled` or schedules one. A round takes the mark away *before* it reads what is newest: so either that is this change, or the
-//! mark was gone and this change schedules the next round.
+//! No change is left unannounced: it is recorded in the topic before [`Rounds::changed`], which either announces it, finds a round
+//! `scheduled`, or schedules one. A round clears that flag *before* it reads the newest revision. So either it reads this change, or
+//! the flag was clear and this change schedules the next round.
 
 use std::{
     sync::{
@@ -22,19 +21,19 @@ use tokio::{runtime::Handle, sync::watch, time::Instant};
 
 use crate::Revision;
 
-/// The pause for each watcher and change: about the processor time that writing one small piece takes.
-const EACH: Duration = Duration::from_micros(5);
-/// Changes in a round that count. With more, what each delivery costs is bytes, and a longer pause saves nothing.
-const COUNTED: u32 = 8;
-/// Shorter pauses are none: timers are not finer.
-const SHORTEST: Duration = Duration::from_millis(1);
-/// However many they are: who watches is to be told well within a tenth of a second.
-const LONGEST: Duration = Duration::from_millis(40);
+/// The pause per watcher and change: about the CPU time of one small write.
+const PAUSE_PER_DELIVERY: Duration = Duration::from_micros(5);
+/// The most changes per round that lengthen the pause. Beyond that, bytes dominate a delivery's cost and a longer pause saves nothing.
+const MAX_COUNTED_CHANGES: u32 = 8;
+/// Shorter pauses are skipped: this is the timer's resolution.
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+/// The longest pause, so that any number of watchers is notified well within 100 ms.
+const MAX_PAUSE: Duration = Duration::from_millis(40);
 
 /// The rounds of one topic.
 #[derive(Default)]
 pub(crate) struct Rounds {
-    /// Up to where everybody may read.
+    /// The revision up to which all watchers may read.
     announced: watch::Sender<Revision>,
     /// The newest change.
     newest: AtomicU64,
@@ -42,12 +41,12 @@ pub(crate) struct Rounds {
     changes: AtomicU32,
     scheduled: AtomicBool,
     not_before: Mutex<Option<Instant>>,
-    /// Where rounds run that have to wait. Without it nothing waits.
+    /// The runtime for delayed rounds. Without it no round is delayed.
     runtime: OnceLock<Handle>,
 }
 
 impl Rounds {
-    /// For a watcher that takes part.
+    /// Subscribes a watcher to the rounds.
     pub fn join(&self) -> watch::Receiver<Revision> {
         if self.runtime.get().is_none()
             && let Ok(runtime) = Handle::try_current()
@@ -57,16 +56,16 @@ impl Rounds {
         self.announced.subscribe()
     }
 
-    /// A change is made; [`changed`](Self::changed) follows.
+    /// Counts a change; [`changed`](Self::changed) follows.
     pub fn note(&self) {
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Changes can be read, the newest at `newest`.
+    /// Announces the changes up to `newest`, or schedules a round for them.
     pub fn changed(self: &Arc<Self>, newest: Revision) {
         self.newest.fetch_max(newest, Ordering::Relaxed);
         match self.runtime.get() {
-            Some(runtime) if !self.pause(COUNTED).is_zero() => {
+            Some(runtime) if !self.pause(MAX_COUNTED_CHANGES).is_zero() => {
                 if !self.scheduled.swap(true, Ordering::AcqRel) {
                     runtime.spawn(self.clone().round());
                 }
@@ -86,7 +85,7 @@ impl Rounds {
         self.announce(self.newest.load(Ordering::Relaxed));
     }
 
-    /// Tells everybody at once.
+    /// Wakes all watchers at once.
     pub fn announce(&self, newest: Revision) {
         if self.announced.receiver_count() > 0 {
             self.announced
@@ -94,14 +93,15 @@ impl Rounds {
         }
     }
 
-    /// How long the next round has to wait after one with so many changes.
+    /// Returns the pause after a round with this many changes.
     fn pause(&self, changes: u32) -> Duration {
         let watchers = u32::try_from(self.announced.receiver_count()).unwrap_or(u32::MAX);
-        let pause = EACH.saturating_mul(watchers.saturating_mul(changes.clamp(1, COUNTED)));
-        if pause < SHORTEST {
+        let pause =
+            PAUSE_PER_DELIVERY.saturating_mul(watchers.saturating_mul(changes.clamp(1, MAX_COUNTED_CHANGES)));
+        if pause < MIN_PAUSE {
             Duration::ZERO
         } else {
-            pause.min(LONGEST)
+            pause.min(MAX_PAUSE)
         }
     }
 }
@@ -138,7 +138,7 @@ mod tests {
         let mut watchers: Vec<_> = (0..1000).map(|_| rounds.join()).collect();
         change(&rounds, 1);
         assert_eq!(told(&mut watchers[0]).await, (1, Duration::ZERO));
-        // The pause after a round grows with what was in it.
+        // The pause after a round grows with its number of changes.
         let (mut newest, mut before) = (1, 1);
         for changes in [4, 10, 20, 1, 1] {
             for _ in 0..changes {
@@ -146,10 +146,10 @@ mod tests {
                 change(&rounds, newest);
             }
             let (revision, late) = told(&mut watchers[0]).await;
-            let pause = EACH * 1000 * before.min(COUNTED);
+            let pause = PAUSE_PER_DELIVERY * 1000 * before.min(MAX_COUNTED_CHANGES);
             assert_eq!(revision, newest);
             assert!(
-                late >= pause && late <= pause + SHORTEST,
+                late >= pause && late <= pause + MIN_PAUSE,
                 "{late:?}, not {pause:?}"
             );
             assert!(watchers.iter().all(|w| *w.borrow() == newest));
@@ -164,7 +164,7 @@ mod tests {
         for revision in 1..20 {
             change(&rounds, revision);
             assert_eq!(told(&mut watchers[0]).await, (revision, Duration::ZERO));
-            tokio::time::sleep(EACH * 1000).await;
+            tokio::time::sleep(PAUSE_PER_DELIVERY * 1000).await;
         }
     }
 

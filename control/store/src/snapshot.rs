@@ -1,7 +1,7 @@
-//! Snapshots as files, and what is done to a store that does not run: saving, restoring, going on without the others.
+//! Snapshot files, and operations on a stopped store: saving, restoring, and recovering without the other members.
 //!
-//! A snapshot has the format of a checkpoint (see `checkpoint.rs`): version, checksums, an end. Objects that are kept
-//! encrypted are encrypted in it too, so a snapshot is of use only together with the keys.
+//! A snapshot has the format of a checkpoint (see `checkpoint.rs`): a version, checksums and an end marker. Objects that are
+//! encrypted at rest stay encrypted in it, so a snapshot is usable only together with the keys.
 
 use std::{
     collections::BTreeMap,
@@ -11,31 +11,30 @@ use std::{
     sync::Arc,
 };
 
-pub use skiff_atomic_file::rename_synced as put_in_place;
 use skiff_raft::{Members, Position, Replayed, StateMachine, core::members_of_one, replay};
 
 use crate::{
     Config, OpenError, Revision,
     checkpoint::Image,
     directory::{Directory, failed, is_unfinished, log_failed, replace},
-    machine::{Keeper, Machine},
+    machine::{CheckpointStorage, Machine},
     state::State,
     watch::Watched,
 };
 
-/// How far revisions jump when a snapshot is restored, or a member goes on alone: more than a cluster writes between a snapshot
-/// and its loss. Clients that saw what came after it have to list again, and never take something old for new.
+/// The jump in revisions when a snapshot is restored or a member recovers alone: more than a cluster writes between a snapshot and
+/// its loss. Clients that saw later revisions have to list again, and never mistake old state for new.
 pub const REVISIONS_AHEAD: Revision = 1_000_000_000;
 
 /// A state to be written to a file.
 pub struct Snapshot(Image);
 
-/// Index and term of a new group's log. Where another one's stood means nothing to it.
-const BEGINNING: (u64, u64) = (1, 1);
+/// The initial index and term of a new group's log. The old group's position is meaningless to it.
+const INITIAL_POSITION: (u64, u64) = (1, 1);
 
 impl Snapshot {
     pub(crate) fn of(state: &State) -> Self {
-        let (index, term) = BEGINNING;
+        let (index, term) = INITIAL_POSITION;
         let members = members_of_one(1);
         let at = Position { index, term, members };
         Self(Image::of(state, at))
@@ -50,7 +49,7 @@ impl Snapshot {
         out.flush()
     }
 
-    /// Writes it to a file, which is there whole or not at all, and is durable when this returns. Blocks.
+    /// Writes it to a file, atomically and durably. Blocks.
     ///
     /// # Errors
     /// The file can't be written.
@@ -61,7 +60,7 @@ impl Snapshot {
     }
 }
 
-/// What a snapshot, or a store that does not run, holds.
+/// A summary of a snapshot or a stopped store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The revision it shows.
@@ -70,7 +69,7 @@ pub struct Summary {
     pub keys: usize,
     /// Bytes of keys and values.
     pub bytes: usize,
-    /// Number of keys by `group/plural`, and of keys that are no objects by their first part.
+    /// Number of keys by `group/plural`; keys that are not objects are counted by their first segment.
     pub kinds: BTreeMap<String, usize>,
 }
 
@@ -91,7 +90,7 @@ impl Summary {
     }
 }
 
-/// `group/plural` of an object's key, and of other keys their first part.
+/// Returns `group/plural` for an object's key, and the first segment of any other key.
 fn kind(key: &[u8]) -> String {
     let key = String::from_utf8_lossy(key);
     let parts = match key.strip_prefix("/registry/") {
@@ -106,31 +105,32 @@ fn read(path: &Path) -> Result<Image, OpenError> {
     Image::read(&mut BufReader::with_capacity(64 << 10, file)).map_err(failed("read the snapshot", path))
 }
 
-/// Reads a snapshot whole, checksums included, and says what is in it. Blocks.
+/// Reads a whole snapshot, verifies its checksums, and summarizes it. Blocks.
 ///
 /// # Errors
-/// `Io` with the reason when it is damaged, cut short, or of a format that this version does not know.
+/// `Io` with the reason when it is corrupt, truncated, or of a format that this version does not know.
 pub fn inspect(path: &Path) -> Result<Summary, OpenError> {
     let image = read(path)?;
     Ok(Summary::of(image.revision(), image.entries()))
 }
 
-/// Makes a new store in `dir`, a group of one, from a snapshot. Revisions go on [`REVISIONS_AHEAD`] later. Blocks.
+/// Creates a store in `dir`, a group of one, from a snapshot. The revision advances by [`REVISIONS_AHEAD`]. Blocks.
 ///
 /// # Errors
-/// The snapshot is no good, or the directory holds a store; nothing was changed then.
+/// The snapshot is invalid, or the directory holds a store. Nothing was changed.
 pub fn restore(path: &Path, dir: &Path, member: u64) -> Result<Summary, OpenError> {
-    let image = read(path)?.of_new_group(member, BEGINNING, REVISIONS_AHEAD);
+    let image = read(path)?.of_new_group(member, INITIAL_POSITION, REVISIONS_AHEAD);
     let directory = Directory::open(dir)?;
     if !directory.is_empty() {
         return Err(OpenError::NotEmpty { dir: dir.into() });
     }
     let summary = Summary::of(image.revision(), image.entries());
-    Keeper::replace(&directory, &|out| image.write(out)).map_err(failed("write", &directory.checkpoint()))?;
+    CheckpointStorage::replace(&directory, &|out| image.write(out))
+        .map_err(failed("write", &directory.checkpoint()))?;
     Ok(summary)
 }
 
-/// The store in a directory, while it does not run. Holds its lock.
+/// A stopped store. Holds its directory's lock.
 pub struct Offline {
     directory: Arc<Directory>,
     watched: Arc<Watched>,
@@ -142,7 +142,7 @@ impl Offline {
     /// Reads checkpoint and log. Blocks.
     ///
     /// # Errors
-    /// It is in use, damaged, or there is nothing.
+    /// The store is in use, corrupt or empty.
     pub fn open(dir: &Path, member: u64) -> Result<Self, OpenError> {
         let directory = Arc::new(Directory::open(dir)?);
         let watched = Arc::new(Watched::default());
@@ -160,36 +160,36 @@ impl Offline {
         })
     }
 
-    /// All that is on this disk.
+    /// Returns a snapshot of everything on this disk.
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::of(&self.watched.state.read())
     }
 
-    /// What it holds.
+    /// Summarizes its content.
     pub fn summary(&self) -> Summary {
         let state = self.watched.state.read();
         Summary::of(state.revision, state.map.iter())
     }
 
-    /// The members it knew.
+    /// Returns its last known membership.
     pub fn members(&self) -> &Members {
         &self.replayed.members
     }
 
-    /// Number of entries on this disk that it does not know to be committed: writes that were under way, or that others
-    /// committed and this member had not heard of yet.
+    /// Returns the number of entries on this disk that are not known to be committed: writes that were in flight, or whose commit
+    /// had not reached this member yet.
     pub fn undecided(&self) -> u64 {
         self.replayed.at.index.saturating_sub(self.replayed.committed)
     }
 
-    /// Number of records that were on this disk, may have been acknowledged, and are damaged or gone.
+    /// Returns the number of fsynced, possibly acknowledged records that are corrupt or missing.
     pub fn lost(&self) -> u64 {
         self.replayed.lost
     }
 
-    /// Makes it a group of one that keeps all that is on this disk. Revisions go on [`REVISIONS_AHEAD`] later. One durable step:
-    /// afterwards the members are this one alone, before it nothing has changed. What is [lost](Self::lost) is given up then: cut
-    /// short just before, it is to be done again. Blocks.
+    /// Turns the store into a group of one that keeps everything on this disk. The revision advances by [`REVISIONS_AHEAD`]. The
+    /// change is one atomic, durable step. The [lost](Self::lost) records are given up after it; if interrupted between the two,
+    /// call this again. Blocks.
     ///
     /// # Errors
     /// The checkpoint can't be written.
@@ -201,7 +201,8 @@ impl Offline {
             REVISIONS_AHEAD,
         );
         let path = self.directory.checkpoint();
-        Keeper::replace(&*self.directory, &|out| image.write(out)).map_err(failed("write", &path))?;
+        CheckpointStorage::replace(&*self.directory, &|out| image.write(out))
+            .map_err(failed("write", &path))?;
         if self.replayed.lost > 0 {
             let log = self.directory.log();
             skiff_raft::accept_loss(&log).map_err(failed("discard the lost records of", &log))?;
@@ -210,13 +211,13 @@ impl Offline {
     }
 }
 
-/// The snapshots in a directory whose names have this beginning, by name. Those that were not written to their end are none, and go.
+/// Lists the snapshots in `dir` whose names have this prefix, sorted by name. Deletes unfinished ones.
 ///
 /// # Errors
 /// The directory can't be read.
-pub fn saved(dir: &Path, beginning: &str) -> io::Result<Vec<PathBuf>> {
+pub fn saved(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
     let files = std::fs::read_dir(dir)?.filter_map(Result::ok);
-    let ours = files.filter(|file| file.file_name().to_string_lossy().starts_with(beginning));
+    let ours = files.filter(|file| file.file_name().to_string_lossy().starts_with(prefix));
     let (unfinished, mut saved): (Vec<_>, Vec<_>) =
         ours.map(|file| file.path()).partition(|path| is_unfinished(path));
     for path in unfinished {
@@ -226,13 +227,13 @@ pub fn saved(dir: &Path, beginning: &str) -> io::Result<Vec<PathBuf>> {
     Ok(saved)
 }
 
-/// Takes away all but the newest `keep` of [`saved`].
+/// Deletes all but the newest `keep` of [`saved`].
 ///
 /// # Errors
 /// The directory can't be read.
-pub fn prune(dir: &Path, beginning: &str, keep: usize) -> io::Result<()> {
-    for old in saved(dir, beginning)?.iter().rev().skip(keep) {
-        // Space is what this is for; the next round tries again.
+pub fn prune(dir: &Path, prefix: &str, keep: usize) -> io::Result<()> {
+    for old in saved(dir, prefix)?.iter().rev().skip(keep) {
+        // This only frees space; the next call retries.
         std::fs::remove_file(old).ok();
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The calls.
+//! The store's handle: commits, reads and watches.
 
 use std::{sync::Arc, time::Duration};
 
@@ -52,8 +52,8 @@ impl Store {
         Self::open_with(config, Alone).await
     }
 
-    /// As [`Store::open`], with a way to the other members. A member among others shows what it had applied at its
-    /// last checkpoint until it has heard from their leader: reads need a barrier.
+    /// As [`Store::open`], with a transport to the other members. In a larger group a member shows the state of its last
+    /// checkpoint until it has heard from the leader, so reads need a barrier.
     ///
     /// # Errors
     /// As [`Store::open`].
@@ -90,9 +90,9 @@ impl Store {
             })
         });
         let store = opened.await.map_err(|_| OpenError::Failed)??;
-        // The log's tail is applied once this member leads, which on one member is at once. A store that shows less
-        // than was acknowledged must not be opened. The tail may say that it has not been alone for long: then there
-        // are others to ask, and nothing to wait for here.
+        // The log's tail is applied once this member leads, which a sole member does at once. Wait for that: an open store must
+        // not show less than was acknowledged. But the tail may add other members; then reads go through them, and there is
+        // nothing to wait for here.
         let mut members = store.members();
         let replayed = tokio::select! {
             replayed = store.inner.group.read_index() => replayed,
@@ -133,8 +133,8 @@ impl Store {
         self.inner.group.propose(data.into()).await?
     }
 
-    /// Looked at before a proposal is made and not when it is applied: the limits may differ from member to member and
-    /// from version to version, and what is applied must not.
+    /// Checks the size limits. This happens before proposing, not on apply: the limits may differ between members and versions,
+    /// and the applied state must not.
     fn check_room(&self, txn: &Txn) -> Result<(), Error> {
         let state = self.inner.watched.state.read();
         let Inner {
@@ -174,7 +174,7 @@ impl Store {
         Ok(self.revision())
     }
 
-    /// Whether this member leads a group of its own: what it shows is all there is, and a barrier takes no time.
+    /// Whether this member leads a group of one, so that its state is current and a barrier returns at once.
     pub fn is_alone(&self) -> bool {
         self.inner.group.is_alone()
     }
@@ -250,8 +250,8 @@ impl Store {
         Watch::begin(&self.inner.watched, prefix, after, false)
     }
 
-    /// The same for one of many: it hears of changes together with the others under this prefix, and when those are many and
-    /// changes are frequent up to some hundredths of a second later. For what writes them to a connection.
+    /// Like [`watch`](Self::watch), but woken together with the other watchers of this prefix. With many watchers and frequent
+    /// changes, that adds a delay of up to tens of milliseconds. Meant for watchers that write to a connection.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
@@ -259,20 +259,20 @@ impl Store {
         Watch::begin(&self.inner.watched, prefix, after, true)
     }
 
-    /// The state as applied here, for a snapshot file: cheap to take, and written without holding up anything.
+    /// Takes a snapshot of the state as applied here. It is cheap to take, and writing it blocks no other operation.
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::of(&self.inner.watched.state.read())
     }
 
-    /// Follows leadership of this member.
+    /// Subscribes to this member's view of the leadership.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.group.leadership()
     }
 
-    /// Resolves with the reason when the store is closed: its disk has failed, or it was asked to.
+    /// Resolves with the reason when the store is closed, by a disk failure or on request.
     pub async fn closed(&self) -> Error {
         let group = &self.inner.group;
-        // A group that has closed leads no more, which is told after the reason is there.
+        // A closing group publishes its loss of leadership after it has set the reason.
         let mut leadership = group.leadership();
         loop {
             if let Some(error) = group.closed() {
@@ -282,17 +282,17 @@ impl Store {
         }
     }
 
-    /// Why this member can't write, if its disk does not let it. Reads go on.
+    /// Returns why this member's disk prevents writes, if it does. Reads still work.
     pub fn trouble(&self) -> Option<String> {
         self.inner.group.trouble()
     }
 
-    /// Figures of the log since it was opened.
+    /// Returns statistics of the log since it was opened.
     pub fn log_stats(&self) -> Stats {
         self.inner.group.stats()
     }
 
-    /// Figures of the state.
+    /// Returns statistics of the state.
     pub fn stats(&self) -> StoreStats {
         let state = self.inner.watched.state.read();
         StoreStats {
@@ -307,7 +307,7 @@ impl Store {
         }
     }
 
-    /// Writes a checkpoint and stops; later writes and watches fail with `Closed`, reads go on with what is there.
+    /// Writes a checkpoint and stops. Later writes and watches fail with `Closed`; reads return the last state.
     ///
     /// # Errors
     /// `Closed` when it was closed already, or when the checkpoint failed (nothing is lost: the log is kept).
@@ -315,14 +315,14 @@ impl Store {
         Ok(self.inner.group.close(true).await?)
     }
 
-    /// The health of the log's disk; tests break it here.
+    /// Returns the health of the log's disk, where tests inject faults.
     #[doc(hidden)]
     pub fn disk(&self) -> &skiff_raft::FileHealth {
         self.inner.group.disk()
     }
 }
 
-/// Figures of the state.
+/// Statistics of the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreStats {
     /// The revision last applied.
@@ -333,17 +333,17 @@ pub struct StoreStats {
     pub keys: usize,
     /// Bytes of keys and values as they are now.
     pub live_bytes: usize,
-    /// Bytes that the history holds, at most; values it shares with the present are counted.
+    /// An upper bound on the history's bytes; it includes values shared with the current state.
     pub history_bytes: usize,
     /// Running watches.
     pub watches: usize,
-    /// The shortest time without the leader after which this member asks for an election, as measured.
+    /// This member's minimum election timeout, as adapted to measurements.
     pub election_timeout: Duration,
     /// The Raft term of this member.
     pub term: u64,
 }
 
-/// What a key costs beside its bytes: its entry, its place in a leaf, and what the allocator adds.
+/// The memory that a key takes in addition to its bytes: its entry, its slot in a leaf, and allocator overhead.
 const OBJECT_OVERHEAD: usize = 250;
 
 impl StoreStats {
@@ -395,7 +395,7 @@ mod tests {
         is_told(&store.closed().await);
         assert!(store.get(b"/a").is_some());
         drop((store, watch));
-        // Nor is it skipped at the next start, or in a snapshot of what is on disk.
+        // The entry is not skipped at the next start either, or in an offline snapshot.
         let reopened = Store::open(Config::new(dir.path())).await;
         is_told(&reopened.expect_err("refused"));
         is_told(&Offline::open(dir.path(), 1).map(drop).expect_err("refused"));

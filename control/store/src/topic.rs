@@ -167,7 +167,7 @@ impl Topics {
         self.0.lock().all().map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// Notes that the whole state was replaced, by one with this history.
+    /// Records that the whole state was replaced by one with this history.
     pub fn replaced(&self, floor: Revision, revision: Revision) -> Vec<Arc<Topic>> {
         let topics = self.all();
         for topic in &topics {
@@ -188,7 +188,7 @@ pub(crate) fn wake(topics: &mut Vec<Arc<Topic>>) {
     }
 }
 
-/// Wakes the watchers of topics at once, also those in rounds: for what comes last.
+/// Wakes the watchers of topics at once, including those in rounds. Used for the final notification.
 pub(crate) fn wake_all(topics: &[Arc<Topic>]) {
     for topic in topics {
         topic.signal.send_replace(());

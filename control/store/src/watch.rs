@@ -1,15 +1,15 @@
 //! Watches: positions in the shared history, woken by topic.
 //!
-//! A watcher owns no queue. It keeps the revision up to which it has seen everything, and reads on from there in the
-//! one history that all share; so a slow watcher costs nothing, and one that falls off the history gets `Compacted`.
+//! A watcher owns no queue. It keeps the revision up to which it has seen everything, and continues from there in the shared
+//! history. So a slow watcher costs nothing, and one that falls off the history gets `Compacted`.
 //!
 //! Watchers are woken by **topic** (`topic.rs`): their index term, or else their prefix up to its last `/`.
 //!
 //! A quiet watcher is not woken by other topics, so its position stays where it was while the history moves on. It is
 //! left behind only if a change *of its topic* was forgotten: `Topic::forgotten > position`.
 //!
-//! Who watches **in rounds** is told of changes together with the others of its topic, and reads up to what all were told, so that
-//! they share what is made of it; the more they are, the longer the pause between two rounds (see `rounds.rs`).
+//! A watcher **in rounds** is woken together with the others of its topic, and reads up to the same revision as they do, so that
+//! they can share the work on those events. The pause between rounds grows with their number (see `rounds.rs`).
 //!
 //! Why no change is missed:
 //! 1. A topic is registered under the state's read lock, changes are made and noted in `Topic::last` under its write
@@ -29,21 +29,21 @@ use crate::{
     topic::{Name, Topic, Topics},
 };
 
-/// Most events in one batch, but for the rest of a transaction: a watcher whose client is slow holds on to one.
+/// The most events in a batch, except to complete a transaction. A watcher with a slow client holds one batch in memory.
 const BATCH_EVENTS: usize = 128;
-/// Most bytes of values in one batch, but for the rest of a transaction.
+/// The most bytes of values in a batch, except to complete a transaction.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The state with those who watch it.
+/// The state and its watchers.
 #[derive(Default)]
 pub(crate) struct Watched {
     pub state: RwLock<State>,
     pub topics: Topics,
 }
 
-/// When a watcher hears of changes.
+/// The way a watcher is woken.
 enum Wake {
-    /// Of each, at once.
+    /// At once, on each change.
     AtOnce(watch::Receiver<()>),
     /// With the others of its topic. Changes up to `bound` may be read.
     InRounds {
@@ -111,7 +111,7 @@ impl Watch {
         Self::of_topic(watched, topic_name, prefix, after, in_rounds)
     }
 
-    /// Begins to watch the keys of a topic that have `prefix`.
+    /// Starts watching the keys of a topic that have `prefix`.
     pub(crate) fn of_topic(
         watched: &Arc<Watched>,
         topic_name: Name,
@@ -187,7 +187,7 @@ impl Watch {
         self.position
     }
 
-    /// Goes on after `position`: the caller has got the changes up to there by other means.
+    /// Continues after `position`, when the caller has received the changes up to there by other means.
     pub fn skip_to(&mut self, position: Revision) {
         self.position = self.position.max(position);
     }
@@ -226,8 +226,8 @@ impl Watch {
         }
     }
 
-    /// The next changes as [`next`](Self::next) returns them, without waiting: empty when there is nothing new. Ends with the
-    /// change that makes it more than `bytes` of values.
+    /// Returns the next changes like [`next`](Self::next), without waiting; empty when there are none. Stops after the change that
+    /// exceeds `bytes` of values.
     ///
     /// # Errors
     /// As [`next`](Self::next).

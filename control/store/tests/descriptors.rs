@@ -1,4 +1,5 @@
-//! A process that has no descriptors left. It is one of its own, since all its threads share them.
+//! Tests the store without free file descriptors. It is a separate binary because the limit applies to the whole
+//! process.
 
 use std::fs::File;
 
@@ -20,7 +21,7 @@ fn put(number: usize) -> Txn {
     }
 }
 
-/// The log needs one for each of its files of 8 MiB.
+/// The log needs a file descriptor for each of its 8 MiB files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_descriptors_writes_wait_and_go_on_when_there_are_some() {
     let limit = Rlimit {

@@ -79,7 +79,7 @@ async fn step(
             let mut latencies = Vec::new();
             let mut number = client;
             let mut random = client as u64 + 1;
-            // One that is late makes up for it.
+            // A late client catches up.
             let mut ticks = interval.map(|interval| {
                 let first = started + interval * client as u32 / clients as u32;
                 tokio::time::interval_at(first.into(), interval)

@@ -61,7 +61,7 @@ impl Transport for Wires {
     }
 }
 
-/// Sends what has queued up with one write.
+/// Connects to a member, and batches the queued messages into one write.
 fn wire(address: SocketAddr) -> mpsc::Sender<Message> {
     let (sender, messages) = mpsc::channel::<Message>();
     std::thread::spawn(move || {
@@ -83,7 +83,7 @@ fn wire(address: SocketAddr) -> mpsc::Sender<Message> {
                 stream = TcpStream::connect(address).ok();
                 stream.iter().for_each(|stream| drop(stream.set_nodelay(true)));
             }
-            // Raft sends again what is lost.
+            // Raft resends lost messages.
             if stream
                 .as_mut()
                 .is_none_or(|stream| stream.write_all(&out).is_err())

@@ -1,4 +1,4 @@
-//! Clients that read and write, and watchers; what they are told is checked as it comes.
+//! Simulated clients and watchers. Each response is checked as it arrives.
 
 use bytes::Bytes;
 use rand::{RngExt, rngs::StdRng};
@@ -14,12 +14,12 @@ use crate::{
     watch::Watch,
 };
 
-/// Most microseconds a client waits for an answer.
-const PATIENCE: u64 = 3_000_000;
+/// How long a client waits for an answer, in microseconds.
+const REQUEST_TIMEOUT_US: u64 = 3_000_000;
 
 type Answered<T> = oneshot::Receiver<Result<T, skiff_raft::Error>>;
 
-enum Asked {
+enum PendingRequest {
     Write(Txn, Answered<Result<Committed, Error>>),
     Read(Bytes, Answered<()>),
 }
@@ -28,18 +28,18 @@ struct Pending {
     member: u64,
     life: u32,
     since: u64,
-    /// The newest revision that anybody knew when it began.
+    /// The newest revision that any client knew when the request started.
     low: Revision,
-    asked: Asked,
+    asked: PendingRequest,
 }
 
 pub struct Client {
     number: usize,
     writes: u64,
     pending: Option<Pending>,
-    /// Answers that were as they should be.
+    /// The number of correct answers.
     pub answered: u64,
-    /// Reads without asking whether they are current: to see that this is found out.
+    /// Skips the read barrier, to test that stale reads are detected.
     pub careless: bool,
 }
 
@@ -63,12 +63,12 @@ impl Client {
         self.pending.is_some()
     }
 
-    /// Since when it waits.
+    /// Returns the start time of the pending request.
     pub fn waits_since(&self) -> Option<u64> {
         self.pending.as_ref().map(|pending| pending.since)
     }
 
-    /// Who it waits for.
+    /// Returns the member that has the pending request.
     pub fn member(&self) -> Option<u64> {
         self.pending.as_ref().map(|pending| pending.member)
     }
@@ -85,7 +85,7 @@ impl Client {
         Op::Put(key, value)
     }
 
-    /// Asks a member for something.
+    /// Sends a request to a member.
     pub fn ask(
         &mut self,
         now: u64,
@@ -117,12 +117,15 @@ impl Client {
         };
         let (input, asked) = if ops.is_empty() {
             let (answer, answered) = oneshot::channel();
-            (Request::Read { answer }, Asked::Read(one, answered))
+            (Request::Read { answer }, PendingRequest::Read(one, answered))
         } else {
             let txn = Txn { compare, ops };
             let (answer, answered) = oneshot::channel();
             let data = encode_txn(&txn).into();
-            (Request::Propose { data, answer }, Asked::Write(txn, answered))
+            (
+                Request::Propose { data, answer },
+                PendingRequest::Write(txn, answered),
+            )
         };
         self.pending = Some(Pending {
             member,
@@ -134,17 +137,17 @@ impl Client {
         Input::Request(input)
     }
 
-    /// Looks for an answer from `member`; `run` is what it has now.
+    /// Polls for an answer from `member`, whose current run is `run`.
     pub fn listen(&mut self, now: u64, member: u64, life: u32, run: Option<&Run>, truth: &mut Truth) {
         let Some(pending) = &mut self.pending else { return };
         if pending.member != member {
             return;
         }
         let low = pending.low;
-        // Without an answer in time, and when the member is gone, it is not known what became of it.
-        let mut over = now > pending.since + PATIENCE || life != pending.life;
+        // After a timeout, or when the member has crashed, the outcome is unknown.
+        let mut over = now > pending.since + REQUEST_TIMEOUT_US || life != pending.life;
         match &mut pending.asked {
-            Asked::Write(txn, answered) => match answered.try_recv() {
+            PendingRequest::Write(txn, answered) => match answered.try_recv() {
                 Ok(Ok(Ok(committed))) => {
                     check_commit(txn, &committed, low, truth);
                     truth.known = truth.known.max(committed.revision);
@@ -163,7 +166,7 @@ impl Client {
                 Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => over = true,
                 Err(oneshot::error::TryRecvError::Empty) => {}
             },
-            Asked::Read(key, answered) => match (answered.try_recv(), run) {
+            PendingRequest::Read(key, answered) => match (answered.try_recv(), run) {
                 (Err(oneshot::error::TryRecvError::Empty), Some(run)) if self.careless => {
                     check_read(key, low, run, truth);
                     over = true;
@@ -204,7 +207,7 @@ fn check_commit(txn: &Txn, committed: &Committed, low: Revision, truth: &Truth) 
     let changes = truth.at(revision);
     let entries: Vec<&Entry> = committed.entries.iter().flatten().collect();
     if entries.is_empty() {
-        // Deleting what is not there changes nothing; the revision is one at which it was not.
+        // Deleting a missing key changes nothing; the revision is one at which it was absent.
         for op in &txn.ops {
             let (Op::Put(key, _) | Op::Delete(key, _)) = op;
             assert!(
@@ -237,16 +240,16 @@ fn check_commit(txn: &Txn, committed: &Committed, low: Revision, truth: &Truth) 
     }
 }
 
-/// Follows a prefix, at one member after another.
+/// Watches a prefix, moving from member to member.
 pub struct Watcher {
     prefix: &'static [u8],
     watch: Option<(u64, u32, Watch)>,
     /// Everything up to here has been seen.
     pub seen: Revision,
-    /// Whether it has begun.
+    /// Whether the initial list is done.
     listed: bool,
     pub relists: u64,
-    /// Is not given every event: to see that this is found out.
+    /// Drops some events, to test that gaps are detected.
     pub drops: bool,
 }
 
@@ -262,9 +265,9 @@ impl Watcher {
         }
     }
 
-    /// Reads on at the member it watches at, or begins at this one.
+    /// Continues the watch on its member, or starts it on this one.
     pub fn look(&mut self, member: u64, life: u32, run: &Run, truth: &Truth) {
-        // Begins once more where it was cut off.
+        // Restarts once if the watch has ended.
         for _ in 0..2 {
             if !self.watches(member, life) {
                 self.begin(member, life, run, truth);
@@ -280,7 +283,7 @@ impl Watcher {
         watch.is_some_and(|(at, l, _)| (*at, *l) == (member, life))
     }
 
-    /// Reads everything there is; false if the watch has ended.
+    /// Reads all pending events; false if the watch has ended.
     fn read(&mut self, truth: &Truth) -> bool {
         let Some((_, _, watch)) = &mut self.watch else {
             return false;
@@ -334,17 +337,17 @@ impl Watcher {
         match Watch::begin(&run.watched, self.prefix, self.seen, false) {
             Ok(watch) => self.watch = Some((member, life, watch)),
             Err(Error::Compacted { .. }) => self.listed = false,
-            // It asks again, here or elsewhere.
+            // It retries, on this member or another.
             Err(_) => {}
         }
     }
 
-    /// Goes elsewhere next time.
+    /// Switches to another member next time.
     pub fn leave(&mut self) {
         self.watch = None;
     }
 
-    /// Where it watches.
+    /// Returns the member that it watches.
     pub fn member(&self) -> Option<u64> {
         self.watch.as_ref().map(|(member, ..)| *member)
     }

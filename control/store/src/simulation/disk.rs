@@ -12,7 +12,7 @@ use skiff_raft::{
     eraftpb::{ConfState, Entry, HardState},
 };
 
-use crate::{checkpoint::Image, machine::Keeper};
+use crate::{checkpoint::Image, machine::CheckpointStorage};
 
 #[derive(Clone, Default)]
 struct Files {
@@ -24,7 +24,7 @@ struct Files {
 #[derive(Default)]
 struct Disk {
     now: Files,
-    /// What was there before a write that no fsync has covered, where the disk lies; a crash may bring it back.
+    /// The state before a write that a lying disk has not synced; a crash may revert to it.
     before: Option<Files>,
     checkpoint: Option<Vec<u8>>,
     full: bool,
@@ -34,7 +34,7 @@ struct Disk {
 }
 
 impl Disk {
-    /// What a write of the log meets.
+    /// Returns the injected fault for a log write, if any.
     fn check(&self) -> Result<(), LogError> {
         if self.broken {
             return Err(LogError::Sync("broken".into()));
@@ -51,7 +51,7 @@ impl Disk {
 pub struct SimDisk(Arc<Mutex<Disk>>);
 
 impl SimDisk {
-    /// The disk of a voter of a group that has begun.
+    /// Creates the disk of a voter in an existing group.
     pub fn of_voter(voters: &[u64], lies: bool) -> Self {
         let members = ConfState {
             voters: voters.to_vec(),
@@ -83,7 +83,7 @@ impl SimDisk {
         Some(Image::read(&mut bytes.as_slice()).expect("a checkpoint is old or new, whole"))
     }
 
-    /// What no fsync has covered may be gone. Whoever opens the log then fsyncs what is left, as the real one does.
+    /// Simulates a crash, which may lose unsynced data. The rest counts as synced, since the real log fsyncs on open.
     pub fn crash(&self, lost: bool) {
         let mut disk = self.0.lock();
         if let Some(before) = disk.before.take()
@@ -94,7 +94,7 @@ impl SimDisk {
         disk.broken = false;
     }
 
-    /// For a trace.
+    /// Describes the content, for a trace.
     pub fn describe(&self) -> String {
         let disk = self.0.lock();
         let files = &disk.now;
@@ -123,7 +123,7 @@ impl SimDisk {
         self.0.lock().check().is_ok()
     }
 
-    /// From now on an fsync fails, until the member starts again.
+    /// Makes fsyncs fail until the member restarts.
     pub fn break_down(&self) {
         self.0.lock().broken = true;
     }
@@ -213,7 +213,7 @@ impl LogDisk for SimDisk {
     }
 }
 
-impl Keeper for SimDisk {
+impl CheckpointStorage for SimDisk {
     fn replace(&self, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let mut bytes = Vec::new();
         write(&mut bytes)?;

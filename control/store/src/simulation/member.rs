@@ -18,26 +18,26 @@ use crate::{
 
 pub type In = Input<Result<Committed, Error>>;
 
-/// Length of a tick, in microseconds of a clock that goes right.
+/// The length of a tick on an accurate clock, in microseconds.
 pub const TICK: u64 = 50_000;
 
-/// Work beside the log.
+/// A background job.
 pub enum Work {
     Checkpoint(Job<()>),
     Snapshot(Job<Vec<u8>>),
 }
 
-/// From a start to a crash.
+/// A member's volatile state, from a start to a crash.
 pub struct Run {
     pub core: Core<Machine, SimDisk>,
     pub watched: Arc<Watched>,
     pub shared: Arc<Shared>,
     pub inbox: Vec<In>,
     pub waking: bool,
-    /// Frozen until then; what comes in waits.
+    /// Frozen until this time; inputs queue up meanwhile.
     pub frozen: u64,
     log: VecDeque<Task>,
-    /// What the disk is at.
+    /// The task that the disk is executing.
     pub writing: Option<Task>,
     pub work: Vec<Work>,
     full: bool,
@@ -49,19 +49,19 @@ pub struct Member {
     pub id: u64,
     pub disk: SimDisk,
     pub run: Option<Run>,
-    /// Number of the run; what belongs to an earlier one is void.
+    /// The number of the run; events of an earlier one are ignored.
     pub life: u32,
-    /// How its clock goes: ticks are this many thousandths of the right length.
+    /// The clock's rate: the length of a tick, in thousandths of the correct one.
     pub pace: u64,
     /// How far its clock has jumped ahead.
     pub jumped: Duration,
-    /// Microseconds that a write takes at most.
+    /// The maximum latency of a write, in microseconds.
     pub slowness: u64,
 }
 
-/// What a step asks of the world.
+/// The effects of a step, for the world to execute.
 #[derive(Default)]
-pub struct Asked {
+pub struct Effects {
     pub messages: Vec<Message>,
     pub write: bool,
     pub work: usize,
@@ -70,7 +70,7 @@ pub struct Asked {
 
 fn store_config() -> crate::Config {
     crate::Config {
-        // Small, so that watchers are left behind, and logs are cut and followers need snapshots.
+        // Small, so that watchers fall behind, logs are compacted and followers need snapshots.
         history_revisions: 60,
         history_bytes: 64 << 10,
         checkpoint_log_bytes: 3 << 10,
@@ -95,13 +95,13 @@ impl Member {
         Duration::from_micros(now * 1000 / self.pace) + self.jumped
     }
 
-    /// Starts from what is on its disk.
-    pub fn start(&mut self, seed: u64, truth: &mut Truth) -> Asked {
+    /// Starts from the state on its disk.
+    pub fn start(&mut self, seed: u64, truth: &mut Truth) -> Effects {
         self.life += 1;
         let watched = Arc::new(Watched::default());
         let checkpoint = self.disk.checkpoint();
-        let keeper = Arc::new(self.disk.clone());
-        let machine = Machine::new(store_config(), watched.clone(), keeper.clone(), checkpoint);
+        let storage = Arc::new(self.disk.clone());
+        let machine = Machine::new(store_config(), watched.clone(), storage.clone(), checkpoint);
         let shared = Arc::new(Shared::new(Arc::default()));
         let config = Config {
             first_start: FirstStart::Join,
@@ -112,7 +112,7 @@ impl Member {
             follower_bytes: 1 << 10,
             ..Config::new("simulated", self.id)
         };
-        let core = Core::start(&config, keeper, machine, shared.clone(), seed)
+        let core = Core::start(&config, storage, machine, shared.clone(), seed)
             .unwrap_or_else(|error| panic!("member {} can't start: {error}", self.id));
         let audited = {
             let state = watched.state.read();
@@ -137,11 +137,11 @@ impl Member {
         self.step(0, false, truth)
     }
 
-    /// Everything in memory is lost, and of what was under way on the disk some parts. True: a record was torn.
+    /// Loses all memory and part of the writes in flight. Returns whether a record was torn.
     pub fn crash(&mut self, random: &mut impl Rng) -> bool {
         let Some(run) = self.run.take() else { return false };
         let mut is_torn = false;
-        // What was being written may have reached the disk, though nobody was told.
+        // The write in flight may have reached the disk without being reported.
         if let Some(mut task) = run.writing {
             let arrived = match &task {
                 Task::Write { record, .. } if self.disk.takes_writes() && random.random() => {
@@ -165,11 +165,11 @@ impl Member {
         is_torn
     }
 
-    /// Takes in what waits, and lets the core get on.
-    pub fn step(&mut self, now: u64, tick: bool, truth: &mut Truth) -> Asked {
+    /// Feeds the queued inputs to the core and runs it.
+    pub fn step(&mut self, now: u64, tick: bool, truth: &mut Truth) -> Effects {
         let clock = self.clock(now);
         let Some(run) = &mut self.run else {
-            return Asked::default();
+            return Effects::default();
         };
         run.waking = false;
         let inputs = std::mem::take(&mut run.inbox);
@@ -182,7 +182,7 @@ impl Member {
                 }
                 run.core.progress(clock)
             });
-        let mut asked = Asked::default();
+        let mut asked = Effects::default();
         for output in run.core.outputs() {
             match output {
                 Output::Send(message) => asked.messages.push(message),
@@ -197,7 +197,7 @@ impl Member {
         run.audit(self.id, truth);
         match result {
             Ok(()) => {}
-            // Its disk failed: it serves no more, and is started again some time later.
+            // Its disk failed: it stops serving, and is restarted some time later.
             Err(End::Failed(reason)) => {
                 assert!(reason.contains("broken"), "member {}: {reason}", self.id);
                 run.core.end(&reason, false).ok();
@@ -208,7 +208,8 @@ impl Member {
         asked
     }
 
-    /// The disk has done what it was at; what is to be told to the core goes to the inbox. True: it goes on with the next.
+    /// Completes the disk's current task and queues its report for the core. Returns whether the disk continues with the
+    /// next.
     pub fn written(&mut self) -> bool {
         let Some(run) = &mut self.run else { return false };
         let Some(mut task) = run.writing.take() else {
@@ -221,7 +222,7 @@ impl Member {
         }
         let report = match result {
             Ok(true) => task.done(),
-            // The next step, or the same once more.
+            // Run the next step, or retry this one.
             Ok(false) | Err(LogError::NoSpace) => {
                 run.writing = Some(task);
                 None
@@ -232,7 +233,7 @@ impl Member {
         run.writing.is_some() || run.begin_write()
     }
 
-    /// The oldest work beside the log is done.
+    /// Completes the oldest background job.
     pub fn worked(&mut self) {
         let Some(run) = &mut self.run else { return };
         if run.work.is_empty() {
@@ -267,7 +268,7 @@ impl Run {
         self.writing.is_some()
     }
 
-    /// Compares what was applied since the last time with what others applied.
+    /// Compares the changes applied since the last call with those that other members applied.
     fn audit(&mut self, member: u64, truth: &mut Truth) {
         loop {
             match self.audit.read(1 << 20) {
@@ -276,7 +277,7 @@ impl Run {
                     truth.applied(member, self.audited, &events);
                     self.audited = events.last().map_or(self.audited, |event| event.revision);
                 }
-                // A snapshot took the place of what it would have read.
+                // A snapshot replaced the history that it would have read.
                 Err(Error::Compacted { .. }) => {
                     let state = self.watched.state.read();
                     truth.check_state(member, &state);

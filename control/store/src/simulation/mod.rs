@@ -1,8 +1,8 @@
-//! Deterministic simulation: three to five members with the real core, state machine and checkpoints, on a simulated
-//! network, disk and clock, under faults; everything that anybody is told is checked. A seed repeats a run exactly.
+//! Deterministic simulation: three to five members with the real core, state machine and checkpoints, on a simulated network, disk and
+//! clock, under faults. Every response is checked. A seed repeats a run exactly.
 //!
-//! - `world.rs`: time, network, faults. `member.rs`: the core on a simulated disk (`disk.rs`, `torn.rs`).
-//! - `client.rs`: writes, reads, watches. `truth.rs`: what happened, and the checks.
+//! - `world/`: time, network, faults. `member.rs`: the core on a simulated disk (`disk.rs`, `torn.rs`).
+//! - `client.rs`: writes, reads, watches. `truth.rs`: the actual history, and the checks against it.
 //!
 //! `SKIFF_SIM_SEEDS=100000 cargo test -p skiff-store simulation` runs more seeds than by default, `SKIFF_SIM_SEED=7` one.
 
@@ -29,7 +29,7 @@ use skiff_raft::{
 use truth::Truth;
 use world::{Sabotage, Summary, World};
 
-use crate::{checkpoint::Image, machine::Keeper, state::State};
+use crate::{checkpoint::Image, machine::CheckpointStorage, state::State};
 
 /// Simulated seconds with faults.
 const SECONDS: u64 = 8;
@@ -60,7 +60,7 @@ fn nothing_acknowledged_is_lost_and_nobody_is_told_what_did_not_happen() {
                 Ok(summary) => total.add(&summary),
                 Err(panic) => {
                     eprintln!("SKIFF_SIM_SEED={seed}");
-                    // The others end too.
+                    // Stop the other threads too.
                     next.store(seeds.end, Ordering::Relaxed);
                     resume_unwind(panic);
                 }
@@ -90,7 +90,7 @@ fn on_slow_disks_a_leader_is_elected_and_stays() {
     }
 }
 
-/// Two that campaign at the same time get half of the votes each and wait for the timeout, 0.7 s at least: few do.
+/// Two simultaneous candidates split the vote and wait for the timeout, at least 0.7 s. That must be rare.
 #[test]
 fn when_the_leaders_process_has_ended_the_next_one_leads_within_half_a_second() {
     let times: Vec<_> = (0..50)
@@ -100,15 +100,15 @@ fn when_the_leaders_process_has_ended_the_next_one_leads_within_half_a_second() 
     assert!(soon >= 45, "{times:?}");
 }
 
-/// A leader that hears nothing hands over, and when nobody hears it the others elect one. The member that is not heard, or hears nothing, refuses
-/// what it can't do, so that clients ask another one.
+/// A leader that receives nothing hands over, and one that cannot send is replaced by an election. The isolated member refuses the
+/// requests that it cannot serve, so that clients try another.
 #[test]
 fn after_a_one_way_cut_another_one_leads_soon_and_two_seconds_later_nobody_waits_in_vain() {
     for is_heard in [true, false] {
         let (mut successions, waits): (Vec<_>, Vec<_>) = (0..100)
             .map(|seed| World::new(seed, Sabotage::None).run_to_one_way_cut(is_heard))
             .unzip();
-        // Timeouts lie between 0.3 and 0.6 s. Two that campaign at the same time try again soon.
+        // Timeouts are between 0.3 and 0.6 s. Two simultaneous candidates retry soon.
         successions.sort_unstable();
         assert!(successions[95] < 600_000, "heard: {is_heard}: {successions:?}");
         let soon = waits.iter().filter(|wait| **wait < 300_000).count();
@@ -139,7 +139,7 @@ fn a_log_that_does_not_lead_to_the_snapshot_taken_in_before_a_crash_is_dropped()
     assert_eq!(disk.span(), None);
 }
 
-/// The checks can fail: a store broken on purpose is found out.
+/// Asserts that the checks detect a deliberately broken store.
 fn is_found_out(sabotage: Sabotage, seeds: u64) {
     let found = (0..seeds).find(|seed| run(*seed, sabotage).is_err());
     println!("{sabotage:?}: found by seed {found:?}");

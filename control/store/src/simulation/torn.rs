@@ -1,5 +1,5 @@
-//! A record that a loss of power tears. What comes of it is not modelled but tried: the member's log is written to real files, of the
-//! record only some sectors arrive, and the real recovery reads it.
+//! Records torn by a power loss. The outcome is tested, not modelled: the member's log is written to real files, only some sectors of
+//! the record are kept, and the real recovery reads it.
 
 use std::{fs, path::Path, thread};
 
@@ -15,7 +15,7 @@ use super::disk::SimDisk;
 /// Simulated logs are short: they have one file.
 const FILE: &str = "0000000000000001.raftlog";
 const NOTE: &str = "confirmed";
-/// What arrives as a whole. Less than on any disk, since simulated records are small.
+/// The unit of atomic writes. Smaller than on any disk, since simulated records are small.
 const SECTOR: usize = 16;
 
 #[derive(Debug, PartialEq)]
@@ -26,7 +26,7 @@ struct Content {
 }
 
 impl Content {
-    /// On a thread that has read no other log, nor this one before it was torn: see [`open_log`].
+    /// Reads the log on a fresh thread, which has no cached record of another log or of this one before the tear: see [`open_log`].
     fn of(log: &impl LogDisk) -> Self {
         thread::scope(|scope| scope.spawn(|| Self::read(log)).join().unwrap())
     }
@@ -41,10 +41,10 @@ impl Content {
     }
 }
 
-/// Whether `record` is there after the power was lost while it was appended to `disk`.
+/// Returns whether `record` survives a power loss during its append to `disk`.
 ///
 /// # Panics
-/// When the log does not open, or is neither as it was before the record nor as after it.
+/// If the log does not open, or matches neither the state before the record nor the state after it.
 pub fn survives(disk: &SimDisk, record: &Record, random: &mut impl Rng) -> bool {
     let dir = tempfile::tempdir().unwrap();
     let (file, note) = (dir.path().join(FILE), dir.path().join(NOTE));
@@ -73,7 +73,7 @@ fn open(dir: &Path) -> impl LogDisk + use<> {
     open_log(dir).expect("a torn record is no damage")
 }
 
-/// Some of the sectors in which `new` differs arrive in `file`, and its length may be that of any of them.
+/// Copies some of the sectors in which `new` differs into `file`, whose length may then end at any of them.
 fn tear(file: &mut Vec<u8>, new: &[u8], random: &mut impl Rng) {
     file.resize(file.len().max(new.len()), 0);
     let same = file.iter().zip(new).take_while(|(old, new)| old == new).count();

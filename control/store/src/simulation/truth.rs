@@ -1,10 +1,10 @@
-//! What really happened, by revision, and the checks against it.
+//! The actual history, by revision, and the checks against it.
 //!
-//! Every write returns its revision and every read is of one, so the order of revisions is the witness that
-//! linearizability asks for, and no search for an order is needed (as Wing and Gong's would be). It is one if
+//! Every write returns its revision and every read has one, so the order of revisions is the witness for linearizability,
+//! and no search for an order (such as Wing and Gong's) is needed. It is a valid witness if
 //! 1. all members apply the same change at each revision, each revision once, none left out ([`Truth::applied`]),
-//! 2. each answer is what the state at its revision gives, and no proposal has two revisions,
-//! 3. an operation's revision lies between what was known before it began and what there is when it ends ([`Truth::known`]).
+//! 2. each answer matches the state at its revision, and no proposal has two revisions,
+//! 3. an operation's revision is between the newest known at its start and the newest applied at its end ([`Truth::known`]).
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::{Entry, Event, Revision, state::State};
 
-/// A key at one revision; `None`: not there.
+/// A key at one revision; `None` if absent.
 type Version = (Revision, Option<Entry>);
 
 #[derive(Default)]
@@ -20,13 +20,13 @@ pub struct Truth {
     /// The changes of revision 2 and later.
     changes: Vec<Vec<Event>>,
     keys: BTreeMap<Bytes, Vec<Version>>,
-    /// The revision that each written text came in at.
+    /// The revision at which each text was written.
     texts: HashMap<Bytes, Revision>,
-    /// The newest revision that somebody was answered with.
+    /// The newest revision in any response.
     pub known: Revision,
 }
 
-/// The part of a value that no other write has: up to the revision that is spliced in.
+/// The part of a value that is unique to its write: the bytes before the spliced revision.
 fn text(value: &Bytes) -> Bytes {
     let end = value.iter().position(|&byte| byte == b'@').unwrap_or(value.len());
     value.slice(..end)
@@ -48,7 +48,7 @@ impl Truth {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// A member has applied these changes, all those of their revisions; `after` is the revision it had before.
+    /// Records that a member has applied these whole revisions; `after` is its previous revision.
     pub fn applied(&mut self, member: u64, after: Revision, events: &[Event]) {
         let batches = events.chunk_by(|a, b| a.revision == b.revision);
         for (expected, batch) in (after + 1..).zip(batches) {
@@ -102,7 +102,7 @@ impl Truth {
         later || self.version(key, low) == state
     }
 
-    /// A member's whole state is that of its revision.
+    /// Asserts that a member's whole state matches its revision.
     pub fn check_state(&self, member: u64, state: &State) {
         let revision = state.revision;
         assert!(
@@ -132,7 +132,7 @@ impl Truth {
         assert_eq!(state.live_bytes, bytes, "member {member} counts its bytes wrong");
     }
 
-    /// What a watcher of `prefix` that has seen everything up to `after` must see up to `upto`.
+    /// Returns the events in `(after, upto]` that a watcher of `prefix` must see.
     pub fn watched(&self, prefix: &[u8], after: Revision, upto: Revision) -> Vec<&Event> {
         (after + 1..=upto)
             .flat_map(|revision| self.at(revision))
@@ -140,7 +140,7 @@ impl Truth {
             .collect()
     }
 
-    /// A watcher got `events`, having seen everything up to `after`; returns up to where it has now.
+    /// Checks the `events` delivered to a watcher at position `after`, and returns its new position.
     pub fn delivered(&self, prefix: &[u8], after: Revision, events: &[Event]) -> Revision {
         let Some(last) = events.last() else { return after };
         let expected = self.watched(prefix, after, last.revision);

@@ -25,7 +25,7 @@ pub(crate) struct State {
     pub revision: Revision,
     pub history: History,
     pub index: Option<Index>,
-    /// Why nothing will change any more.
+    /// The reason why the store is closed, once it is.
     pub closed: Option<String>,
 }
 
@@ -43,7 +43,8 @@ impl Default for State {
 }
 
 impl State {
-    /// Applies a transaction; `note` hears what watchers must know. Deterministic but for the history's bounds.
+    /// Applies a transaction, and passes the changes that concern watchers to `note`. Deterministic except for the
+    /// history's bounds.
     pub fn apply(
         &mut self,
         txn: Txn,
@@ -113,7 +114,7 @@ impl State {
 
     fn put(&mut self, key: Bytes, value: &Value, revision: Revision) -> Event {
         let before = self.map.get(&key);
-        // The key in the map is a copy of its own, made once: a slice would keep the log entry in memory.
+        // The map's key is copied once: a slice would keep the log entry in memory.
         let (key, create_revision) = match before {
             Some(before) => (before.key.clone(), before.create_revision),
             None => (Bytes::copy_from_slice(&key), revision),
@@ -177,7 +178,7 @@ impl State {
         if revision == self.revision {
             return Ok(page(&self.map, range, revision));
         }
-        // Undo what came after in a copy: it costs as much as changed under the prefix, plus the walk over the history.
+        // Undo the later changes in a copy. The cost is the changes under the prefix, plus the walk over the history.
         let mut map = self.map.clone();
         for (key, then) in self.history.undo(revision, &range.prefix) {
             match then {
@@ -189,7 +190,7 @@ impl State {
     }
 }
 
-/// A page of the map as it is.
+/// Reads a page of `map`.
 pub(crate) fn page(map: &Map, range: &Range, revision: Revision) -> Page {
     let start = match &range.after {
         // The first key after `after` is `after` and a zero byte.
@@ -213,7 +214,7 @@ pub(crate) fn page(map: &Map, range: &Range, revision: Revision) -> Page {
     }
 }
 
-/// The value with the revision's digits in their place, in memory of its own.
+/// Returns a newly allocated copy of the value with the revision's digits inserted.
 fn splice(value: &Value, revision: Revision) -> Bytes {
     let Some(at) = value.revision_at else {
         return Bytes::copy_from_slice(&value.bytes);

@@ -1,4 +1,4 @@
-//! The state against a model: one plain map per revision.
+//! Tests the state against a model: one plain map per revision.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +11,7 @@ use crate::{
     watch::{Watch, Watched},
 };
 
-type Then = BTreeMap<Bytes, (Bytes, Revision, Revision)>;
+type ModelState = BTreeMap<Bytes, (Bytes, Revision, Revision)>;
 
 fn config(revisions: u64, bytes: usize) -> Config {
     Config {
@@ -50,8 +50,8 @@ fn some_txn() -> impl Strategy<Value = Txn> {
     (compares, proptest::collection::vec(op, 0..4)).prop_map(|(compare, ops)| Txn { compare, ops })
 }
 
-/// The same by the words of the documentation.
-fn model(now: &mut Then, revision: &mut Revision, txn: &Txn) -> bool {
+/// Applies a transaction to the model, as the documentation specifies.
+fn model(now: &mut ModelState, revision: &mut Revision, txn: &Txn) -> bool {
     let holds = txn.compare.iter().all(|compare| match compare {
         Compare::Absent(key) => !now.contains_key(key),
         Compare::Present(key) => now.contains_key(key),
@@ -82,7 +82,7 @@ fn model(now: &mut Then, revision: &mut Revision, txn: &Txn) -> bool {
     true
 }
 
-fn as_model(entries: &[Entry]) -> Then {
+fn as_model(entries: &[Entry]) -> ModelState {
     let tuple = |entry: &Entry| (entry.value.clone(), entry.create_revision, entry.mod_revision);
     entries
         .iter()
@@ -90,7 +90,7 @@ fn as_model(entries: &[Entry]) -> Then {
         .collect()
 }
 
-fn with_prefix(then: &Then, prefix: &[u8]) -> Then {
+fn with_prefix(then: &ModelState, prefix: &[u8]) -> ModelState {
     then.iter()
         .filter(|(key, _)| key.starts_with(prefix))
         .map(|(k, v)| (k.clone(), v.clone()))
@@ -98,7 +98,7 @@ fn with_prefix(then: &Then, prefix: &[u8]) -> Then {
 }
 
 /// Everything under a prefix at a revision, page by page.
-fn paged(state: &State, prefix: &'static [u8], revision: Revision, limit: usize) -> Then {
+fn paged(state: &State, prefix: &'static [u8], revision: Revision, limit: usize) -> ModelState {
     let mut range = Range {
         prefix: Bytes::from_static(prefix),
         limit,
@@ -118,7 +118,7 @@ fn paged(state: &State, prefix: &'static [u8], revision: Revision, limit: usize)
     }
 }
 
-fn check(state: &State, thens: &BTreeMap<Revision, Then>) {
+fn check(state: &State, thens: &BTreeMap<Revision, ModelState>) {
     let floor = state.history.floor;
     for (&revision, then) in thens {
         let range = Range {
@@ -140,7 +140,7 @@ fn check(state: &State, thens: &BTreeMap<Revision, Then>) {
             "at {revision}"
         );
 
-        // What a watcher from here sees, carried out on what it had, is the present.
+        // Replaying the events after this revision on its state gives the current state.
         let mut mirror = then.clone();
         let mut last = revision;
         for event in state.history.after(revision) {
@@ -185,7 +185,7 @@ proptest! {
     ) {
         let config = config(revisions, history_bytes);
         let mut state = State::default();
-        let (mut now, mut revision) = (Then::new(), 1);
+        let (mut now, mut revision) = (ModelState::new(), 1);
         let mut thens = BTreeMap::from([(1, now.clone())]);
         for (step, txn) in txns.into_iter().enumerate() {
             let held = model(&mut now, &mut revision, &txn);
@@ -331,7 +331,7 @@ proptest! {
     }
 }
 
-/// What `next` returns without waiting; nothing when it would wait.
+/// Polls `next` once; empty if it would wait.
 fn poll(watch: &mut Watch) -> Result<Vec<Event>, Error> {
     let mut all = Vec::new();
     let waker = std::task::Waker::noop();

@@ -1,4 +1,4 @@
-//! Kill -9 at random moments: a child process writes and says what was acknowledged, the parent kills it, opens the
+//! Kill -9 at random moments: a child process writes and prints each acknowledgement; the parent kills it, opens the
 //! same directory and compares. `SKIFF_CRASH_ROUNDS` sets the number of rounds, `SKIFF_CRASH_SEED` repeats a run.
 
 use std::{
@@ -17,7 +17,7 @@ const CHILD: &str = "SKIFF_CRASH_CHILD_DIR";
 const PREFIX: &str = "SKIFF_CRASH_CHILD_PREFIX";
 
 fn config(dir: &Path) -> Config {
-    // Checkpoints and log compaction are part of what is killed.
+    // Small, so that kills also hit checkpoints and log compaction.
     Config {
         checkpoint_log_bytes: 96 << 10,
         ..Config::new(dir)
@@ -56,7 +56,7 @@ fn child_writes_until_it_is_killed() {
                     };
                     let ops = vec![Op::Put(Bytes::from(key.clone()), value)];
                     let committed = store.commit(Txn { compare: vec![], ops }).await.unwrap();
-                    // One write call per line: a killed process leaves no half of one.
+                    // One write call per line, so that a kill leaves no partial line.
                     let line = format!("acknowledged {key} {}\n", committed.revision);
                     std::io::stdout().lock().write_all(line.as_bytes()).unwrap();
                 }
@@ -160,7 +160,7 @@ async fn check(dir: &Path, acknowledged: &BTreeMap<String, u64>) {
             Err(skiff_store::Error::Compacted { .. })
         ));
     }
-    // And the oldest state can be had, of the age that it says.
+    // The oldest state is readable, and has nothing newer than its revision.
     let page = store
         .range(&Range {
             revision: Some(oldest),

@@ -1,4 +1,4 @@
-//! What is on the disk, how much of it, and what happens when the disk fails.
+//! Tests the store's files, its disk usage, and disk failures.
 
 use std::{
     os::unix::fs::PermissionsExt,
@@ -19,7 +19,7 @@ async fn checkpoints_bound_the_log_and_do_not_lose_what_comes_meanwhile() {
         ..Config::new(dir.path())
     };
     let store = soon(Store::open(config.clone())).await.unwrap();
-    // 32 MiB written, 640 KiB alive.
+    // 32 MiB written, 640 KiB live.
     for number in 0..512 {
         let noise = noise(number, 64 << 10);
         soon(store.commit(put(&format!("/{}", number % 10), &noise)))
@@ -35,8 +35,7 @@ async fn checkpoints_bound_the_log_and_do_not_lose_what_comes_meanwhile() {
     assert_eq!((store.revision(), store.count(b"/")), (513, 10));
 }
 
-/// What the disk may hold beside three times the live data: the log between two checkpoints, and files that are not
-/// full yet (8 MiB each).
+/// The bound on disk usage: three times the live data, the log between two checkpoints, and partly filled files (8 MiB each).
 fn disk_bound(live: usize, config: &Config) -> u64 {
     3 * live as u64 + config.checkpoint_log_bytes + (24 << 20)
 }
@@ -67,7 +66,7 @@ fn small_window(dir: &Path) -> Config {
     }
 }
 
-/// Grows to 64 MiB, churns, deletes nearly all, churns what is left, 8 writes at a time, and looks at each disk after them.
+/// Grows to 64 MiB, churns, deletes nearly all and churns the rest, 8 writes at a time, and checks each disk after each batch.
 async fn grow_churn_and_shrink(members: &[(Store, PathBuf)], config: &Config) {
     let (leader, _) = &members[0];
     let value = noise(0, 256 << 10);
@@ -106,8 +105,8 @@ async fn grow_churn_and_shrink(members: &[(Store, PathBuf)], config: &Config) {
     }
 }
 
-/// Waits until there is no more on disk than that, and says how much: what came in while a checkpoint was written goes when that is
-/// done. The last checkpoint counts twice, as when the next one is written beside it.
+/// Waits until disk usage is at most `bound`, and returns it: log written during a checkpoint is freed when that is done. The last
+/// checkpoint counts twice, as when the next one is written beside it.
 async fn comes_down_to(bound: u64, dir: &Path) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
@@ -124,7 +123,7 @@ async fn comes_down_to(bound: u64, dir: &Path) -> u64 {
     }
 }
 
-/// Runs all at once.
+/// Runs the futures concurrently.
 async fn all_at_once<F: Future<Output: Send + 'static> + Send + 'static>(work: impl Iterator<Item = F>) {
     let tasks: Vec<_> = work.map(tokio::spawn).collect();
     for task in tasks {
@@ -132,7 +131,7 @@ async fn all_at_once<F: Future<Output: Send + 'static> + Send + 'static>(work: i
     }
 }
 
-/// Bytes of the files below the folder. One that the store removes meanwhile counts nothing.
+/// Bytes of the files below the directory. One that the store removes meanwhile counts as zero.
 fn disk_usage(dir: &std::path::Path) -> u64 {
     let mut sum = 0;
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
@@ -255,13 +254,13 @@ async fn a_torn_tail_costs_only_the_record_that_was_being_written() {
     drop(store);
     drop(skiff_store_when_free(dir.path()).await);
     let (path, whole) = last_log_file(dir.path());
-    // The end of the 20th commit, and of the one before: what was written after it is of the second opening.
-    // The engine's other file, for what it moves, has a header of the same length and nothing else.
+    // The ends of the 20th commit and of the one before; later data is from the second opening. The engine's rewrite file has only a
+    // header, of the same length.
     let header = std::fs::metadata(path.with_file_name("0000000000000001.rewrite"))
         .unwrap()
         .len();
     let (last, end) = ((lengths[18] - header) as usize, (lengths[19] - header) as usize);
-    // Reserved space beyond the data, the record cut anywhere, and bits turned anywhere in it.
+    // Reserved space after the data, the record truncated anywhere, and bits flipped anywhere in it.
     let mut torn = vec![
         [&whole[..end], &[0; 4096]].concat(),
         [&whole[..end], b"half a rec"].concat(),
@@ -292,8 +291,8 @@ async fn a_torn_tail_costs_only_the_record_that_was_being_written() {
     }
 }
 
-/// The note of what is on disk is not fsynced. A loss of power may leave any earlier one, or none, beside what was fsynced of the log and
-/// any part of what was not: everything acknowledged is there all the same.
+/// The file `confirmed` is not fsynced. A power loss may leave any earlier version of it, or none, with the fsynced log and any part
+/// of the rest. Every acknowledged write must survive.
 #[tokio::test]
 async fn after_a_loss_of_power_everything_acknowledged_is_there_whatever_became_of_the_note() {
     let dir = tempfile::tempdir().unwrap();
@@ -342,8 +341,8 @@ async fn after_a_loss_of_power_everything_acknowledged_is_there_whatever_became_
     }
 }
 
-/// What a disk may do to what it had: bits turned at the end and in the middle of the newest file, the end cut off, nothing
-/// left. A store that opened would show less than was acknowledged.
+/// Corrupts persisted data: bits flipped at the end and in the middle of the newest file, the end truncated, the file emptied. A store
+/// that opened would show less than was acknowledged.
 #[tokio::test]
 async fn an_end_of_the_log_that_was_acknowledged_and_is_damaged_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
@@ -355,7 +354,7 @@ async fn an_end_of_the_log_that_was_acknowledged_and_is_damaged_is_noticed() {
     }
     drop(store);
     drop(skiff_store_when_free(dir.path()).await);
-    // A store that was dropped may still be closing its files; who gets its lock finds them closed.
+    // A dropped store may still be closing its files; they are closed once its lock is free.
     drop(Offline::open(dir.path(), 1).unwrap());
     let (path, whole) = last_log_file(dir.path());
     let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
@@ -384,12 +383,12 @@ async fn an_end_of_the_log_that_was_acknowledged_and_is_damaged_is_noticed() {
                 text.contains("may have been acknowledged") && text.contains("--recover"),
                 "{text}"
             );
-            // What is left of it is for whoever wants to look. An empty file gets a header.
+            // The damaged file is kept for inspection. An empty file gets a header.
             let now = std::fs::read(&path).unwrap();
             assert!(now.starts_with(damaged), "case {number}: it was changed");
         }
     }
-    // Wherever a bit is turned, it opens whole or not at all.
+    // Whichever bit is flipped, the store opens with all data or not at all.
     let confirmed = dir.path().join("log/confirmed");
     let noted = std::fs::read(&confirmed).unwrap();
     for at in (0..end).step_by(end / 40) {
@@ -403,7 +402,7 @@ async fn an_end_of_the_log_that_was_acknowledged_and_is_damaged_is_noticed() {
         }
         std::fs::write(&confirmed, &noted).unwrap();
     }
-    // Whole again, it is what it was; given up, the rest goes on.
+    // Once repaired it has all data again; once the loss is accepted it continues with the rest.
     std::fs::write(&path, &whole).unwrap();
     let store = skiff_store_when_free(dir.path()).await;
     assert_eq!(store.count(b"/"), 20);
@@ -458,7 +457,7 @@ async fn a_checkpoint_that_is_gone_is_noticed() {
         ..Config::new(dir.path())
     };
     let store = soon(Store::open(config)).await.unwrap();
-    // The log up to a checkpoint goes when that is on disk.
+    // The log is compacted once a checkpoint is on disk.
     while store.log_stats().checkpoints < 2 {
         soon(store.commit(put("/a", &noise(1, 16 << 10)))).await.unwrap();
     }
@@ -473,7 +472,7 @@ async fn a_checkpoint_that_is_gone_is_noticed() {
     assert!(skiff_store_when_free(dir.path()).await.get(b"/a").is_some());
 }
 
-/// A server that began anew would have forgotten its votes, or found a second cluster under its old name.
+/// A server that started afresh would forget its votes, or create a second cluster under its old name.
 #[tokio::test]
 async fn a_store_that_is_gone_is_no_new_one() {
     let dir = tempfile::tempdir().unwrap();
@@ -504,7 +503,7 @@ async fn a_store_that_is_gone_is_no_new_one() {
             assert_eq!(path.exists(), gone == "log", "something was made there");
         }
         if gone == "log" {
-            // What is left is as good as a snapshot.
+            // The remaining checkpoint is a valid snapshot.
             let restored = dir.path().join("restored");
             snapshot::restore(&path.join("checkpoint"), &restored, 1).unwrap();
             let config = Config {
@@ -514,7 +513,7 @@ async fn a_store_that_is_gone_is_no_new_one() {
             assert!(soon(Store::open(config)).await.unwrap().get(b"/a").is_some());
         }
     }
-    // As what is below a disk that is not mounted.
+    // Like the mount point of an unmounted disk.
     std::fs::create_dir(&path).unwrap();
     soon(Store::open(again)).await.unwrap_err();
     assert!(std::fs::read_dir(&path).unwrap().next().is_none());
@@ -567,7 +566,7 @@ async fn a_failed_fsync_closes_the_store_and_never_acknowledges() {
     assert!(matches!(soon(watch.next()).await, Err(Error::Closed(_))));
     assert!(matches!(soon(store.read_barrier()).await, Err(Error::Closed(_))));
     assert!(!store.leadership().borrow().is_leader);
-    // Reads go on.
+    // Reads still work.
     assert_eq!(keys(&store, &at("/", None)), ["/a"]);
     drop((store, watch));
     let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
@@ -595,7 +594,7 @@ async fn a_full_disk_refuses_writes_and_is_over_when_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
     store.disk().fill_disk(true);
-    // The first write meets the full disk, unless the leader's own has; the second one is not even proposed.
+    // The first write hits the full disk, unless the leader's own entry has; the second is not even proposed.
     for key in ["/first", "/second"] {
         let refused = soon(store.commit(put(key, "v"))).await.unwrap_err();
         assert!(
@@ -607,7 +606,7 @@ async fn a_full_disk_refuses_writes_and_is_over_when_there_is_space() {
     assert!(store.leadership().borrow().is_leader);
     store.disk().fill_disk(false);
     soon(async { while store.commit(put("/c", "v")).await.is_err() {} }).await;
-    // The first one may have happened, as its refusal said.
+    // The first one may have been applied, as its error said.
     assert!(store.get(b"/second").is_none());
     let first = store.get(b"/first").is_some();
     drop(store);

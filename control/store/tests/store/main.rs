@@ -1,4 +1,4 @@
-//! The store as its callers see it, on a real directory.
+//! Tests the store's public API on a real directory.
 
 mod crash;
 mod disk;
@@ -303,7 +303,7 @@ async fn a_deletion_shows_the_last_state_and_deleting_nothing_changes_nothing() 
     assert_eq!(store.get(b"/a"), None);
     assert_eq!(keys(&store, &at("/", Some(2))), ["/a"]);
     assert!(keys(&store, &at("/", None)).is_empty());
-    // Created anew it has a new creation.
+    // A recreated key has a new creation revision.
     soon(store.commit(put("/a", "again"))).await.unwrap();
     assert_eq!(store.get(b"/a").unwrap().create_revision, 4);
 }

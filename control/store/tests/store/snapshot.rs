@@ -1,4 +1,4 @@
-//! Snapshots as files, and stores that are looked at while they do not run.
+//! Tests snapshot files and offline access to a store.
 
 use std::path::{Path, PathBuf};
 
@@ -62,7 +62,7 @@ async fn a_snapshot_of_a_running_store_is_restored_with_later_revisions() {
     .unwrap();
     assert_eq!(restored.revision(), seen - 1 + REVISIONS_AHEAD);
     assert_eq!(all(&restored).len(), 41);
-    // Who watched the old one is told to list again, wherever it stood.
+    // Watchers of the old store must list again, whatever their position.
     assert!(matches!(
         restored.watch(b"/", seen).err(),
         Some(Error::Compacted { .. })
@@ -92,7 +92,7 @@ async fn a_stopped_store_is_saved_with_what_is_only_in_its_log() {
     offline.snapshot().save(&file).unwrap();
     drop(offline);
     assert_eq!(snapshot::inspect(&file).unwrap().revision, revision);
-    // And it goes on as if nothing had happened.
+    // The store reopens unchanged.
     let store = Store::open(Config::new(&path)).await.unwrap();
     assert_eq!(all(&store), before);
     assert_eq!(store.revision(), revision);
@@ -151,7 +151,7 @@ fn a_damaged_snapshot_and_one_of_an_unknown_format_are_refused_with_the_reason()
     assert_eq!(reason(&newer), "its format is 200; this version supports 1");
     newer[0] = b'x';
     assert_eq!(reason(&newer), "it is neither a checkpoint nor a snapshot");
-    // Nothing was begun.
+    // Nothing was created.
     assert!(!dir.path().join("store").exists());
 }
 
@@ -165,7 +165,7 @@ async fn the_last_of_three_members_goes_on_alone_with_all_it_has() {
     }
     stores[1].read_barrier().await.unwrap();
     let (before, revision) = (all(&stores[1]), stores[1].revision());
-    // All end; the disks of two are lost.
+    // All members stop; two lose their disks.
     wires.cut();
     drop(stores);
     let path = dir.path().join("2");
@@ -184,13 +184,13 @@ async fn the_last_of_three_members_goes_on_alone_with_all_it_has() {
         (all(&store), store.revision()),
         (before, revision + REVISIONS_AHEAD)
     );
-    // Who saw what only the others had is told to list again, whatever this one writes from now on.
+    // A client that saw revisions that only the others had must list again, whatever this member writes later.
     for seen in [revision, revision + 5] {
         let watch = store.watch(b"/", seen).err();
         assert!(matches!(watch, Some(Error::Compacted { .. })), "{watch:?}");
     }
     store.commit(put("/more", "v")).await.unwrap();
-    // And it stays so.
+    // That still holds after a restart.
     drop(store);
     let store = Store::open(config).await.unwrap();
     assert_eq!(store.revision(), revision + REVISIONS_AHEAD + 1);

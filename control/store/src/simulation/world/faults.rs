@@ -1,4 +1,4 @@
-//! What goes wrong: crashes, cuts, slow and full disks, jumping clocks, and members that come and go.
+//! Injected faults: crashes, partitions, slow and full disks, clock jumps, and membership changes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::simulation::{disk::SimDisk, member::Member};
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
     Crash(u64),
-    /// The power fails in the middle of the next write, also for others: a crash at a random time seldom meets one.
+    /// A power loss during the next write, possibly on other members too. A crash at a random time seldom hits a write.
     Outage,
     /// Messages from the first to the second are lost.
     Cut(u64, u64),
@@ -28,21 +28,21 @@ pub enum Fault {
     Lossy,
     Transfer,
     Members,
-    /// A member's process is said to have ended, and has not.
-    Rumour(u64),
+    /// A false report that a member's process has exited.
+    FalseExitReport(u64),
 }
 
-/// How bad this seed's world is.
-pub struct Weather {
+/// The fault rates of one seed.
+pub struct FaultProfile {
     pub loss: u32,
     pub repeat: u32,
     pub delay: u64,
-    /// Most microseconds between faults.
+    /// The maximum time between faults, in microseconds.
     pub pause: u64,
     kinds: Vec<fn(u64) -> Fault>,
 }
 
-impl Weather {
+impl FaultProfile {
     pub fn new(random: &mut StdRng) -> Self {
         let every: [fn(u64) -> Fault; 13] = [
             Fault::Crash,
@@ -57,9 +57,9 @@ impl Weather {
             Fault::Jump,
             |_| Fault::Transfer,
             |_| Fault::Members,
-            Fault::Rumour,
+            Fault::FalseExitReport,
         ];
-        // Some of all the kinds, so that each seed has a character of its own.
+        // A subset of the kinds, so that each seed has its own mix.
         let mut kinds: Vec<fn(u64) -> Fault> =
             every.into_iter().filter(|_| random.random_bool(0.4)).collect();
         if random.random_bool(0.5) {
@@ -77,11 +77,11 @@ impl Weather {
 }
 
 impl World {
-    /// One fault of this seed's kinds.
+    /// Injects one fault of this seed's kinds.
     pub(super) fn fault(&mut self) {
         let member = self.any_member();
-        let kind = self.random.random_range(0..self.weather.kinds.len());
-        let fault = self.weather.kinds[kind](member);
+        let kind = self.random.random_range(0..self.profile.kinds.len());
+        let fault = self.profile.kinds[kind](member);
         self.trace(format_args!("{fault:?}"));
         let mut lasts = [50 * MILLISECOND, 500 * MILLISECOND, 2 * SECOND][self.random.random_range(0..3)];
         match fault {
@@ -111,7 +111,7 @@ impl World {
                     .for_each(|m| m.slowness = slowness);
             }
             Fault::Full(id) => self.members[&id].disk.fill(true),
-            // A disk that breaks while nobody uses it keeps its member from starting: nothing to see.
+            // A disk that fails while its member is down only prevents the start, which tests nothing.
             Fault::Broken(id) if self.members[&id].run.is_none() => {}
             Fault::Broken(id) => self.members[&id].disk.break_down(),
             Fault::Jump(id) => {
@@ -119,7 +119,7 @@ impl World {
                 let pace = self.random.random_range(700..1400);
                 if let Some(m) = self.members.get_mut(&id) {
                     m.jumped += Duration::from_secs(ahead);
-                    // A clock that goes slower must not go back.
+                    // Slowing a clock must not move it backwards.
                     m.pace = pace.min(m.pace);
                 }
             }
@@ -130,12 +130,12 @@ impl World {
                 }
             }
             Fault::Members => self.change_members(),
-            Fault::Rumour(id) => self.tell_of_end(id),
+            Fault::FalseExitReport(id) => self.tell_of_end(id),
         }
         self.after(lasts, Event::Heal { fault });
     }
 
-    /// A fault is over.
+    /// Ends a fault.
     pub(super) fn heal(&mut self, fault: Fault) {
         match fault {
             Fault::Crash(member) => self.start(member),
@@ -158,11 +158,15 @@ impl World {
                     self.wake(id);
                 }
             }
-            Fault::Broken(_) | Fault::Jump(_) | Fault::Transfer | Fault::Members | Fault::Rumour(_) => {}
+            Fault::Broken(_)
+            | Fault::Jump(_)
+            | Fault::Transfer
+            | Fault::Members
+            | Fault::FalseExitReport(_) => {}
         }
     }
 
-    /// The [`Fault::Outage`] meets `writer`, and with it any of the others, or all.
+    /// Applies a [`Fault::Outage`] to `writer`, and to some or all of the other members.
     pub(super) fn lose_power(&mut self, writer: u64) {
         self.outage = false;
         for id in self.members.keys().copied().collect::<Vec<_>>() {
@@ -186,8 +190,8 @@ impl World {
         }
     }
 
-    /// The members, as the leader has applied them. One that leads no more, and does not know it, may know less than
-    /// others: the one of the latest term counts.
+    /// Returns the membership as the leader has applied it. A deposed leader that has not noticed may be stale, so the
+    /// one with the latest term counts.
     pub(super) fn membership(&self) -> Option<&ConfState> {
         let runs = self.members.values().filter_map(|m| m.run.as_ref());
         let latest = runs.max_by_key(|run| {
@@ -201,8 +205,8 @@ impl World {
             .then(|| latest.core.members())
     }
 
-    /// Whoever the leader has removed ends, and its disk is wiped.
-    pub(super) fn bury(&mut self) {
+    /// Stops the members that the leader has removed, and wipes their disks.
+    pub(super) fn wipe_removed_members(&mut self) {
         let Some(members) = self.membership() else { return };
         let gone: Vec<u64> = (self.gone.iter().copied())
             .filter(|id| !members.voters.contains(id) && !members.learners.contains(id))
@@ -226,7 +230,7 @@ impl World {
         };
         let all: BTreeSet<u64> = members.voters.iter().chain(&members.learners).copied().collect();
         let newest = self.members.keys().next_back().copied().unwrap_or_default();
-        self.bury();
+        self.wipe_removed_members();
         let waiting = self.members.keys().copied().find(|id| !all.contains(id));
         let (kind, id) = if let Some(learner) = members.learners.first() {
             (ConfChangeType::AddNode, *learner)

@@ -11,28 +11,28 @@ use skiff_raft::{
     eraftpb::{Message, MessageType},
 };
 
-use faults::{Fault, Weather};
+use faults::{Fault, FaultProfile};
 
 use super::{
     client::{Client, Watcher},
     disk::SimDisk,
-    member::{Asked, Member, TICK},
+    member::{Effects, Member, TICK},
     truth::Truth,
 };
 
 const MILLISECOND: u64 = 1_000;
 const SECOND: u64 = 1_000_000;
 
-/// What is broken on purpose, to see that it is found out.
+/// A deliberate bug, to test that the checks detect it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sabotage {
     #[default]
     None,
     /// Writes are acknowledged before they are on disk.
     AckBeforeFsync,
-    /// A watcher is not given one of many events.
+    /// A watcher misses one of many events.
     DropEvent,
-    /// Reads do not ask whether they are current.
+    /// Reads skip the read barrier.
     CarelessReads,
     /// The network delivers proposals twice.
     RepeatProposals,
@@ -53,7 +53,7 @@ enum Event {
     Settle,
 }
 
-/// What happened, to see that a run was worth something.
+/// Counts of a run's events, to check that it exercised something.
 #[derive(Debug, Default)]
 pub struct Summary {
     pub answered: u64,
@@ -88,13 +88,13 @@ pub struct World {
     cut: BTreeSet<(u64, u64)>,
     lossy: bool,
     outage: bool,
-    weather: Weather,
+    profile: FaultProfile,
     clients: Vec<Client>,
     watchers: Vec<Watcher>,
     truth: Truth,
     calm: bool,
     sabotage: Sabotage,
-    /// Says what happens, for whoever looks into a seed.
+    /// Whether to print a trace, for debugging a seed.
     trace: bool,
     summary: Summary,
 }
@@ -112,7 +112,7 @@ impl World {
         let voters = [1, 2, 3];
         let lies = sabotage == Sabotage::AckBeforeFsync;
         let members = voters.map(|id| (id, Member::new(id, SimDisk::of_voter(&voters, lies))));
-        let weather = Weather::new(&mut random);
+        let profile = FaultProfile::new(&mut random);
         let mut world = Self {
             now: 0,
             sequence: 0,
@@ -122,7 +122,7 @@ impl World {
             cut: BTreeSet::new(),
             lossy: false,
             outage: false,
-            weather,
+            profile,
             clients: (0..4).map(Client::new).collect(),
             watchers: PREFIXES.map(Watcher::new).into(),
             truth: Truth::default(),
@@ -151,8 +151,8 @@ impl World {
         world
     }
 
-    /// Lets it run for so many simulated seconds with faults, then without, and checks that all members end up with all
-    /// that was acknowledged.
+    /// Runs for `seconds` simulated seconds with faults, then without, and checks that all members end up with every acknowledged
+    /// write.
     pub fn run(mut self, seconds: u64) -> Summary {
         self.at(seconds * SECOND, Event::Settle);
         let deadline = seconds * SECOND + 60 * SECOND;
@@ -176,10 +176,9 @@ impl World {
         self.summary
     }
 
-    /// Lets it run without faults on disks that take up to so many microseconds for a write; the leader's term at
-    /// each of these seconds.
+    /// Runs without faults on disks whose writes take up to `slowness` microseconds. Returns the leader's term at each of `seconds`.
     pub fn run_on_slow_disks(mut self, slowness: u64, seconds: &[u64]) -> Vec<Option<u64>> {
-        (self.weather.loss, self.weather.repeat) = (0, 0);
+        (self.profile.loss, self.profile.repeat) = (0, 0);
         for member in self.members.values_mut() {
             member.slowness = slowness;
         }
@@ -192,10 +191,10 @@ impl World {
         seconds.iter().map(leads_at).collect()
     }
 
-    /// Ends the leader's process on a good network and tells the others so; the microseconds until one of them leads.
+    /// Kills the leader on a healthy network and notifies the others. Returns the microseconds until one of them leads.
     pub fn run_to_succession(mut self) -> u64 {
-        self.weather.loss = 0;
-        self.weather.delay = 2 * MILLISECOND;
+        self.profile.loss = 0;
+        self.profile.delay = 2 * MILLISECOND;
         self.run_without_faults(|world| world.now >= 10 * SECOND && world.leader().is_some());
         let (ended, begun) = (self.leader().expect("somebody leads"), self.now);
         self.crash(ended);
@@ -206,11 +205,11 @@ impl World {
         self.now - begun
     }
 
-    /// Loses what the leader sends, or what is sent to it, on a good network. The microseconds until another one leads; and from two
-    /// seconds after the cut on, how long a client waited at most until some member, whichever it asked, answered it or refused.
+    /// Drops the leader's outgoing or incoming messages on an otherwise healthy network. Returns the microseconds until another
+    /// member leads, and the longest that a client waited for any answer or refusal, from two seconds after the partition on.
     pub fn run_to_one_way_cut(mut self, is_heard: bool) -> (u64, u64) {
-        self.weather.loss = 0;
-        self.weather.delay = 2 * MILLISECOND;
+        self.profile.loss = 0;
+        self.profile.delay = 2 * MILLISECOND;
         self.run_without_faults(|world| world.now >= 10 * SECOND && world.leader().is_some());
         let leader = self.leader().expect("somebody leads");
         for other in [1, 2, 3].into_iter().filter(|other| *other != leader) {
@@ -242,14 +241,14 @@ impl World {
         while !until(self) {
             let ((at, _), event) = self.events.pop_first().expect("something always happens");
             self.now = at;
-            // One fault leads to the next: without the first there are none.
+            // Each fault schedules the next, so without the first there are none.
             if !matches!(event, Event::Fault) {
                 self.happen(event);
             }
         }
     }
 
-    /// All is calm, nobody waits, and everybody has seen everything.
+    /// Whether the faults are over, no request is pending, and every member and watcher has caught up.
     fn settled(&self) -> bool {
         let newest = self.truth.now();
         self.calm
@@ -337,7 +336,7 @@ impl World {
             Event::Ended { told, ended } => self.request(told, Request::Ended { member: ended }),
             Event::Fault => {
                 if !self.calm {
-                    let pause = self.weather.pause;
+                    let pause = self.profile.pause;
                     self.after(pause, Event::Fault);
                     self.fault();
                 }
@@ -347,7 +346,7 @@ impl World {
                 self.calm = true;
                 self.cut.clear();
                 (self.lossy, self.outage) = (false, false);
-                (self.weather.loss, self.weather.repeat) = (0, 0);
+                (self.profile.loss, self.profile.repeat) = (0, 0);
                 for id in self.members.keys().copied().collect::<Vec<_>>() {
                     for fault in [
                         Fault::Slow(id),
@@ -362,7 +361,7 @@ impl World {
         }
     }
 
-    /// Sees to it that a member takes in what waits for it.
+    /// Makes a member process its queued inputs.
     fn wake(&mut self, member: u64) {
         let Some(m) = self.members.get_mut(&member) else {
             return;
@@ -380,7 +379,7 @@ impl World {
         let Some(m) = self.members.get_mut(&member).filter(|m| m.life == life) else {
             return;
         };
-        // A thread that is held up misses its ticks.
+        // A stalled thread misses its ticks.
         if m.run.as_ref().is_none_or(|run| run.frozen > self.now) {
             return;
         }
@@ -392,7 +391,7 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, member: u64, life: u32, asked: Asked) {
+    fn carry_out(&mut self, member: u64, life: u32, asked: Effects) {
         for message in asked.messages {
             self.send(message);
         }
@@ -401,7 +400,7 @@ impl World {
             self.after(slowness, Event::Written { member, life });
         }
         for _ in 0..asked.work {
-            // More often than there is work; what comes too early or too late finds none.
+            // More events than jobs are scheduled; one that is early or late finds nothing to do.
             self.after(20 * MILLISECOND, Event::Worked { member, life });
         }
         if asked.ended {
@@ -410,10 +409,10 @@ impl World {
     }
 
     fn send(&mut self, message: Message) {
-        let loss = if self.lossy { 40 } else { self.weather.loss };
+        let loss = if self.lossy { 40 } else { self.profile.loss };
         let lost = self.cut.contains(&(message.from, message.to)) || self.random.random_range(0..100) < loss;
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            // Whoever carries a snapshot says how it ended.
+            // The transport reports the outcome of each snapshot.
             self.summary.snapshots += 1;
             let arrived = !lost && self.random.random_bool(0.8);
             let (from, to) = (message.from, message.to);
@@ -428,15 +427,15 @@ impl World {
         } else if lost {
             return;
         }
-        // See `Transport`: a proposal must not come twice.
+        // See `Transport`: a proposal must not be delivered twice.
         let once =
             message.get_msg_type() == MessageType::MsgPropose && self.sabotage != Sabotage::RepeatProposals;
         let repeat = if self.sabotage == Sabotage::RepeatProposals {
             20
         } else {
-            self.weather.repeat
+            self.profile.repeat
         };
-        let delay = self.weather.delay;
+        let delay = self.profile.delay;
         if !once && self.random.random_range(0..100) < repeat {
             self.after(5 * delay, Event::Deliver(Box::new(message.clone())));
         }
@@ -472,7 +471,7 @@ impl World {
         let Some(m) = self.members.get_mut(&member).filter(|m| m.run.is_none()) else {
             return;
         };
-        // The log is written to when it is opened.
+        // Opening the log writes to it.
         if m.disk.is_full() {
             return self.after(100 * MILLISECOND, Event::Start { member });
         }
@@ -500,7 +499,7 @@ impl World {
         self.after(SECOND, Event::Start { member });
     }
 
-    /// Those whom the network does not keep from it mostly learn that a process has ended.
+    /// Notifies most of the members that are not partitioned from it that a process has exited.
     fn tell_of_end(&mut self, ended: u64) {
         for told in self.members.keys().copied().collect::<Vec<_>>() {
             if told != ended && !self.cut.contains(&(ended, told)) && self.random.random_bool(0.8) {
@@ -515,7 +514,7 @@ impl World {
     }
 
     fn ask(&mut self, client: usize) {
-        // At the end everybody gets to know the last write; one more is needed where a leader has none of its term.
+        // At the end all members learn of the last write; a leader with no entry of its term needs one more.
         if self.calm && self.settled() {
             return;
         }
@@ -527,7 +526,7 @@ impl World {
             self.clients[client].listen(self.now, member, life, run, &mut self.truth);
         }
         if self.calm {
-            self.bury();
+            self.wipe_removed_members();
         }
         let member = self.any_member();
         let idle = !self.clients[client].waits();
@@ -555,7 +554,7 @@ impl World {
             Some(run) => self.watchers[watcher].look(member, m.life, run, &self.truth),
             None if member == any => {}
             None => {
-                // It moves on.
+                // Switch to another member.
                 if let Some(run) = &self.members[&any].run {
                     self.watchers[watcher].look(any, self.members[&any].life, run, &self.truth);
                 }
