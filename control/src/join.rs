@@ -1,4 +1,4 @@
-//! Nodes that join and renew: the token lets them in, the CA gives them their name.
+//! Issues the certificates of nodes that join or renew: the token admits them, and the CA certifies their name.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub struct Signer {
 }
 
 impl Signer {
-    /// Over the keys of this member.
+    /// Creates a signer with this member's keys.
     pub fn new(pki: Arc<Pki>, membership: Arc<Membership>, facts: ClusterFacts) -> Self {
         Self {
             pki,

@@ -1,7 +1,7 @@
 //! The control plane of one member: store, API server, controllers, scheduler and PKI wired together.
 //!
-//! [`member::start`] is the main path: keys → store (over [`peers`]) → API server → [`members`] → controllers while this
-//! member leads.
+//! [`member::start`] in `member.rs` is the main path: keys → store (replicated through [`peers`]) → API server →
+//! [`members`] → controllers while this member leads.
 
 mod controllers;
 mod join;

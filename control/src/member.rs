@@ -1,5 +1,4 @@
-//! One member of the control plane: keys → store, over the others → API server → membership → controllers while this
-//! member leads.
+//! One member of the control plane: keys → replicated store → API server → membership → controllers while this member leads.
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -22,20 +21,20 @@ use crate::{
     pki::{self, MinTls, Pki, Serving, Tls},
 };
 
-/// How often a member that waits to be taken in says so.
-const WAITING: Duration = Duration::from_secs(10);
+/// How often a member logs that it is still waiting to become a voter.
+const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a member needs to know.
+/// The settings of a member.
 pub struct Config {
-    /// Where its state is: the store, and which member it is.
+    /// The directory of the store and the member's identity.
     pub data_dir: PathBuf,
-    /// The API server's socket, bound already: a taken port is found out before anything is written.
+    /// The API server's socket, already bound, so that a port in use is detected before anything is written.
     pub listener: TcpListener,
-    /// Where others reach it.
+    /// The address at which others reach it.
     pub advertise: SocketAddr,
     /// Further names and addresses of the server's certificate.
     pub names: Vec<String>,
-    /// The oldest TLS that clients may speak.
+    /// The minimum TLS version for clients.
     pub min_tls: MinTls,
     /// Addresses of pods.
     pub cluster_cidr: DualRange,
@@ -45,25 +44,25 @@ pub struct Config {
     pub service_cidr: DualRange,
     /// DNS domain of the cluster.
     pub cluster_domain: String,
-    /// Addresses of load balancers; without, they have those of the nodes.
+    /// The address pool of load balancers; without one, they use the nodes' addresses.
     pub load_balancer_pool: Option<skiff_controllers::Pool>,
-    /// What is written down of requests.
+    /// The audit log's settings.
     pub audit: Option<skiff_api::audit::Config>,
     /// The OpenID Connect issuer of users.
     pub oidc: Option<skiff_api::oidc::Config>,
     /// The built-in components that are switched off.
     pub disabled: Vec<skiff_api::Component>,
-    /// Which member it is.
+    /// The member's identity.
     pub identity: Identity,
-    /// Its host's name.
+    /// Its host name.
     pub host: String,
     /// Finds the node on this machine, which gets the control-plane role.
     pub local_node: crate::FindLocalNode,
-    /// Keys.
+    /// The cluster's keys.
     pub pki: Arc<Pki>,
 }
 
-/// A member that serves.
+/// A running member.
 pub struct Member {
     server: Server,
     store: Store,
@@ -73,10 +72,10 @@ pub struct Member {
     tasks: tokio::sync::Mutex<JoinSet<()>>,
 }
 
-/// Opens the store and serves. Returns once requests are answered, and on a member that joins, once it votes.
+/// Opens the store and starts serving. Returns once requests are answered and, on a joining member, once it is a voter.
 ///
 /// # Errors
-/// Names what could not be opened or made; nothing is left running.
+/// Names what could not be opened or created; nothing is left running.
 pub async fn start(config: Config) -> Result<Member> {
     let Config {
         data_dir,
@@ -140,7 +139,7 @@ pub async fn start(config: Config) -> Result<Member> {
 
     let stop = CancellationToken::new();
     let mut tasks = JoinSet::new();
-    // Before the server starts: on a member among others it needs them to find its leader.
+    // Before the server starts: in a larger group it needs the other members to find the leader.
     let key = pki.member_key_hash()?;
     let run = |task: futures::future::BoxFuture<'static, ()>| {
         let stop = stop.clone();
@@ -223,7 +222,7 @@ pub async fn start(config: Config) -> Result<Member> {
     };
     if identity.joined {
         tokio::select! {
-            taken_in = taken_in(&member.store, id) => taken_in?,
+            wait_until_voter = wait_until_voter(&member.store, id) => wait_until_voter?,
             why = member.peers.removed() => return Err(gone(&why)),
         }
     }
@@ -231,13 +230,13 @@ pub async fn start(config: Config) -> Result<Member> {
 }
 
 impl Member {
-    /// Everybody in the control plane, as it changes.
+    /// Subscribes to the list of control plane members.
     pub fn members(&self) -> watch::Receiver<Vec<record::Record>> {
         self.membership.known()
     }
 
-    /// Resolves when the member can't go on: the others have removed it. When its store has closed itself it goes on: it serves
-    /// reads, and says why not more.
+    /// Resolves when the other members have removed this one. A closed store does not resolve it: the member keeps serving
+    /// reads, and reports why writes fail.
     pub async fn failed(&self) -> anyhow::Error {
         gone(&self.peers.removed().await)
     }
@@ -258,14 +257,14 @@ impl Member {
     }
 }
 
-/// Waits until this member votes.
-async fn taken_in(store: &Store, id: u64) -> Result<()> {
+/// Waits until this member is a voter.
+async fn wait_until_voter(store: &Store, id: u64) -> Result<()> {
     let mut members = store.members();
     loop {
         tokio::select! {
             _ = members.wait_for(|members| members.voters.contains(&id)) => return Ok(()),
             why = store.closed() => return Err(why).context("wait to be added to the cluster"),
-            () = tokio::time::sleep(WAITING) => {
+            () = tokio::time::sleep(WAIT_LOG_INTERVAL) => {
                 let leader = store.leadership().borrow().leader;
                 tracing::warn!(?leader, "waiting to be added to the cluster");
             }
@@ -273,12 +272,12 @@ async fn taken_in(store: &Store, id: u64) -> Result<()> {
     }
 }
 
-/// What a member says that the others have removed.
+/// Returns the error of a member that the others have removed.
 fn gone(why: &str) -> anyhow::Error {
     anyhow!("{why}: this server no longer belongs to a cluster; run `skiff server reset` to join again")
 }
 
-/// Renews this member's certificates until stopped: before they end, and when the keys of the cluster are made anew.
+/// Renews this member's certificates until stopped: before they expire, and when the cluster's keys are rotated.
 async fn renew(serving: Arc<Serving>, members: Arc<Tls>, pki: Arc<Pki>, stop: CancellationToken) {
     let mut ca = pki.follow_ca();
     loop {
@@ -333,7 +332,7 @@ async fn lead(
     }
 }
 
-/// Waits until this member leads, or does not. One whose store is closed does not, for ever.
+/// Waits until this member's leadership equals `leader`. A member whose store is closed never leads again.
 async fn becomes(leadership: &mut watch::Receiver<Leadership>, leader: bool) {
     leadership.wait_for(|l| l.is_leader == leader).await.ok();
 }
@@ -344,7 +343,7 @@ mod tests {
 
     use super::*;
 
-    /// A cluster of one, on a port of its own.
+    /// Starts a cluster of one on its own port.
     async fn alone(data: &Path) -> Result<Member> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         start(Config {
@@ -403,7 +402,7 @@ mod tests {
     async fn where_the_servers_are_is_there_again_when_somebody_has_deleted_it() {
         let dir = tempfile::tempdir().unwrap();
         let member = alone(dir.path()).await.unwrap();
-        // Only who leads says which CAs are to be believed.
+        // Only the leader publishes the trusted CAs.
         let slice = skiff_store::key::object("discovery.k8s.io", "endpointslices", "default", "kubernetes");
         let mut watch = member.store.watch(&slice, member.store.revision()).unwrap();
         let is_published = || {
@@ -459,10 +458,10 @@ mod tests {
         let store = Store::open(config).await.unwrap();
         let waiting = tokio::spawn({
             let store = store.clone();
-            async move { taken_in(&store, 1).await }
+            async move { wait_until_voter(&store, 1).await }
         });
         store.close().await.unwrap();
-        let ended = tokio::time::timeout(WAITING / 2, waiting).await;
+        let ended = tokio::time::timeout(WAIT_LOG_INTERVAL / 2, waiting).await;
         let error = ended.expect("it ends").unwrap().unwrap_err();
         assert!(
             error.chain().any(|cause| cause.to_string().contains("closed")),

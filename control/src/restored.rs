@@ -1,4 +1,4 @@
-//! Protects volumes from the deletions that were pending in a restored state. Somebody may have rescued the data since.
+//! Protects volumes from the deletions that were pending in a restored state. A user may have rescued the data since.
 //!
 //! Each affected PersistentVolume gets the policy `Retain`, and is no longer being deleted. The deletions of claims, their owners
 //! and namespaces go on. This writes to the store itself, before the API serves, so no node or controller sees the earlier state.

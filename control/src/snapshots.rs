@@ -1,4 +1,4 @@
-//! Snapshots that a member takes of itself, and keeps a few of.
+//! Takes periodic snapshots of the store, and keeps the newest few.
 
 use std::{
     io::ErrorKind,
@@ -10,14 +10,14 @@ use std::{
 use skiff_store::{Store, snapshot};
 
 /// Time between two snapshots.
-const EVERY: Duration = Duration::from_secs(6 * 3600);
-/// How many are kept.
-const KEPT: usize = 4;
-const BEGINNING: &str = "auto-";
-/// What the store may take beside three times its data: see `docs/internals/store.md`, Checkpoints.
-const LOG: u64 = 64 << 20;
+const INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// The number of snapshots to keep.
+const RETAINED_SNAPSHOTS: usize = 4;
+const NAME_PREFIX: &str = "auto-";
+/// The disk space that the store may use beyond three times its data: see `docs/internals/store.md`, Checkpoints.
+const LOG_ALLOWANCE_BYTES: u64 = 64 << 20;
 
-/// Saves a snapshot into `dir` whenever it is time, counted from the last one that is there. Never returns.
+/// Saves a snapshot into `dir` at each interval, counted from the newest existing one. Never returns.
 pub(crate) async fn take(store: Store, dir: PathBuf) {
     loop {
         tokio::time::sleep(pause(newest(&dir), SystemTime::now())).await;
@@ -26,20 +26,20 @@ pub(crate) async fn take(store: Store, dir: PathBuf) {
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "failed to save a snapshot");
         }
-        // Not at once again, whatever the clock says.
+        // Avoid a tight loop, whatever the clock says.
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
 }
 
-/// How long to wait: the clock may have jumped, so never longer than between two snapshots.
+/// Returns the time until the next snapshot. The clock may have jumped, so it is capped at one interval.
 fn pause(newest: Option<SystemTime>, now: SystemTime) -> Duration {
-    let Some(newest) = newest else { return EVERY };
-    let age = now.duration_since(newest).unwrap_or(EVERY);
-    EVERY.saturating_sub(age)
+    let Some(newest) = newest else { return INTERVAL };
+    let age = now.duration_since(newest).unwrap_or(INTERVAL);
+    INTERVAL.saturating_sub(age)
 }
 
 fn newest(dir: &Path) -> Option<SystemTime> {
-    let saved = snapshot::saved(dir, BEGINNING).ok()?;
+    let saved = snapshot::saved(dir, NAME_PREFIX).ok()?;
     let times = saved
         .iter()
         .filter_map(|file| file.metadata().ok()?.modified().ok());
@@ -54,16 +54,17 @@ fn save(store: &Store, dir: &Path) -> std::io::Result<()> {
     save_into(dir, store, skiff_raft::free_space(dir)?)
 }
 
-/// The store is on the same disk: a snapshot must leave it the space for its next checkpoint, and for as much log.
+/// Saves a snapshot if `free` allows it. The store shares the disk, and needs space for its next checkpoint and as much
+/// log.
 fn save_into(dir: &Path, store: &Store, free: u64) -> std::io::Result<()> {
-    if free < 3 * store.stats().live_bytes as u64 + LOG {
+    if free < 3 * store.stats().live_bytes as u64 + LOG_ALLOWANCE_BYTES {
         let reason = format!("only {free} bytes are free on its disk, and the store needs them");
         return Err(std::io::Error::new(ErrorKind::StorageFull, reason));
     }
-    // Revisions only grow, so names in their order are names in the order of time.
-    let name = format!("{BEGINNING}{:020}", store.revision());
+    // Revisions only grow, so the names sort by age.
+    let name = format!("{NAME_PREFIX}{:020}", store.revision());
     store.snapshot().save(&dir.join(name))?;
-    snapshot::prune(dir, BEGINNING, KEPT)
+    snapshot::prune(dir, NAME_PREFIX, RETAINED_SNAPSHOTS)
 }
 
 #[cfg(test)]
@@ -74,7 +75,7 @@ mod tests {
     fn the_next_snapshot_is_due_six_hours_after_the_last_whatever_the_clock_does() {
         let now = SystemTime::now();
         let hour = Duration::from_secs(3600);
-        assert_eq!(pause(None, now), EVERY);
+        assert_eq!(pause(None, now), INTERVAL);
         assert_eq!(pause(Some(now - hour), now), 5 * hour);
         assert_eq!(pause(Some(now - 100 * hour), now), Duration::ZERO);
         assert_eq!(pause(Some(now + 100 * hour), now), Duration::ZERO);
@@ -87,10 +88,10 @@ mod tests {
         let store = Store::open(config).await.unwrap();
         let place = dir.path().join("snapshots");
         std::fs::create_dir(&place).unwrap();
-        let refused = save_into(&place, &store, LOG - 1).unwrap_err();
+        let refused = save_into(&place, &store, LOG_ALLOWANCE_BYTES - 1).unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::StorageFull);
         assert_eq!(newest(&place), None);
-        save_into(&place, &store, LOG).unwrap();
+        save_into(&place, &store, LOG_ALLOWANCE_BYTES).unwrap();
         assert!(newest(&place).is_some());
     }
 }

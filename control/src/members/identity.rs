@@ -1,4 +1,4 @@
-//! Which member this is: `member.json` in the data directory, with where the others were last.
+//! This member's identity: `member.json` in the data directory, with the last known addresses of the others.
 
 use std::path::Path;
 
@@ -18,26 +18,26 @@ const FORMAT: Format = Format {
     remedy: "restore it from a backup, or remove this server (`skiff server remove`) and join it again after `skiff server reset`",
 };
 
-/// This member, and whom it knew when it was last written down.
+/// This member, and the members that it knew when the file was last saved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// Its id in the group.
     pub id: u64,
-    /// Whether a group took it in; the first one made it.
+    /// Whether it joined an existing group; the first member created it.
     pub joined: bool,
-    /// Its store has been there: one that is gone is not begun anew.
+    /// Whether its store has existed. A missing one is then not recreated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stored: bool,
-    /// If its group is this member alone, the others were given up (`skiff server --recover`), and the cluster does not know yet. Written
-    /// down before they are, so that no crash makes it forget.
+    /// If its group is this member alone, the others were dropped (`skiff server --recover`) and the cluster's records do not show
+    /// that yet. Saved before they are dropped, so that it survives a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovered: bool,
-    /// Everybody, so that a start finds the others before there is a leader to ask.
+    /// All members, so that a starting member finds the others before there is a leader to ask.
     pub members: Vec<Record>,
 }
 
 impl Identity {
-    /// The member that makes a cluster.
+    /// Returns the identity of the member that creates a cluster.
     pub fn first() -> Self {
         Self {
             id: FIRST,
@@ -48,7 +48,7 @@ impl Identity {
         }
     }
 
-    /// The same member, with nobody beside it.
+    /// Returns the same identity without any other members.
     pub fn alone(self) -> Self {
         Self {
             recovered: true,
@@ -57,15 +57,15 @@ impl Identity {
         }
     }
 
-    /// What is written down in `data`; `None` before the first start.
+    /// Loads the identity from `data`; `None` before the first start.
     ///
     /// # Errors
-    /// When the file can't be read, or is not ours.
+    /// The file cannot be read, or is not in our format.
     pub fn load(data: &Path) -> Result<Option<Self>, FormatError> {
         FORMAT.read(&data.join(FILE))
     }
 
-    /// Writes it down.
+    /// Saves the identity in `data`.
     ///
     /// # Errors
     /// `File`.

@@ -1,14 +1,14 @@
-//! New keys for the whole cluster while it runs: CA, service-account tokens, join tokens, and the key that seals secrets.
+//! Rotates the keys of a running cluster: the CA, service-account tokens, join tokens, and the key that encrypts Secrets.
 //!
 //! ```text
-//! skiff server rotate-keys ─► record in the store ─► every member takes it over: files, TLS, certificates, kubeconfigs
-//!                                                    the leader says so in the EndpointSlices ─► agents renew
+//! skiff server rotate-keys ─► record in the store ─► every member adopts it: files, TLS, certificates, kubeconfigs
+//!                                                    the leader publishes it in the EndpointSlices ─► agents renew
 //! skiff server rotate-keys --finish: once members, nodes and pods have the new keys ─► the record without the old ones
 //! ```
-//! The record is all there is to a step: it is written in one transaction, sealed with the key that members have in a file,
-//! and each member brings itself in line with it, also after a crash. What the two CAs are to each other is in
-//! `pki/held.rs`. The next key of `pki/secrets.key` is beside the record, sealed with the one before, until the rotation is
-//! finished; all secrets are sealed with a new key below it.
+//! Each step is just the record: it is written in one transaction, encrypted with the key that members have in a file, and
+//! each member reconciles itself with it, also after a crash. `pki/keyring.rs` describes how the two CAs relate. The next key
+//! for `pki/secrets.key` is stored beside the record, encrypted with the previous one, until the rotation is finished; all
+//! Secrets are encrypted with a new key under it.
 
 use std::time::{Duration, SystemTime};
 
@@ -21,28 +21,28 @@ use super::{Membership, record};
 use crate::pki::Keys;
 
 const RECORD: &str = "/skiff/keys";
-/// What a member says that it has.
-const HAS: &str = "/skiff/keys-of/";
-const RETRY: Duration = Duration::from_secs(1);
-/// Agents look at the tokens of their pods each minute.
-const TOKENS: Duration = Duration::from_secs(150);
+/// The prefix under which each member reports the keys that it has.
+const KEY_REPORT_PREFIX: &str = "/skiff/keys-of/";
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The time for pods to get new tokens. Agents check the tokens of their pods each minute.
+const TOKEN_REFRESH_TIME: Duration = Duration::from_secs(150);
 
 pub(super) fn has_key(member: u64) -> Bytes {
-    format!("{HAS}{member}").into()
+    format!("{KEY_REPORT_PREFIX}{member}").into()
 }
 
 impl Membership {
-    /// Takes over the keys in the record whenever they are further than this member's.
+    /// Adopts the keys in the record whenever they are newer than this member's.
     pub async fn follow_keys(self: std::sync::Arc<Self>) {
         loop {
             let watch = self.store.watch(record::PREFIX, self.store.revision());
             let followed = async {
                 self.take_keys().await.map_err(|status| status.message)?;
-                self.say_keys().await.map_err(|error| error.to_string())
+                self.report_keys().await.map_err(|error| error.to_string())
             };
             if let Err(error) = followed.await {
                 tracing::warn!(error, "failed to load the cluster's keys; retrying");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             let event = match watch {
@@ -52,7 +52,7 @@ impl Membership {
             match event {
                 Ok(()) => {}
                 Err(Error::Closed(_)) => return,
-                Err(_) => tokio::time::sleep(RETRY).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -62,7 +62,7 @@ impl Membership {
             return Ok(());
         };
         let registry = self.registry().await?;
-        // Before this member says that it has the keys.
+        // This must precede this member's report that it has the keys.
         registry.take_file_key()?;
         let plain = registry.open_for_members(RECORD.as_bytes(), &entry.value);
         let keys: Option<Keys> = plain.and_then(|plain| serde_json::from_slice(&plain).ok());
@@ -74,18 +74,18 @@ impl Membership {
             registry
                 .set_service_account_keys(&self.pki.service_account_keys())
                 .map_err(Status::internal)?;
-            // Only now: Secrets with tokens are written anew then, and are to get those of the new key.
+            // Not earlier: this rewrites the token Secrets, which must get tokens of the new key.
             self.pki.announce();
             tracing::info!(stage = %self.pki.stage(), "loaded the cluster's keys");
-            // Certificates of a CA that is not believed any more are refused; the leader tells the nodes.
+            // Certificates of a CA that is no longer trusted are refused; the leader notifies the nodes.
             self.revocations.send_modify(|count| *count += 1);
             self.changed.notify_one();
         }
         Ok(())
     }
 
-    /// Tells the others which keys this member has. A cluster whose keys were never renewed has nothing to tell.
-    async fn say_keys(&self) -> Result<(), Error> {
+    /// Reports which keys this member has. Does nothing in a cluster whose keys were never rotated.
+    async fn report_keys(&self) -> Result<(), Error> {
         let key = has_key(self.me());
         let stage = Bytes::from(self.pki.stage().to_string());
         let said = self.store.get(&key);
@@ -103,7 +103,7 @@ impl Membership {
         self.store.commit(txn).await.map(drop)
     }
 
-    /// Makes new keys, beside which the present ones stay valid.
+    /// Generates new keys. The current ones stay valid.
     pub(super) async fn rotate_keys(&self) -> Result<Value, Status> {
         self.store.read_barrier().await?;
         self.take_keys().await?;
@@ -117,14 +117,14 @@ impl Membership {
         let keys = self.pki.renewed(SystemTime::now()).map_err(Status::internal)?;
         let registry = self.registry().await?;
         let answer = self.write_keys(&keys, registry.new_file_key()?).await?;
-        // It is made sure of again when the rotation is finished.
+        // This is repeated when the rotation is finished.
         if let Err(status) = registry.seal_by_present_file().await {
             tracing::warn!(%status, "failed to re-encrypt Secrets with a new key");
         }
         Ok(answer)
     }
 
-    /// Ends the validity of the keys before the present ones.
+    /// Invalidates the previous keys.
     pub(super) async fn finish_keys(&self, force: bool) -> Result<Value, Status> {
         self.store.read_barrier().await?;
         self.take_keys().await?;
@@ -152,7 +152,7 @@ impl Membership {
             .await
     }
 
-    /// Writes the keys, and what becomes of that of the file, at once.
+    /// Writes the keys and the change to the file key in one transaction.
     async fn write_keys(&self, keys: &Keys, of_file: Op) -> Result<Value, Status> {
         let name = Bytes::from_static(RECORD.as_bytes());
         let compare = record::unchanged(&self.store, RECORD);
@@ -171,7 +171,7 @@ impl Membership {
         Ok(json!({ "stage": self.pki.stage().to_string() }))
     }
 
-    /// Who would be refused if the keys before ceased to be valid now.
+    /// Lists the holders that would be refused if the previous keys were invalidated now.
     async fn without_new_keys(&self, registry: &Registry) -> Result<Vec<String>, Status> {
         let stage = self.pki.stage().to_string();
         let mut missing = Vec::new();
@@ -192,7 +192,7 @@ impl Membership {
             }
         }
         let age = self.pki.since_renewal(SystemTime::now()).unwrap_or_default();
-        if let Some(left) = TOKENS.checked_sub(age) {
+        if let Some(left) = TOKEN_REFRESH_TIME.checked_sub(age) {
             missing.push(format!("pods, for another {} s", left.as_secs() + 1));
         }
         Ok(missing)

@@ -1,13 +1,13 @@
-//! Who belongs to the control plane: joining, leaving, and what the leader does to bring the group in line with the
-//! records (`record.rs`); the decision is [`plan::next`].
+//! Control plane membership: joining, leaving, and the leader's reconciliation of the Raft group with the records
+//! (`record.rs`). [`plan::next`] decides each step.
 
 pub mod identity;
-mod keep;
 mod keys;
 mod nodes;
 pub mod plan;
 pub mod record;
 mod requests;
+mod tasks;
 mod tokens;
 pub mod version;
 
@@ -29,11 +29,11 @@ use skiff_store::Store;
 use tokio::sync::{Notify, SetOnce, watch};
 
 use crate::{
-    peers::{NodePlaces, Peers},
+    peers::{Peers, TunnelLocations},
     pki::{self, Pki},
 };
 
-/// Part of what a removed member is told; it recognises itself by it.
+/// Part of the error that a removed member gets, by which it recognises its removal.
 pub(crate) const REMOVED: &str = "was removed from the cluster";
 
 /// This member's part in the membership.
@@ -43,25 +43,25 @@ pub struct Membership {
     pki: Arc<Pki>,
     /// Settings that all members must have in common.
     fixed: Value,
-    places: NodePlaces,
+    tunnels: TunnelLocations,
     registry: SetOnce<Registry>,
-    /// A record was changed here: no need to wait for the next look.
+    /// Signals a local change to a record, so that the leader need not wait for its next check.
     changed: Notify,
-    /// Everybody, as far as this member knows.
+    /// All members, as far as this member knows.
     known: watch::Sender<Vec<record::Record>>,
-    /// Counts changes of what is known of members, revocations among them.
+    /// Counts changes to the member data, including revocations.
     revocations: watch::Sender<u64>,
 }
 
 impl Membership {
-    /// Over an open store.
+    /// Creates the membership over an open store.
     pub fn new(store: Store, peers: Arc<Peers>, pki: Arc<Pki>, fixed: Value) -> Arc<Self> {
         Arc::new(Self {
             store,
             peers,
             pki,
             fixed,
-            places: NodePlaces::default(),
+            tunnels: TunnelLocations::default(),
             registry: SetOnce::new(),
             changed: Notify::new(),
             known: watch::Sender::default(),
@@ -69,12 +69,12 @@ impl Membership {
         })
     }
 
-    /// Everybody, as far as this member knows, as it changes.
+    /// Subscribes to the list of members, as far as this member knows them.
     pub fn known(&self) -> watch::Receiver<Vec<record::Record>> {
         self.known.subscribe()
     }
 
-    /// The registry, once the API server has made it: the leader publishes where servers are.
+    /// Sets the registry, once the API server has created it. The leader publishes the servers' addresses through it.
     pub fn publish_through(&self, registry: Registry) {
         let _ = self.registry.set(registry);
     }
@@ -88,7 +88,7 @@ impl Membership {
 impl Members for Membership {
     fn member_of(&self, user: &User, key: &str) -> Option<u64> {
         let id = pki::member_of(user)?;
-        // A member that has just joined, or starts, does not have the records yet; it has been told who is who.
+        // A member that has just joined or started does not have the records yet, but was given the list of members.
         let record = record::get(&self.store, id).map(|stored| stored.record);
         let record = record.or_else(|| self.peers.record(id))?;
         (record.key == key).then_some(id)
@@ -109,7 +109,7 @@ impl Members for Membership {
         is_connected: BoxFuture<'_, bool>,
     ) -> Result<(), Status> {
         match &certificate.node {
-            // One of a dropped CA is refused anyway, and must not get a name.
+            // A certificate of a dropped CA is refused anyway, and must not register a name.
             Some(node) if !self.pki.has_dropped(&certificate.issuer) => {
                 nodes::admit(&self.store, &certificate.key, node, is_connected).await
             }
@@ -139,6 +139,6 @@ impl Members for Membership {
     }
 
     async fn open(&self, node: &str) -> Option<BoxStream> {
-        self.places.open(&self.peers, node).await
+        self.tunnels.open(&self.peers, node).await
     }
 }

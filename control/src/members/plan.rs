@@ -1,47 +1,47 @@
-//! What the leader does about the members, one step at a time: records and the group's members in, a step out.
+//! Plans the leader's next membership change from the records and the Raft group's members. No I/O.
 //!
-//! Level-triggered: whoever leads next goes on from what is there, wherever the last one stopped.
+//! Level-triggered: a new leader continues from the current state, wherever the last one stopped.
 
 use skiff_store::{Members, Progress};
 
 use super::record::Record;
 
-/// How many entries a learner may be behind when it becomes a voter: it has the rest before anybody notices.
+/// How many entries a learner may lag when it is promoted: few enough to catch up unnoticed.
 const CAUGHT_UP: u64 = 1000;
 
-/// What is known.
+/// The inputs of the plan.
 pub struct View<'a> {
     /// This member, which leads.
     pub me: u64,
-    /// Those that ought to be members, or ought not any more.
+    /// The desired members, and those to be removed.
     pub records: &'a [Record],
-    /// Those that are.
+    /// The actual members.
     pub members: &'a Members,
-    /// How far they are.
+    /// Their replication progress.
     pub progress: &'a [Progress],
-    /// Whether a member can be counted on.
+    /// Whether a member is alive.
     pub is_alive: &'a dyn Fn(u64) -> bool,
 }
 
-/// What to do next.
+/// A membership action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Take a member in that counts for nothing yet.
+    /// Add a member as a learner.
     AddLearner(u64),
-    /// It has caught up: let it vote.
+    /// Promote a learner that has caught up to a voter.
     Promote(u64),
-    /// Take it out of the group, if it [may go](may_remove).
+    /// Remove a member from the group, if [`may_remove`] allows it.
     Remove(u64),
-    /// It is this member that goes, if it may: another must lead first.
+    /// This member is to be removed, if allowed: transfer leadership first.
     HandOver,
-    /// It is out: forget it.
+    /// Delete the record of a member that has left the group.
     Forget(u64),
 }
 
 /// The next step, if there is one.
 pub fn next(view: &View<'_>) -> Option<Step> {
     let is_member = |id: u64| view.members.all().any(|member| member == id);
-    // Taking out first: a dead member must not weigh on what comes after.
+    // Removals first: a dead member must not count against the quorum of later steps.
     if let Some(&Record { id, .. }) = view.records.iter().find(|record| record.removing) {
         return Some(if !is_member(id) {
             Step::Forget(id)
@@ -79,17 +79,17 @@ fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Whether the group works on with one voter more.
+/// Whether the group keeps its quorum with one more voter.
 fn may_add(members: &Members, is_alive: &dyn Fn(u64) -> bool, id: u64) -> bool {
     let alive = members.voters.iter().filter(|voter| is_alive(**voter)).count();
     let alive = alive + usize::from(is_alive(id));
     alive >= majority(members.voters.len() + 1)
 }
 
-/// Whether a member may go.
+/// Checks that a member may be removed.
 ///
 /// # Errors
-/// Why not: without it those that are left could not work on.
+/// The reason why the remaining members would have no quorum.
 pub fn may_remove(members: &Members, is_alive: &dyn Fn(u64) -> bool, id: u64) -> Result<(), String> {
     if !members.voters.contains(&id) {
         return Ok(());
@@ -123,7 +123,7 @@ pub fn may_remove(members: &Members, is_alive: &dyn Fn(u64) -> bool, id: u64) ->
 mod tests {
     use super::*;
 
-    /// A leader that is alone does not tick, and only ticks tell how far everybody is.
+    /// A sole leader does not tick, and only ticks publish the members' progress.
     #[test]
     fn a_new_member_is_taken_in_before_anything_is_known_of_the_progress() {
         let records = [record(1, false), record(2, false)];
@@ -198,7 +198,7 @@ mod tests {
             step(&[1], &[2], &[(1, 5000), (2, 4900)], &[], &[]),
             Some(Step::Promote(2))
         );
-        // It has gone away meanwhile: a vote of its own would stop the group.
+        // The learner has gone away meanwhile: promoting it would cost the quorum.
         assert_eq!(step(&[1], &[2], &[(1, 5000), (2, 4900)], &[], &[2]), None);
     }
 
@@ -230,7 +230,7 @@ mod tests {
             "{why}"
         );
         assert!(may_remove(&members(&[1]), &|_| true, 1).is_err());
-        // A learner counts for nothing.
+        // A learner does not count towards the quorum.
         assert!(may_remove(&members(&[1]), &|_| true, 9).is_ok());
     }
 }

@@ -1,6 +1,5 @@
-//! What the cluster remembers of its members, in the replicated store:
-//! `/skiff/members/<id>` (a [`Record`]), `/skiff/next-member` (the next id to give out), and
-//! `/skiff/removed/<hash of key>` for the keys that are not taken any more.
+//! The cluster's member records, in the replicated store: `/skiff/members/<id>` (a [`Record`]), `/skiff/next-member`
+//! (the next id to assign), and `/skiff/removed/<hash of key>` for revoked keys.
 
 use std::net::SocketAddr;
 
@@ -10,7 +9,7 @@ use skiff_store::{Compare, Entry, Error, Op, Range, Revision, Store, Txn, Value,
 
 use super::version::{TooOld, Version};
 
-/// Everything about members is below.
+/// The prefix of all member data.
 pub const PREFIX: &[u8] = b"/skiff/";
 const RECORDS: &str = "/skiff/members/";
 pub(super) const NEXT: &str = "/skiff/next-member";
@@ -20,13 +19,13 @@ pub(super) const NEXT: &str = "/skiff/next-member";
 pub struct Record {
     /// Its id, which no other member ever gets.
     pub id: u64,
-    /// Its host's name, for people.
+    /// Its host name, for display.
     pub name: String,
-    /// Where it is reached.
+    /// Its advertised address.
     pub address: SocketAddr,
-    /// Hex SHA-256 of its public key: what it is known by.
+    /// Hex SHA-256 of its public key, which identifies it.
     pub key: String,
-    /// It is to be taken out of the group.
+    /// Whether it is to be removed from the group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removing: bool,
     /// The release that it last ran.
@@ -37,9 +36,9 @@ pub struct Record {
 /// A server that asks to become a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Applicant {
-    /// Its host's name.
+    /// Its host name.
     pub name: String,
-    /// Where it will be reached.
+    /// The address that it will advertise.
     pub address: SocketAddr,
     /// Hex SHA-256 of its member key.
     pub key: String,
@@ -69,7 +68,7 @@ pub enum AddError {
 pub struct Stored {
     /// The record.
     pub record: Record,
-    /// For conditions.
+    /// Its revision, for conditional writes.
     pub revision: Revision,
 }
 
@@ -89,7 +88,7 @@ pub(super) fn value(of: &impl Serialize) -> Value {
     }
 }
 
-/// The condition that a key still is as it is here now.
+/// Returns the condition that a key has not changed from its state here.
 pub(super) fn unchanged(store: &Store, key: &'static str) -> Compare {
     let key = Bytes::from_static(key.as_bytes());
     match store.get(&key) {
@@ -144,7 +143,7 @@ pub async fn put(store: &Store, record: &Record, read_at: Option<Revision>) -> R
     store.commit(txn).await.map(drop)
 }
 
-/// Notes that a member is to be taken out, or is to stay after all; who writes at the same time wins.
+/// Sets or clears a member's `removing` flag. A concurrent writer wins.
 pub async fn mark(store: &Store, id: u64, removing: bool) -> Result<(), Error> {
     let Some(stored) = get(store, id).filter(|stored| stored.record.removing != removing) else {
         return Ok(());
@@ -174,7 +173,7 @@ pub async fn add(store: &Store, applicant: &Applicant) -> Result<Record, AddErro
     };
     loop {
         store.read_barrier().await?;
-        // Taken before the reads that they guard.
+        // Read before the reads that they guard.
         let mut compare = vec![unchanged(store, NEXT), unchanged(store, format::KEY)];
         if is_removed(store, &applicant.key) {
             return Err(AddError::Removed);
@@ -211,7 +210,7 @@ pub async fn add(store: &Store, applicant: &Applicant) -> Result<Record, AddErro
     }
 }
 
-/// Forgets a member and refuses its key from now on.
+/// Deletes a member's record and revokes its key.
 pub async fn forget(store: &Store, record: &Record) -> Result<(), Error> {
     let txn = Txn {
         compare: vec![Compare::Present(key_of(record.id))],
@@ -227,8 +226,8 @@ pub async fn forget(store: &Store, record: &Record) -> Result<(), Error> {
     }
 }
 
-/// Forgets everybody but one member. Those that were given up must not come back with what they alone know: they are
-/// refused, and join as new ones.
+/// Deletes and revokes all members but one. The dropped members must not return with writes that only they have, so
+/// they are refused and have to join as new members.
 pub async fn forget_others(store: &Store, id: u64) -> Result<(), Error> {
     for stored in all(store).iter().filter(|stored| stored.record.id != id) {
         tracing::warn!(
@@ -241,7 +240,7 @@ pub async fn forget_others(store: &Store, id: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a key from now on; `whose` is for people.
+/// Revokes a key. `whose` is stored for display only.
 pub async fn refuse(store: &Store, key: &str, whose: &serde_json::Value) -> Result<(), Error> {
     let txn = Txn {
         compare: Vec::new(),
@@ -269,7 +268,7 @@ mod tests {
         };
         let two = join("key-b", 1).await.unwrap();
         assert_eq!(two.id, 2);
-        // The same server again, after a crash between asking and writing it down.
+        // The same server again, after a crash between joining and saving its identity.
         let again = join("key-b", 2).await.unwrap();
         assert_eq!((again.id, again.address.port()), (2, 2));
         forget(&store, &two).await.unwrap();

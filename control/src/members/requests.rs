@@ -1,4 +1,4 @@
-//! What servers, members and administrators ask below `/skiff/v1/members`.
+//! Handles the requests of servers, members and administrators below `/skiff/v1/members`.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use skiff_schema::parse_json;
 
 use super::{
     Membership,
-    keep::POLL,
     record::{self, AddError},
+    tasks::POLL_INTERVAL,
 };
 use crate::{
     peers::DialError,
@@ -23,12 +23,12 @@ use crate::{
 };
 
 /// How long a request waits for the API server's start.
-const START: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a removal may take.
-const REMOVAL: Duration = Duration::from_secs(12);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A server asks to become a member.
+/// A server's request to become a member.
 #[derive(Serialize, Deserialize)]
 pub struct JoinRequest {
     /// As `skiff token --server` prints it.
@@ -40,16 +40,16 @@ pub struct JoinRequest {
     pub fixed: Value,
 }
 
-/// What it gets.
+/// The response to a [`JoinRequest`].
 #[derive(Serialize, Deserialize)]
 pub struct JoinAnswer {
-    /// Its id.
+    /// The new member's id.
     pub id: u64,
     /// The cluster's keys.
     pub keys: Keys,
     /// The cluster's settings.
     pub fixed: Value,
-    /// Everybody, itself included.
+    /// All members, including the new one.
     pub members: Vec<record::Record>,
 }
 
@@ -126,13 +126,13 @@ impl Membership {
                 AddError::TooOld(_) => Status::new(409, "Conflict", error.to_string()),
                 AddError::Store(error) => error.into(),
             })?;
-        // Only now: a rotation is not finished before whoever has a record has the new keys.
+        // Read the keys after adding the record: a rotation cannot finish until every recorded member has the new keys.
         let keys = self.pki.keys().map_err(Status::internal)?;
         tracing::info!(id = record.id, name = record.name, address = %record.address, "a server is joining");
         self.changed.notify_one();
         let mut members: Vec<record::Record> =
             record::all(&self.store).into_iter().map(|s| s.record).collect();
-        // This one is known to itself before its record is there.
+        // The new member is listed even if its record is not visible yet.
         members.retain(|known| known.id != record.id);
         let answer = JoinAnswer {
             id: record.id,
@@ -182,29 +182,29 @@ impl Membership {
         }))
     }
 
-    /// The API server answers a moment before it is there.
+    /// Waits for the registry: the API server accepts requests shortly before it is set.
     pub(super) async fn registry(&self) -> Result<&Registry, Status> {
-        let registry = tokio::time::timeout(START, self.registry.wait()).await;
+        let registry = tokio::time::timeout(START_TIMEOUT, self.registry.wait()).await;
         registry.map_err(|_| Status::unavailable("the server is starting"))
     }
 
-    /// Takes a member out; asked twice it is the same.
+    /// Removes a member. Idempotent.
     async fn remove(&self, id: u64) -> Result<Value, Status> {
         self.store.read_barrier().await?;
         if record::get(&self.store, id).is_none() {
             return Err(Status::new(404, "NotFound", format!("there is no member {id}")));
         }
         tokio::select! {
-            gone = self.see_out(id) => gone?,
-            // It is this one, which is cut off from those that could say so.
+            gone = self.wait_for_removal(id) => gone?,
+            // This member was removed, and is cut off from those that could confirm it.
             _ = self.peers.removed(), if id == self.me() => {}
         }
         Ok(json!({"removed": id}))
     }
 
-    /// Waits until a member that was there is not any more. It is the leader who takes it out.
-    async fn see_out(&self, id: u64) -> Result<(), Status> {
-        let end = tokio::time::Instant::now() + REMOVAL;
+    /// Waits until the leader has removed a member.
+    async fn wait_for_removal(&self, id: u64) -> Result<(), Status> {
+        let end = tokio::time::Instant::now() + REMOVAL_TIMEOUT;
         while tokio::time::Instant::now() < end {
             let leader = self.store.leadership().borrow().clone();
             if leader.is_leader {
@@ -225,13 +225,13 @@ impl Membership {
                     Err(DialError::Refused { code, message }) if code != 401 => {
                         return Err(Status::new(code, reason_of(code), message));
                     }
-                    // Who goes, a leader or this member, is cut off before there is an answer.
+                    // A departing leader, or this member, is cut off before the answer arrives.
                     Err(error) => {
                         tracing::debug!(member = other, %error, "asking the leader to remove a member")
                     }
                 }
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(Status::unavailable(format!(
             "member {id} has not been removed yet; the removal continues in the background"

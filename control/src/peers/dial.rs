@@ -1,4 +1,4 @@
-//! Connections to other members: TLS with both sides' certificates, then an HTTP request or upgrade.
+//! Connections to other members: mutual TLS, then an HTTP request or upgrade.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -14,43 +14,43 @@ use tokio::net::TcpStream;
 use super::Peers;
 use crate::{members::version::Version, pki::member_name};
 
-/// How long connecting may take, TLS and the answer included.
-const CONNECT: Duration = Duration::from_secs(3);
-/// A stream of Raft's of which a member acknowledges nothing for so long is given up, and opened anew. The kernel would send
-/// again in pauses that grow to two minutes, and whoever was cut off for long would be missed for as long when it is back.
-const LOSS: Duration = Duration::from_secs(3);
-/// How long a request may take: the leader may have to wait for a majority.
-const ANSWER: Duration = Duration::from_secs(15);
+/// The timeout for connecting, including TLS and the response.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A Raft stream whose data is unacknowledged for this long is closed and reopened. The kernel's retransmission backoff
+/// grows to two minutes, so a member would stay unreachable that long after a long partition has healed.
+const UNACKED_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of a request. The leader may have to wait for a majority.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Why another member could not be asked.
+/// A failed request to another member.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// It is not known, or where it is.
+    /// The member or its address is unknown.
     #[error("member {0} is not known here")]
     Unknown(u64),
-    /// TCP or TLS.
+    /// The TCP connection or the TLS handshake failed.
     #[error("connect to {address}")]
     Connect {
-        /// Where to.
+        /// The member's address.
         address: SocketAddr,
-        /// Why not.
+        /// The cause.
         source: std::io::Error,
     },
-    /// Its certificate is out of its time. Whose clock is wrong, is for people to find out.
+    /// Its certificate has expired or is not yet valid. The operator has to find out which clock is wrong.
     #[error(
         "the certificate of the server at {address} has expired or is not yet valid by this server's clock: synchronize the two clocks"
     )]
     Clock {
-        /// Where to.
+        /// The member's address.
         address: SocketAddr,
     },
-    /// HTTP broke down.
+    /// The HTTP exchange failed.
     #[error("send a request to a member")]
     Http(#[from] hyper::Error),
-    /// A request that can't be made.
+    /// The request could not be built.
     #[error("build a request")]
     Request(#[from] http::Error),
-    /// It does not want to.
+    /// The member refused the request.
     #[error("{message} ({code})")]
     Refused {
         /// The HTTP status.
@@ -58,20 +58,20 @@ pub enum DialError {
         /// Its reason.
         message: String,
     },
-    /// It took too long.
+    /// The request timed out.
     #[error("timed out")]
     Timeout,
 }
 
 impl DialError {
-    /// Whether the other machine says that nobody listens there.
+    /// Whether the other host refused the connection.
     pub(super) fn is_refused(&self) -> bool {
         matches!(self, Self::Connect { source, .. } if source.kind() == std::io::ErrorKind::ConnectionRefused)
     }
 }
 
 impl Peers {
-    /// Opens a stream of Raft's.
+    /// Opens a Raft stream.
     pub(super) async fn open(
         &self,
         id: u64,
@@ -79,7 +79,9 @@ impl Peers {
         kind: StreamKind,
     ) -> Result<BoxStream, DialError> {
         let (path, protocol) = (kind.path(), kind.protocol());
-        let opened = self.upgrade(id, address, Some(LOSS), path, protocol).await;
+        let opened = self
+            .upgrade(id, address, Some(UNACKED_TIMEOUT), path, protocol)
+            .await;
         if let Err(DialError::Refused { code: 401, message }) = &opened
             && message.contains(crate::members::REMOVED)
         {
@@ -91,15 +93,15 @@ impl Peers {
     /// Opens a stream to a node through a member.
     pub(super) async fn open_node(&self, id: u64, node: &str) -> Result<BoxStream, DialError> {
         let address = self.address(id)?;
-        // Whoever reads it may pause for as long as they like.
+        // The reader may pause for any length of time.
         let loss = None;
         self.upgrade(id, address, loss, &format!("{NODE_PATH}{node}"), NODE_PROTOCOL)
             .await
     }
 
     fn address(&self, id: u64) -> Result<SocketAddr, DialError> {
-        let book = self.book.lock();
-        let peer = book.get(&id).ok_or(DialError::Unknown(id))?;
+        let by_id = self.by_id.lock();
+        let peer = by_id.get(&id).ok_or(DialError::Unknown(id))?;
         let address = *peer.address.borrow();
         Ok(address)
     }
@@ -128,10 +130,10 @@ impl Peers {
             let stream: BoxStream = Box::new(TokioIo::new(hyper::upgrade::on(response).await?));
             Ok(stream)
         };
-        within(CONNECT, work).await
+        within(CONNECT_TIMEOUT, work).await
     }
 
-    /// Asks a member something, in JSON.
+    /// Sends a JSON request to a member.
     pub(crate) async fn ask(
         &self,
         id: u64,
@@ -140,7 +142,7 @@ impl Peers {
         body: Bytes,
     ) -> Result<Value, DialError> {
         let address = self.address(id)?;
-        let mut sender = within(CONNECT, self.connect(id, address, None)).await?;
+        let mut sender = within(CONNECT_TIMEOUT, self.connect(id, address, None)).await?;
         let work = async {
             let request = Request::builder()
                 .method(method)
@@ -155,7 +157,7 @@ impl Peers {
             let bytes = response.into_body().collect().await?.to_bytes();
             Ok(serde_json::from_slice(&bytes).unwrap_or_default())
         };
-        within(ANSWER, work).await
+        within(REQUEST_TIMEOUT, work).await
     }
 
     async fn connect(
@@ -168,7 +170,7 @@ impl Peers {
             let tcp = TcpStream::connect(address).await?;
             tcp.set_nodelay(true)?;
             socket2::SockRef::from(&tcp).set_tcp_user_timeout(loss)?;
-            // The name is in this member's certificate only: an address that has passed to another one is noticed.
+            // Only that member's certificate has this name, so an address that has passed to another member is detected.
             let name = ServerName::try_from(member_name(id)).map_err(std::io::Error::other)?;
             tokio_rustls::TlsConnector::from(Arc::clone(&self.tls.client()))
                 .connect(name, tcp)

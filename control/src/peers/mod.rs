@@ -1,12 +1,12 @@
-//! The other members, as this one reaches them: where they are, whether they were heard, and the streams to them.
+//! The other members: their addresses, their liveness, and the streams to them.
 //!
 //! ```text
 //! thread "raft" ── PeerTransport::send ──► bounded queue per member ──► stream.rs: one TLS connection per direction
 //!                          └ snapshots ──► one slot per member ───────► snapshot.rs: a connection of its own, resumed
 //! API server ── accept ──► stream.rs, snapshot.rs (receiving) ──► Store::receive
 //! ```
-//! Nothing here blocks the group: a full queue drops, and Raft sends again. Members are known by id and key; their
-//! addresses come from the replicated records, and, sooner, from what a member announces when it connects.
+//! Nothing here blocks the group: a full queue drops messages, and Raft resends them. Members are identified by id and key. Their
+//! addresses come from the replicated records and, sooner, from a member's announcement when it connects.
 
 mod dial;
 #[cfg(test)]
@@ -42,27 +42,27 @@ use crate::{
 
 pub use dial::DialError;
 
-/// Messages that wait for one member; more are dropped.
-const QUEUE: usize = 4096;
-/// A member that was not heard for so long is not counted on. Heartbeats come each 100 ms.
-const SILENCE: Duration = Duration::from_secs(3);
+/// The most messages queued for one member; more are dropped.
+const QUEUE_CAPACITY: usize = 4096;
+/// A member that is silent for this long does not count as alive. Heartbeats come every 100 ms.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The other members.
 pub struct Peers {
     me: u64,
-    /// Where others reach this member.
+    /// The address at which others reach this member.
     advertise: SocketAddr,
     tls: Arc<Tls>,
     runtime: tokio::runtime::Handle,
     store: OnceLock<Store>,
-    book: Mutex<BTreeMap<u64, Peer>>,
+    by_id: Mutex<BTreeMap<u64, Peer>>,
     partial: snapshot::Partials,
     started: Instant,
     removed: watch::Sender<Option<String>>,
     stop: CancellationToken,
 }
 
-/// What is known of one member.
+/// The state of one other member.
 struct Peer {
     record: Record,
     address: watch::Sender<SocketAddr>,
@@ -70,7 +70,7 @@ struct Peer {
     snapshots: mpsc::Sender<Message>,
     /// Nanoseconds after `Peers::started` when it was last heard, plus one; 0: never.
     heard: Arc<AtomicU64>,
-    /// One more reference for each stream of messages from it that is open.
+    /// Each open message stream from it holds one reference.
     incoming: Arc<()>,
     /// The version that it announced with its latest stream.
     version: Version,
@@ -91,7 +91,7 @@ impl Drop for Peer {
 }
 
 impl Peers {
-    /// Nobody is known yet: see [`Peers::learn`]. Needs a running tokio runtime.
+    /// Starts without peers: see [`Peers::learn`]. Needs a running tokio runtime.
     pub fn new(me: u64, advertise: SocketAddr, tls: Arc<Tls>) -> Arc<Self> {
         Arc::new(Self {
             me,
@@ -99,7 +99,7 @@ impl Peers {
             tls,
             runtime: tokio::runtime::Handle::current(),
             store: OnceLock::new(),
-            book: Mutex::default(),
+            by_id: Mutex::default(),
             partial: snapshot::Partials::default(),
             started: Instant::now(),
             removed: watch::Sender::new(None),
@@ -107,12 +107,12 @@ impl Peers {
         })
     }
 
-    /// The store that messages are for, once it is open.
+    /// Sets the store that receives the messages, once it is open.
     pub fn serve(&self, store: Store) {
         let _ = self.store.set(store);
     }
 
-    /// The way out for the store's group.
+    /// Returns the transport for the store's Raft group.
     pub fn transport(self: &Arc<Self>) -> PeerTransport {
         PeerTransport(self.clone())
     }
@@ -122,30 +122,30 @@ impl Peers {
         self.me
     }
 
-    /// Where others reach this member.
+    /// Returns the address at which others reach this member.
     pub fn advertise(&self) -> SocketAddr {
         self.advertise
     }
 
-    /// Takes over who the members are. Streams to those that stay go on.
+    /// Replaces the set of members. Streams to the remaining ones stay open.
     pub fn learn(self: &Arc<Self>, records: &[Record]) {
-        let mut book = self.book.lock();
-        book.retain(|id, _| records.iter().any(|record| record.id == *id));
+        let mut by_id = self.by_id.lock();
+        by_id.retain(|id, _| records.iter().any(|record| record.id == *id));
         for record in records.iter().filter(|record| record.id != self.me) {
-            match book.get_mut(&record.id) {
+            match by_id.get_mut(&record.id) {
                 Some(peer) => {
                     if peer.record.address != record.address {
                         peer.address.send_replace(record.address);
                     }
                     peer.record = record.clone();
                 }
-                None => drop(book.insert(record.id, self.start_peer(record.clone()))),
+                None => drop(by_id.insert(record.id, self.start_peer(record.clone()))),
             }
         }
     }
 
     fn start_peer(self: &Arc<Self>, record: Record) -> Peer {
-        let (messages, queue) = mpsc::channel(QUEUE);
+        let (messages, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (snapshots, slot) = mpsc::channel(1);
         let (address, at) = watch::channel(record.address);
         let stop = self.stop.child_token();
@@ -171,30 +171,31 @@ impl Peers {
 
     /// The record of a member, as far as it is known here.
     pub fn record(&self, id: u64) -> Option<Record> {
-        Some(self.book.lock().get(&id)?.record.clone())
+        Some(self.by_id.lock().get(&id)?.record.clone())
     }
 
     /// The ids of the others.
     pub fn others(&self) -> Vec<u64> {
-        self.book.lock().keys().copied().collect()
+        self.by_id.lock().keys().copied().collect()
     }
 
-    /// When a member was last heard. `None`: never in this run, or no stream from it is open, as when its process has ended.
+    /// Returns when a member was last heard; `None` if never in this run, or if no stream from it is open, as after its process
+    /// has exited.
     fn heard(&self, id: u64) -> Option<Instant> {
-        let book = self.book.lock();
-        let peer = book.get(&id).filter(|peer| peer.is_connected())?;
+        let by_id = self.by_id.lock();
+        let peer = by_id.get(&id).filter(|peer| peer.is_connected())?;
         let at = peer.heard.load(Ordering::Relaxed).checked_sub(1)?;
         Some(self.started + Duration::from_nanos(at))
     }
 
-    /// Whether a member can be counted on just now.
+    /// Whether a member is connected and was heard recently.
     pub fn is_alive(&self, id: u64) -> bool {
-        id == self.me || self.heard(id).is_some_and(|at| at.elapsed() < SILENCE)
+        id == self.me || self.heard(id).is_some_and(|at| at.elapsed() < LIVENESS_TIMEOUT)
     }
 
     /// Whether a member has a stream of messages open to this one.
     fn is_connected(&self, id: u64) -> bool {
-        self.book.lock().get(&id).is_some_and(Peer::is_connected)
+        self.by_id.lock().get(&id).is_some_and(Peer::is_connected)
     }
 
     /// The version that a member runs; `None` unless it [is alive](Self::is_alive).
@@ -203,18 +204,18 @@ impl Peers {
             return Some(Version::current());
         }
         let is_alive = self.is_alive(id);
-        Some(self.book.lock().get(&id).filter(|_| is_alive)?.version.clone())
+        Some(self.by_id.lock().get(&id).filter(|_| is_alive)?.version.clone())
     }
 
-    /// Whether a member has said something after `moment`, and is still connected.
+    /// Whether a member has sent a message after `moment`, and is still connected.
     pub fn was_heard_since(&self, id: u64, moment: Instant) -> bool {
         id == self.me || self.heard(id).is_some_and(|at| at > moment)
     }
 
-    /// Notes it; false when there is no such member (any more).
+    /// Records a message from a member. Returns false if the member is unknown.
     fn note_heard(&self, id: u64) -> bool {
-        let book = self.book.lock();
-        let peer = book.get(&id);
+        let by_id = self.by_id.lock();
+        let peer = by_id.get(&id);
         if let Some(peer) = peer {
             let now = self.started.elapsed().as_nanos() as u64;
             peer.heard.store(now + 1, Ordering::Relaxed);
@@ -222,12 +223,12 @@ impl Peers {
         peer.is_some()
     }
 
-    /// Takes over a stream that a member has opened. It ends when the member is forgotten, which so finds out: it is refused when
-    /// it comes again.
+    /// Serves a stream that a member has opened. The stream ends when the member is removed, which learns of that when its next
+    /// connection is refused.
     pub fn accept(self: &Arc<Self>, member: u64, kind: StreamKind, announced: &Announcement, io: BoxStream) {
-        let mut book = self.book.lock();
-        // One that has just joined, and is not in the book yet, comes again as well.
-        let Some(peer) = book.get_mut(&member) else {
+        let mut by_id = self.by_id.lock();
+        // A member that has just joined and is not known here yet will reconnect too.
+        let Some(peer) = by_id.get_mut(&member) else {
             return;
         };
         let version = announced.version.as_deref();
@@ -242,7 +243,7 @@ impl Peers {
             peer.address.send_replace(address);
         }
         let stop = peer.stop.clone();
-        drop(book);
+        drop(by_id);
         let peers = self.clone();
         self.runtime.spawn(async move {
             let ended = match kind {
@@ -262,8 +263,8 @@ impl Peers {
     }
 
     fn receive(&self, member: u64, message: Message) {
-        // A member speaks for itself only: what it passes on in another's name (Raft forwards what was sent to a leader
-        // of earlier) is lost, as any message may be.
+        // A member may send only its own messages. One that it forwards for another (Raft forwards messages sent to a former
+        // leader) is dropped, as any message may be.
         if message.from != member {
             tracing::debug!(
                 member,
@@ -285,18 +286,18 @@ impl Peers {
         }
     }
 
-    /// A member's machine refuses connections to it. If no stream from it is open either, its process has ended.
+    /// Handles a refused connection to a member. If no stream from it is open either, its process has exited.
     fn refused(&self, member: u64) {
-        if !self.book.lock().get(&member).is_none_or(Peer::is_connected)
+        if !self.by_id.lock().get(&member).is_none_or(Peer::is_connected)
             && let Some(store) = self.store.get()
         {
             store.ended(member);
         }
     }
 
-    /// Counts a stream of messages from a member as open until what is returned is dropped.
+    /// Counts a message stream from a member as open until the returned guard is dropped.
     fn hold_open(&self, member: u64) -> Option<Arc<()>> {
-        Some(Arc::clone(&self.book.lock().get(&member)?.incoming))
+        Some(Arc::clone(&self.by_id.lock().get(&member)?.incoming))
     }
 
     /// Resolves with the reason when another member says that this one was removed.
@@ -311,7 +312,7 @@ impl Peers {
     /// Ends all streams.
     pub fn stop(&self) {
         self.stop.cancel();
-        self.book.lock().clear();
+        self.by_id.lock().clear();
     }
 }
 
@@ -322,8 +323,8 @@ impl Transport for PeerTransport {
     fn send(&mut self, message: Message) {
         let to = message.to;
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
-        let book = self.0.book.lock();
-        let taken = book.get(&to).is_some_and(|peer| {
+        let by_id = self.0.by_id.lock();
+        let taken = by_id.get(&to).is_some_and(|peer| {
             let queue = if is_snapshot {
                 &peer.snapshots
             } else {
@@ -331,11 +332,11 @@ impl Transport for PeerTransport {
             };
             queue.try_send(message).is_ok()
         });
-        drop(book);
+        drop(by_id);
         if taken {
             return;
         }
-        // Raft hears of it, so that it probes instead of sending on.
+        // Tell Raft, so that it probes instead of sending more.
         if let Some(store) = self.0.store.get() {
             if is_snapshot {
                 store.snapshot_sent(to, false);
@@ -354,12 +355,12 @@ fn reconnect_delay(backoff: &mut Backoff) -> Duration {
     backoff.next_delay().mul_f64(0.5 + rand::random::<f64>())
 }
 
-/// The nodes whose streams were found at another member, and at which.
+/// Caches the member that holds each node's tunnel.
 #[derive(Default)]
-pub(crate) struct NodePlaces(Mutex<HashMap<String, u64>>);
+pub(crate) struct TunnelLocations(Mutex<HashMap<String, u64>>);
 
-impl NodePlaces {
-    /// A stream to a node that is connected to another member: asks where it was last, then everybody.
+impl TunnelLocations {
+    /// Opens a stream to a node that is connected to another member. Tries the cached member first, then all others.
     pub(crate) async fn open(&self, peers: &Arc<Peers>, node: &str) -> Option<BoxStream> {
         let known = self.0.lock().get(node).copied();
         // Followers exchange no messages, so to each other they are connected but never alive.
@@ -409,7 +410,7 @@ mod tests {
         peers
     }
 
-    /// The other one's end of a stream on which it has said something.
+    /// Returns the other member's end of a stream on which it has sent a message.
     async fn heard(peers: &Arc<Peers>) -> DuplexStream {
         let (mut theirs, ours) = tokio::io::duplex(1024);
         peers.accept(OTHER, StreamKind::Raft, &Announcement::default(), Box::new(ours));
@@ -431,7 +432,9 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(SILENCE / 2, work).await.expect("in time");
+        tokio::time::timeout(LIVENESS_TIMEOUT / 2, work)
+            .await
+            .expect("in time");
     }
 
     #[tokio::test]
@@ -454,7 +457,7 @@ mod tests {
         let peers = two(dir.path());
         let mut stream = heard(&peers).await;
         peers.learn(&[]);
-        let end = tokio::time::timeout(SILENCE, stream.read(&mut [0])).await;
+        let end = tokio::time::timeout(LIVENESS_TIMEOUT, stream.read(&mut [0])).await;
         assert_eq!(end.expect("in time").unwrap(), 0);
     }
 }

@@ -1,5 +1,5 @@
-//! Snapshots travel on a connection of their own, in chunks, so that heartbeats and entries pass them by; a cut
-//! connection is resumed where it broke.
+//! Transfers snapshots in chunks on a separate connection, so that they do not delay heartbeats and entries. A broken transfer
+//! resumes where it stopped.
 //!
 //! ```text
 //! sender    ── the message without its data (a frame), length (8 bytes) ──►
@@ -30,33 +30,33 @@ use tokio::{
 
 use super::{Peers, RECONNECT_BACKOFF, reconnect_delay, stream::read_frame};
 
-/// Bytes that are written, and counted as there, at once.
+/// The bytes written, and counted as received, at a time.
 const CHUNK: usize = 256 << 10;
-/// Without any progress for so long, Raft is told that the snapshot did not arrive; it may make a newer one.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Longest header: members, mostly.
-const LONGEST_HEADER: usize = 1 << 20;
+/// After this long without progress, Raft is told that the snapshot failed; it may then take a newer one.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The maximum length of the header, which is mostly the membership.
+const MAX_HEADER_BYTES: usize = 1 << 20;
 
-/// What has arrived of the snapshots that are under way or broke off, by sender.
+/// The received parts of running or interrupted transfers, by sender.
 #[derive(Default)]
 pub(super) struct Partials {
     parts: Mutex<HashMap<u64, Partial>>,
     connections: AtomicU64,
 }
 
-/// A part of a snapshot.
+/// A partially received snapshot.
 struct Partial {
-    /// Position and length: another snapshot begins anew.
+    /// The snapshot's position and length. A different snapshot starts from zero.
     of: (u64, u64, u64),
-    /// The connection that brings the rest. One that the network has cut may hang here for long after the sender has opened
-    /// the next.
+    /// The connection that delivers the rest. A partitioned one may linger here long after the sender has opened the next.
     connection: u64,
     bytes: Vec<u8>,
 }
 
 impl Partials {
-    /// A connection that goes on with a snapshot: its number, and how many bytes are there. The one before is out of it.
-    fn go_on(&self, member: u64, of: (u64, u64, u64)) -> (u64, usize) {
+    /// Registers a connection that resumes a snapshot, superseding the previous one. Returns its number and the bytes received
+    /// so far.
+    fn resume(&self, member: u64, of: (u64, u64, u64)) -> (u64, usize) {
         let connection = self.connections.fetch_add(1, Ordering::Relaxed);
         let mut parts = self.parts.lock();
         let bytes = match parts.remove(&member) {
@@ -73,7 +73,7 @@ impl Partials {
         (connection, there)
     }
 
-    /// More bytes; false when another connection goes on.
+    /// Appends bytes. Returns false if another connection has taken over.
     fn add(&self, member: u64, connection: u64, bytes: &[u8]) -> bool {
         let mut parts = self.parts.lock();
         let part = parts
@@ -86,7 +86,7 @@ impl Partials {
         is_mine
     }
 
-    /// All that has arrived, unless another connection goes on.
+    /// Takes the received bytes, unless another connection has taken over.
     fn take(&self, member: u64, connection: u64) -> Option<Vec<u8>> {
         let mut parts = self.parts.lock();
         let part = parts.remove(&member)?;
@@ -97,16 +97,16 @@ impl Partials {
         Some(part.bytes)
     }
 
-    /// Takes in a snapshot, or the rest of one, and gives the stream back. What a connection has brought before it broke is kept
-    /// for the next one as long as the sender may try: it may also have died, and never come back for it.
-    async fn take_in<S: AsyncRead + AsyncWrite + Unpin>(
+    /// Receives a snapshot, or the rest of one, and returns the stream. The data of a broken connection is kept only as long as
+    /// the sender may retry, since the sender may have died.
+    async fn read_snapshot<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         member: u64,
         of: (u64, u64, u64),
         mut stream: S,
         heard: impl Fn(),
     ) -> io::Result<(Vec<u8>, S)> {
-        let (connection, there) = self.go_on(member, of);
+        let (connection, there) = self.resume(member, of);
         let mut left = of.2.saturating_sub(there as u64);
         match there {
             0 => tracing::debug!(member, left, "taking a snapshot in from the beginning"),
@@ -134,7 +134,7 @@ impl Partials {
         match rest.await {
             Ok(stream) => Ok((self.take(member, connection).ok_or_else(superseded)?, stream)),
             Err(error) => {
-                tokio::time::sleep(PATIENCE).await;
+                tokio::time::sleep(STALL_TIMEOUT).await;
                 self.take(member, connection);
                 Err(error)
             }
@@ -167,7 +167,7 @@ pub(super) async fn send(
                     tracing::debug!(member = id, reached, error, "sending a snapshot broke off");
                 }
             }
-            if progress.elapsed() > PATIENCE {
+            if progress.elapsed() > STALL_TIMEOUT {
                 break false;
             }
             tokio::time::sleep(reconnect_delay(&mut backoff)).await;
@@ -190,7 +190,7 @@ pub(super) fn head(message: &Message, length: usize) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// One connection's worth. The error says whether it got further than the one before.
+/// Sends over one connection. The error says whether it got further than the previous attempt.
 async fn attempt(
     peers: &Peers,
     id: u64,
@@ -226,15 +226,15 @@ async fn attempt(
     done.map_err(|error| (error.to_string(), *reached > before))
 }
 
-/// Whom the network has cut off says nothing, for ever.
+/// Applies the stall timeout, since a partitioned peer stays silent forever.
 async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let done = tokio::time::timeout(PATIENCE, work).await;
+    let done = tokio::time::timeout(STALL_TIMEOUT, work).await;
     done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Takes in a snapshot, or the rest of one.
+/// Receives a snapshot, or the rest of one.
 pub(super) async fn receive(peers: &Peers, member: u64, mut stream: BoxStream) -> io::Result<()> {
-    let header = read_frame(&mut stream, LONGEST_HEADER).await?;
+    let header = read_frame(&mut stream, MAX_HEADER_BYTES).await?;
     let mut message = skiff_raft::decode(&header).map_err(io::Error::other)?;
     let length = stream.read_u64().await?;
     let meta = message.get_snapshot().get_metadata();
@@ -242,7 +242,7 @@ pub(super) async fn receive(peers: &Peers, member: u64, mut stream: BoxStream) -
     let heard = || {
         peers.note_heard(member);
     };
-    let (bytes, mut stream) = peers.partial.take_in(member, of, stream, heard).await?;
+    let (bytes, mut stream) = peers.partial.read_snapshot(member, of, stream, heard).await?;
     message.mut_snapshot().data = bytes.into();
     peers.receive(member, message);
     stream.write_u8(1).await?;
@@ -257,11 +257,11 @@ mod tests {
     fn the_next_connection_goes_on_where_the_last_one_hangs() {
         let partials = Partials::default();
         let of = (7, 2, 6);
-        let (first, there) = partials.go_on(1, of);
+        let (first, there) = partials.resume(1, of);
         assert_eq!(there, 0);
         assert!(partials.add(1, first, b"abc"));
-        // The network has swallowed the end of the first.
-        let (second, there) = partials.go_on(1, of);
+        // The close of the first connection was lost in the network.
+        let (second, there) = partials.resume(1, of);
         assert_eq!(there, 3);
         assert!(!partials.add(1, first, b"late"));
         assert!(partials.take(1, first).is_none());
@@ -273,10 +273,10 @@ mod tests {
     #[test]
     fn another_snapshot_begins_anew_and_each_member_has_its_own() {
         let partials = Partials::default();
-        let (first, _) = partials.go_on(1, (7, 2, 6));
+        let (first, _) = partials.resume(1, (7, 2, 6));
         assert!(partials.add(1, first, b"abc"));
-        assert_eq!(partials.go_on(2, (7, 2, 6)).1, 0);
-        assert_eq!(partials.go_on(1, (8, 2, 6)).1, 0);
+        assert_eq!(partials.resume(2, (7, 2, 6)).1, 0);
+        assert_eq!(partials.resume(1, (8, 2, 6)).1, 0);
     }
 
     #[tokio::test(start_paused = true)]
@@ -287,10 +287,10 @@ mod tests {
             assert_eq!(sender.read_u64().await.unwrap(), 0);
             sender.write_all(b"abc").await.unwrap();
             drop(sender);
-            tokio::time::sleep(PATIENCE / 2).await;
+            tokio::time::sleep(STALL_TIMEOUT / 2).await;
             assert_eq!(partials.parts.lock()[&1].bytes, b"abc");
         };
-        let (taken, ()) = tokio::join!(partials.take_in(1, (7, 2, 6), stream, || ()), dies);
+        let (taken, ()) = tokio::join!(partials.read_snapshot(1, (7, 2, 6), stream, || ()), dies);
         assert!(taken.is_err() && partials.parts.lock().is_empty());
     }
 }

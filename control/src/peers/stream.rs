@@ -13,16 +13,16 @@ use tokio::{
 
 use super::{Peers, RECONNECT_BACKOFF, reconnect_delay};
 
-/// Longer than any message: Raft sends at most 1 MiB of entries at once, or one that is longer.
-const LONGEST: usize = 64 << 20;
-/// Messages that go out with one write.
+/// Exceeds any message: Raft sends at most 1 MiB of entries at once, or a single longer entry.
+const MAX_FRAME_BYTES: usize = 64 << 20;
+/// The most messages per write.
 const BATCH: usize = 64;
-/// A member that takes nothing for so long is connected to anew.
-const STALLED: Duration = Duration::from_secs(5);
-/// How long a member may be without a connection before that is told.
-const WORTH_SAYING: Duration = Duration::from_secs(2);
+/// A connection that accepts no data for this long is reopened.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a member may be unreachable before a warning is logged.
+const WARN_AFTER: Duration = Duration::from_secs(2);
 
-/// Keeps a connection to a member and sends it what is queued.
+/// Keeps a connection to a member and sends it the queued messages.
 pub(super) async fn send(
     peers: Arc<Peers>,
     id: u64,
@@ -30,13 +30,13 @@ pub(super) async fn send(
     mut queue: mpsc::Receiver<Message>,
 ) {
     let mut backoff = RECONNECT_BACKOFF;
-    let mut complaint = Complaint::default();
+    let mut warnings = WarningLimiter::default();
     loop {
         let at = *address.borrow_and_update();
         let begun = Instant::now();
         match peers.open(id, at, StreamKind::Raft).await {
             Ok(stream) => {
-                if complaint.ends() {
+                if warnings.ends() {
                     tracing::info!(member = id, address = %at, "reconnected to a member");
                 } else {
                     tracing::debug!(member = id, address = %at, "connected to a member");
@@ -55,7 +55,7 @@ pub(super) async fn send(
                     peers.refused(id);
                 }
                 let reason = skiff_error_chain::chain(&error);
-                if complaint.is_due(begun, Instant::now(), &reason) {
+                if warnings.is_due(begun, Instant::now(), &reason) {
                     tracing::warn!(member = id, address = %at, reason, "cannot connect to a member; retrying");
                 } else {
                     tracing::debug!(member = id, address = %at, reason, "can't connect to a member");
@@ -68,35 +68,35 @@ pub(super) async fn send(
             tokio::select! {
                 () = &mut pause => break,
                 _ = address.changed() => break,
-                // What waits meanwhile is out of date when there is a connection again.
+                // Messages queued meanwhile would be stale after reconnecting.
                 message = queue.recv() => if message.is_none() { return },
             }
         }
-        // Only now, since that was lost too.
+        // Report it after the pause, since the messages dropped during it were lost too.
         peers.unreachable(id);
     }
 }
 
-/// What was said of a member that can't be connected to. One that starts again within [`WORTH_SAYING`] is not worth a
-/// word, and a reason is given once, not with each attempt.
+/// Limits the warnings about an unreachable member. One that restarts within [`WARN_AFTER`] causes none, and each
+/// reason is logged once, not on every attempt.
 #[derive(Default)]
-struct Complaint {
+struct WarningLimiter {
     since: Option<Instant>,
     said: Vec<String>,
 }
 
-impl Complaint {
-    /// Whether the failure of an attempt is to be told.
+impl WarningLimiter {
+    /// Whether a failed attempt should be logged as a warning.
     fn is_due(&mut self, begun: Instant, now: Instant, reason: &str) -> bool {
         let since = *self.since.get_or_insert(begun);
-        let is_due = now.duration_since(since) >= WORTH_SAYING && self.said.iter().all(|said| said != reason);
+        let is_due = now.duration_since(since) >= WARN_AFTER && self.said.iter().all(|said| said != reason);
         if is_due {
             self.said.push(reason.to_owned());
         }
         is_due
     }
 
-    /// There is a connection; true if the lack of it was told.
+    /// Resets the state after connecting. Returns whether a warning had been logged.
     fn ends(&mut self) -> bool {
         !std::mem::take(self).said.is_empty()
     }
@@ -129,7 +129,7 @@ pub(super) async fn write(stream: BoxStream, queue: &mut mpsc::Receiver<Message>
             write.write_all(&buffer).await?;
             write.flush().await
         };
-        tokio::time::timeout(STALLED, work)
+        tokio::time::timeout(STALL_TIMEOUT, work)
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         if buffer.capacity() > 4 << 20 {
@@ -138,18 +138,18 @@ pub(super) async fn write(stream: BoxStream, queue: &mut mpsc::Receiver<Message>
     }
 }
 
-/// Takes in what a member sends, until it ends.
+/// Receives a member's messages until the stream ends.
 pub(super) async fn receive(peers: &Peers, member: u64, stream: BoxStream) -> io::Result<()> {
     let mut stream = BufReader::with_capacity(64 << 10, stream);
     let _open = peers.hold_open(member);
     loop {
-        let frame = read_frame(&mut stream, LONGEST).await?;
+        let frame = read_frame(&mut stream, MAX_FRAME_BYTES).await?;
         let message = skiff_raft::decode(&frame).map_err(io::Error::other)?;
         peers.receive(member, message);
     }
 }
 
-/// One frame.
+/// Reads one frame.
 pub(super) async fn read_frame(
     stream: &mut (impl tokio::io::AsyncRead + Unpin),
     longest: usize,
@@ -169,20 +169,20 @@ mod tests {
 
     #[test]
     fn each_reason_is_told_once_and_not_before_it_has_lasted() {
-        let mut complaint = Complaint::default();
+        let mut warnings = WarningLimiter::default();
         let begun = Instant::now();
         let after = |millis| begun + Duration::from_millis(millis);
-        assert!(!complaint.is_due(begun, after(1), "refused"));
-        assert!(!complaint.is_due(after(1000), after(1001), "refused"));
-        assert!(complaint.is_due(after(2500), after(2501), "refused"));
-        assert!(!complaint.is_due(after(3000), after(3001), "refused"));
-        assert!(complaint.is_due(after(3000), after(6000), "no answer"));
-        assert!(!complaint.is_due(after(6500), after(6501), "refused"));
-        assert!(complaint.ends() && !complaint.ends());
-        assert!(!complaint.is_due(after(9000), after(9001), "refused"));
+        assert!(!warnings.is_due(begun, after(1), "refused"));
+        assert!(!warnings.is_due(after(1000), after(1001), "refused"));
+        assert!(warnings.is_due(after(2500), after(2501), "refused"));
+        assert!(!warnings.is_due(after(3000), after(3001), "refused"));
+        assert!(warnings.is_due(after(3000), after(6000), "no answer"));
+        assert!(!warnings.is_due(after(6500), after(6501), "refused"));
+        assert!(warnings.ends() && !warnings.ends());
+        assert!(!warnings.is_due(after(9000), after(9001), "refused"));
         // A single attempt may take that long.
-        complaint.ends();
-        assert!(complaint.is_due(after(10_000), after(13_000), "no answer"));
+        warnings.ends();
+        assert!(warnings.is_due(after(10_000), after(13_000), "no answer"));
     }
 
     #[test]

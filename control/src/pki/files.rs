@@ -1,4 +1,4 @@
-//! Private files: 0600 in a 0700 directory, written beside and renamed, synced before the rename.
+//! Private files: mode 0600 in a 0700 directory, replaced atomically and durably.
 
 use std::{
     fs::{DirBuilder, File},
@@ -24,7 +24,7 @@ pub(super) fn create_private_dir(dir: &Path) -> Result<(), PkiError> {
         })
 }
 
-/// The content of a file, which is made first if it is missing.
+/// Reads a file, creating it first if it is missing.
 pub(super) fn read_or_make(
     path: &Path,
     make: impl FnOnce() -> Result<String, PkiError>,

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use sha2::{Digest as _, Sha256};
 
-use super::{Pki, held, is_same, token};
+use super::{Pki, is_same, keyring, token};
 
 /// The namespace of the Secrets.
 pub const NAMESPACE: &str = "kube-system";
@@ -123,7 +123,7 @@ impl Record {
 /// Makes a token. It is valid once the record's Secret is stored.
 pub fn create(pki: &Pki, role: Role, expires: Option<Timestamp>, description: String) -> (String, Record) {
     let mut record = Record {
-        id: held::new_token()[..ID_DIGITS].to_owned(),
+        id: keyring::new_token()[..ID_DIGITS].to_owned(),
         role,
         expires,
         description,
@@ -133,7 +133,7 @@ pub fn create(pki: &Pki, role: Role, expires: Option<Timestamp>, description: St
     let text = token(
         role.letter(),
         &record.pin,
-        &(record.id.clone() + &held::new_token()),
+        &(record.id.clone() + &keyring::new_token()),
     );
     record.verifier = verifier(pki, &record, &text);
     (text, record)

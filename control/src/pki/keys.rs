@@ -1,4 +1,4 @@
-//! What a server that joins gets from the cluster: everything that all members have in common.
+//! The keys that all members share, which a joining server gets from the cluster.
 
 use std::{
     io::ErrorKind,
@@ -13,11 +13,11 @@ use skiff_api::FORMER_SECRETS_KEYS;
 
 use super::{
     Pki, PkiError, files,
-    held::{self, Former, Held},
+    keyring::{self, Former, Keyring},
     new_key_pem,
 };
 
-/// The key by which a member is known: its own, never sent.
+/// The key that identifies a member. It never leaves the member.
 pub(super) const MEMBER_KEY: &str = "member.key";
 const SECRETS_KEY: &str = "secrets.key";
 
@@ -29,26 +29,26 @@ pub struct Keys {
     service_account_key: String,
     join_token: String,
     server_token: String,
-    /// Base64. Empty in what is kept in the store, which is sealed with it.
+    /// Base64. Empty in the store's copy, which is encrypted with it.
     #[serde(default)]
     secrets_key: String,
-    /// Base64: those before it, one after the other. Empty in what is kept in the store.
+    /// Base64 of the previous keys, concatenated. Empty in the store's copy.
     #[serde(default)]
     former_secrets_keys: String,
-    /// The CA's certificate, signed by the one before, while that one is believed too; its own is the second one of
-    /// `ca_certificate` then.
+    /// The CA's certificate, cross-signed by the previous CA while that one is still trusted. The previous CA's own
+    /// certificate is then the second in `ca_certificate`.
     #[serde(default)]
     cross: Option<String>,
     #[serde(default)]
     former: Option<Former>,
 }
 
-/// How far the keys of the cluster are.
+/// The rotation stage of the cluster's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stage {
-    /// How often they were made, the first time included.
+    /// How many times keys were generated, including the first.
     pub generation: u64,
-    /// Whether those before are not valid any more.
+    /// Whether the previous keys are no longer valid.
     pub is_settled: bool,
 }
 
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Keys {
 }
 
 impl Pki {
-    /// The keys, for a server that joins.
+    /// Returns the keys for a joining server.
     ///
     /// # Errors
     /// `File`.
@@ -84,7 +84,7 @@ impl Pki {
             path,
             source,
         };
-        // In this order: a key that is replaced between the two is in one of them at least.
+        // In this order, so that a key replaced between the two reads is in at least one of them.
         let secrets = read(SECRETS_KEY).map_err(failed)?;
         let former = match read(FORMER_SECRETS_KEYS) {
             Err((_, error)) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -97,106 +97,106 @@ impl Pki {
         })
     }
 
-    /// What all members have in common, but for what seals it.
+    /// Returns the shared keys, without those that encrypt them.
     fn shared(&self) -> Keys {
-        let held = self.held();
+        let keyring = self.keyring();
         Keys {
-            ca_key: held.issuer.key().serialize_pem(),
-            ca_certificate: held.bundle(),
-            service_account_key: held.service_account_key.clone(),
-            join_token: held.join_token.clone(),
-            server_token: held.server_token.clone(),
+            ca_key: keyring.issuer.key().serialize_pem(),
+            ca_certificate: keyring.bundle(),
+            service_account_key: keyring.service_account_key.clone(),
+            join_token: keyring.join_token.clone(),
+            server_token: keyring.server_token.clone(),
             secrets_key: String::new(),
             former_secrets_keys: String::new(),
-            cross: held.cross.clone(),
-            former: held.former.clone(),
+            cross: keyring.cross.clone(),
+            former: keyring.former.clone(),
         }
     }
 
-    /// How far the keys are; grows with each step of a rotation.
+    /// Returns the rotation stage, which grows with each step of a rotation.
     pub fn stage(&self) -> Stage {
-        let (generation, is_settled) = self.held().stage();
+        let (generation, is_settled) = self.keyring().stage();
         Stage {
             generation,
             is_settled,
         }
     }
 
-    /// How long the keys before are not the present ones any more; `None` when they are not valid either.
+    /// Returns the time since the unfinished rotation began; `None` if the previous keys are no longer valid.
     pub fn since_renewal(&self, now: SystemTime) -> Option<Duration> {
-        let since = self.held().former.as_ref()?.since;
+        let since = self.keyring().former.as_ref()?.since;
         Some(
             now.duration_since(UNIX_EPOCH + Duration::from_secs(since))
                 .unwrap_or_default(),
         )
     }
 
-    /// New keys of everything, beside which the present ones stay valid. Nothing is changed yet.
+    /// Generates a full set of new keys, with the current ones still valid. Changes nothing yet.
     ///
     /// # Errors
     /// `Certificate`.
     pub fn renewed(&self, now: SystemTime) -> Result<Keys, PkiError> {
-        let held = self.held();
-        let (generation, _) = held.stage();
+        let keyring = self.keyring();
+        let (generation, _) = keyring.stage();
         let ca_key = new_key_pem("ca")?;
         let key = rcgen::KeyPair::from_pem(&ca_key).map_err(|source| PkiError::Certificate {
             subject: "ca".into(),
             source,
         })?;
-        let certificate = held::make_ca(&key, generation + 1, None)?;
+        let certificate = keyring::make_ca(&key, generation + 1, None)?;
         Ok(Keys {
-            ca_certificate: format!("{certificate}{}", held.trusted[0].pem),
-            cross: Some(held::make_ca(&key, generation + 1, Some(&held.issuer))?),
+            ca_certificate: format!("{certificate}{}", keyring.trusted[0].pem),
+            cross: Some(keyring::make_ca(&key, generation + 1, Some(&keyring.issuer))?),
             ca_key,
             service_account_key: new_key_pem("service-account")?,
-            join_token: held::new_token(),
-            server_token: held::new_token(),
+            join_token: keyring::new_token(),
+            server_token: keyring::new_token(),
             secrets_key: String::new(),
             former_secrets_keys: String::new(),
             former: Some(Former {
-                service_account_key: held.service_account_key.clone(),
-                join_token: held.join_token.clone(),
-                server_token: held.server_token.clone(),
+                service_account_key: keyring.service_account_key.clone(),
+                join_token: keyring.join_token.clone(),
+                server_token: keyring.server_token.clone(),
                 since: now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
             }),
         })
     }
 
-    /// The present keys alone. Nothing is changed yet.
+    /// Returns the current keys without the previous ones. Changes nothing yet.
     pub fn settled(&self) -> Keys {
         Keys {
-            ca_certificate: self.held().trusted[0].pem.clone(),
+            ca_certificate: self.keyring().trusted[0].pem.clone(),
             cross: None,
             former: None,
             ..self.shared()
         }
     }
 
-    /// Takes over keys that are further than those that are held; true if they were. Killed at any point, the next start
-    /// has the keys from before or the new ones. Nobody is told before [`Pki::announce`].
+    /// Adopts the keys if they are at a later stage, and returns whether they were. After a kill at any point, the next
+    /// start has the old keys or the new ones. Subscribers are not notified before [`Pki::announce`].
     ///
     /// # Errors
     /// `File`, `Unusable`.
     pub fn adopt(&self, keys: &Keys) -> Result<bool, PkiError> {
-        let mut held = self.held.write();
+        let mut keyring = self.keyring.write();
         let unusable = |reason| PkiError::Unusable {
-            path: self.dir.join(held::CA),
+            path: self.dir.join(keyring::CA),
             reason,
         };
-        if held::stage_of(&keys.ca_certificate).map_err(unusable)? <= held.stage() {
+        if keyring::stage_of(&keys.ca_certificate).map_err(unusable)? <= keyring.stage() {
             return Ok(false);
         }
         keys.install(&self.dir)?;
-        let new = Held::open(&self.dir)?;
+        let new = Keyring::open(&self.dir)?;
         let gone = |id: &&str| new.key_ids().all(|stays| stays != *id);
         self.dropped
             .write()
-            .extend(held.key_ids().filter(gone).map(str::to_owned));
-        *held = Arc::new(new);
+            .extend(keyring.key_ids().filter(gone).map(str::to_owned));
+        *keyring = Arc::new(new);
         Ok(true)
     }
 
-    /// Tells those who follow the CAs which ones are believed now.
+    /// Notifies subscribers of the currently trusted CAs.
     pub fn announce(&self) {
         self.ca.send_replace(self.ca_pem());
     }
@@ -214,7 +214,7 @@ impl Keys {
     /// Writes the keys beside the member key in `dir`, which becomes the directory of a [`Pki`] once it is renamed.
     ///
     /// # Errors
-    /// `File`; `Unusable` when they make no sense.
+    /// `File`; `Unusable` when the keys are invalid.
     pub fn install(&self, dir: &Path) -> Result<(), PkiError> {
         for (name, text) in [
             (FORMER_SECRETS_KEYS, &self.former_secrets_keys),
@@ -233,25 +233,25 @@ impl Keys {
         let former = self
             .former
             .as_ref()
-            .map(|former| held::FORMER_FORMAT.encode(former));
+            .map(|former| keyring::FORMER_FORMAT.encode(former));
         for (name, text) in [
-            (held::SERVICE_ACCOUNT_KEY, Some(&self.service_account_key)),
-            (held::JOIN_TOKEN, Some(&self.join_token)),
-            (held::SERVER_TOKEN, Some(&self.server_token)),
-            (held::FORMER, former.as_ref()),
-            (held::CROSS, self.cross.as_ref()),
-            // In this order: see `held.rs`.
-            (held::CA, Some(&self.ca_certificate)),
-            (held::CA_KEY, Some(&self.ca_key)),
+            (keyring::SERVICE_ACCOUNT_KEY, Some(&self.service_account_key)),
+            (keyring::JOIN_TOKEN, Some(&self.join_token)),
+            (keyring::SERVER_TOKEN, Some(&self.server_token)),
+            (keyring::FORMER, former.as_ref()),
+            (keyring::CROSS, self.cross.as_ref()),
+            // In this order: see `keyring.rs`.
+            (keyring::CA, Some(&self.ca_certificate)),
+            (keyring::CA_KEY, Some(&self.ca_key)),
         ] {
             if let Some(text) = text {
                 files::write_private(&dir.join(name), text)?;
             }
         }
-        // What was valid before is of no use any more; without a second CA nobody looks at it.
+        // The previous credentials are obsolete; without a second CA they are never read.
         for (name, stays) in [
-            (held::FORMER, former.is_some()),
-            (held::CROSS, self.cross.is_some()),
+            (keyring::FORMER, former.is_some()),
+            (keyring::CROSS, self.cross.is_some()),
         ] {
             if !stays {
                 let _ = std::fs::remove_file(dir.join(name));
@@ -261,8 +261,8 @@ impl Keys {
     }
 }
 
-/// Makes the member key in `dir` unless it is there, and returns its hash: who asks to join again after a crash is
-/// recognised by it.
+/// Creates the member key in `dir` if it is missing, and returns its hash. It identifies a server that retries its join
+/// after a crash.
 ///
 /// # Errors
 /// `File`, `Unusable`.
@@ -322,7 +322,7 @@ mod tests {
             .unwrap()
     }
 
-    /// Whether somebody who believes these CAs takes this chain for a server's.
+    /// Whether a client that trusts these CAs accepts this chain as a server's.
     fn takes(believed: &str, shown: &str) -> bool {
         let mut roots = RootCertStore::empty();
         chain(believed).into_iter().for_each(|ca| roots.add(ca).unwrap());
@@ -365,7 +365,7 @@ mod tests {
         ] {
             assert!(takes(believed, shown));
         }
-        // Nodes may join with the token of before; servers, which would get the keys, may not.
+        // Nodes may join with the previous token; servers, which would get the keys, may not.
         assert!(pki.accepts(&node_token) && pki.accepts(&pki.join_token()));
         assert_ne!(pki.join_token(), node_token);
         assert!(pki.accepts_server(&pki.server_token()) && !pki.accepts_server(&server_token));
@@ -377,7 +377,7 @@ mod tests {
         assert!(!takes(&old, &after) && !takes(&new, &before));
         assert!(!pki.accepts(&node_token) && pki.accepts(&pki.join_token()));
         assert_eq!((pki.pins().len(), pki.service_account_keys().len()), (1, 1));
-        // And again.
+        // A second rotation.
         assert!(pki.adopt(&pki.renewed(SystemTime::now()).unwrap()).unwrap());
         assert!(takes(&new, &serving(pki)));
         assert_eq!(pki.stage().generation, 3);
@@ -412,13 +412,13 @@ mod tests {
             dir
         };
         let order = [
-            held::SERVICE_ACCOUNT_KEY,
-            held::JOIN_TOKEN,
-            held::SERVER_TOKEN,
-            held::FORMER,
-            held::CROSS,
-            held::CA,
-            held::CA_KEY,
+            keyring::SERVICE_ACCOUNT_KEY,
+            keyring::JOIN_TOKEN,
+            keyring::SERVER_TOKEN,
+            keyring::FORMER,
+            keyring::CROSS,
+            keyring::CA,
+            keyring::CA_KEY,
         ];
         let steps: [fn(&Pki) -> Keys; 2] = [|pki| pki.renewed(SystemTime::now()).unwrap(), Pki::settled];
         for step in steps {
@@ -434,7 +434,7 @@ mod tests {
                     }
                 }
                 let pki = Pki::open(dir.path()).unwrap();
-                // Those who know the CA from before, and those who know the one after, go on; then it catches up.
+                // Clients that trust either the old CA or the new one keep working; then it catches up.
                 let shown = serving(&pki);
                 assert!(
                     takes(&before, &shown) || takes(&first.pki.ca_pem(), &shown),

@@ -1,4 +1,4 @@
-//! A member towards the others: a certificate over its own key, renewed in process, and TLS 1.3 only.
+//! TLS between members: a certificate for the member's own key, renewed in process, and TLS 1.3 only.
 
 use std::{
     sync::Arc,
@@ -16,11 +16,11 @@ use super::{
     serving::roots,
 };
 
-/// Group of members.
+/// The user group of members.
 const GROUP: &str = "skiff:members";
 const USER: &str = "skiff:member:";
 
-/// The name in a member's serving certificate by which the others know that they reached this one.
+/// Returns the name in a member's serving certificate, by which the others verify that they reached this member.
 pub fn member_name(id: u64) -> String {
     format!("member-{id}.skiff")
 }
@@ -40,19 +40,19 @@ impl Pki {
         };
         let key = KeyPair::from_pem(&self.member_key_pem).map_err(failed)?;
         let params = client_params(&subject, &[GROUP], SERVER_LIFETIME, now);
-        let held = self.held();
-        let certificate = params.signed_by(&key, &held.issuer).map_err(failed)?;
+        let keyring = self.keyring();
+        let certificate = params.signed_by(&key, &keyring.issuer).map_err(failed)?;
         Ok(Identity {
-            certificate_pem: held.with_cross(&certificate.pem()),
+            certificate_pem: keyring.with_cross(&certificate.pem()),
             key_pem: self.member_key_pem.clone(),
         })
     }
 }
 
 #[derive(Debug)]
-struct Holder(Renewable);
+struct ClientCertResolver(Renewable);
 
-impl ResolvesClientCert for Holder {
+impl ResolvesClientCert for ClientCertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.0.get())
     }
@@ -66,22 +66,22 @@ impl ResolvesClientCert for Holder {
 #[derive(Debug)]
 pub struct Tls {
     id: u64,
-    holder: Arc<Holder>,
+    holder: Arc<ClientCertResolver>,
     client: RwLock<Arc<ClientConfig>>,
 }
 
 impl Tls {
-    /// Makes the first certificate.
+    /// Issues the first certificate.
     ///
     /// # Errors
     /// `Certificate`, `Tls`.
     pub fn start(pki: &Pki, id: u64, now: SystemTime) -> Result<Self, PkiError> {
         let first = certified(&pki.issue_member(id, now)?)?;
-        let holder = Arc::new(Holder(Renewable::new(
+        let holder = Arc::new(ClientCertResolver(Renewable::new(
             first,
             SERVER_LIFETIME,
             now,
-            pki.held().stage(),
+            pki.keyring().stage(),
         )));
         Ok(Self {
             id,
@@ -90,7 +90,7 @@ impl Tls {
         })
     }
 
-    /// What to connect with.
+    /// Returns the client configuration.
     pub fn client(&self) -> Arc<ClientConfig> {
         self.client.read().clone()
     }
@@ -100,7 +100,7 @@ impl Tls {
     /// # Errors
     /// `Certificate`; the old one stays.
     pub fn renew_if_due(&self, pki: &Pki, now: SystemTime) -> Result<Duration, PkiError> {
-        let stage = pki.held().stage();
+        let stage = pki.keyring().stage();
         self.holder.0.renew_if_due(now, stage, || {
             *self.client.write() = client(pki, self.holder.clone())?;
             certified(&pki.issue_member(self.id, now)?)
@@ -108,7 +108,7 @@ impl Tls {
     }
 }
 
-fn client(pki: &Pki, holder: Arc<Holder>) -> Result<Arc<ClientConfig>, PkiError> {
+fn client(pki: &Pki, holder: Arc<ClientCertResolver>) -> Result<Arc<ClientConfig>, PkiError> {
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(PkiError::Tls)?

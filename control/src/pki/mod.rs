@@ -1,13 +1,13 @@
 //! The cluster's own certificate authority: a CA, a server certificate that renews itself in process, client
 //! certificates for the admin and for nodes, and the key of service-account tokens.
 //!
-//! Files in `<data dir>/pki`, all 0600 and written by rename: `ca.key`, `ca.crt`, `service-account.key`, `join-token`,
-//! `server-token`, the same on all members; and `member.key`, by which a member is known to the others. Leaf
-//! certificates are not kept: they are made anew at every start. `held.rs` says how the CA is replaced.
+//! Files in `<data dir>/pki`, all 0600 and written by rename: `ca.key`, `ca.crt`, `service-account.key`, `join-token`, `server-token`,
+//! the same on all members; and `member.key`, which identifies a member to the others. Leaf certificates are not stored, but issued at
+//! every start. `keyring.rs` describes the rotation of the CA.
 
 mod files;
-mod held;
 pub mod join_token;
+mod keyring;
 mod keys;
 mod member;
 mod renewable;
@@ -29,7 +29,7 @@ use rcgen::{
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-use held::Held;
+use keyring::Keyring;
 
 pub use files::write_private;
 pub use keys::{Keys, Stage, prepare_member_key};
@@ -39,15 +39,15 @@ pub use serving::{MinTls, Serving};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Longer than most machines live; a new CA is a deliberate act.
 const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// Certificates of users and nodes: longer than any holiday of a machine, since a node whose certificate has expired
-/// must join again. Servers recognize the certificates of agents by it: see [`skiff_auth::authn::NODE_VALIDITY`].
+/// The lifetime of user and node certificates. It exceeds any downtime of a machine, since a node whose certificate has expired must
+/// join again. Servers recognize the certificates of agents by it: see [`skiff_auth::authn::NODE_VALIDITY`].
 const CLIENT_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
-/// Certificates of members, towards clients and each other; made anew at every start and renewed in their last third.
+/// The lifetime of members' serving and peer certificates, which are issued at every start and renewed in their last third.
 const SERVER_LIFETIME: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Clocks of other machines may be behind ours.
 const BACKDATE: Duration = DAY;
 
-/// What went wrong with keys and certificates.
+/// A failed operation on keys or certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// A file could not be read or written.
@@ -55,31 +55,31 @@ pub enum PkiError {
     File {
         /// `read`, `write`, `create`.
         operation: &'static str,
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// A file holds something else than it should.
+    /// A file has invalid content.
     #[error(
         "{path:?} is not usable ({reason}); restore it from a backup, or remove the directory to start a new cluster"
     )]
     Unusable {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The defect.
         reason: String,
     },
     /// A JSON file is corrupt, or from a newer release.
     #[error(transparent)]
     Format(#[from] crate::versioned::FormatError),
-    /// A certificate could not be made.
+    /// A certificate could not be issued.
     #[error("issue a certificate for {subject:?}")]
     Certificate {
-        /// For whom.
+        /// Its subject.
         subject: String,
-        /// Why.
+        /// The cause.
         #[source]
         source: rcgen::Error,
     },
@@ -103,35 +103,35 @@ pub struct Identity {
 /// The certificate authority and the keys beside it.
 pub struct Pki {
     dir: PathBuf,
-    held: RwLock<Arc<Held>>,
-    /// Names of the keys of CAs that were believed in this run.
+    keyring: RwLock<Arc<Keyring>>,
+    /// The key identifiers of the CAs that were trusted earlier in this run.
     dropped: RwLock<Vec<String>>,
-    /// Those that are believed.
+    /// The trusted CAs.
     ca: watch::Sender<String>,
     member_key_pem: String,
 }
 
 impl Pki {
-    /// Reads the keys in `dir`, making those that are missing. A crash at any point leaves a directory that the next
-    /// start completes: the CA's certificate is written last and can be made again from its key.
+    /// Reads the keys in `dir`, creating the missing ones. A crash at any point leaves a directory that the next start completes: the
+    /// CA's certificate is written last and can be recreated from its key.
     ///
     /// # Errors
     /// `File` and `Unusable`.
     pub fn open(dir: &Path) -> Result<Self, PkiError> {
         files::create_private_dir(dir)?;
-        let held = Held::open(dir)?;
+        let keyring = Keyring::open(dir)?;
         let member_key_pem = files::read_or_make(&dir.join(keys::MEMBER_KEY), || new_key_pem("member"))?;
         Ok(Self {
             dir: dir.into(),
             dropped: RwLock::default(),
-            ca: watch::Sender::new(held.bundle()),
-            held: RwLock::new(Arc::new(held)),
+            ca: watch::Sender::new(keyring.bundle()),
+            keyring: RwLock::new(Arc::new(keyring)),
             member_key_pem,
         })
     }
 
-    fn held(&self) -> Arc<Held> {
-        self.held.read().clone()
+    fn keyring(&self) -> Arc<Keyring> {
+        self.keyring.read().clone()
     }
 
     /// The directory of the files.
@@ -139,51 +139,50 @@ impl Pki {
         &self.dir
     }
 
-    /// The certificates of the CAs that are believed, the one that signs first.
+    /// Returns the certificates of the trusted CAs, the signer first.
     pub fn ca_pem(&self) -> String {
-        self.held().bundle()
+        self.keyring().bundle()
     }
 
-    /// [`Pki::ca_pem`] as it changes: it does at each step of a rotation.
+    /// Subscribes to [`Pki::ca_pem`], which changes at each step of a rotation.
     pub fn follow_ca(&self) -> watch::Receiver<String> {
         self.ca.subscribe()
     }
 
-    /// What tokens pin of the CAs that are believed, the one that signs first.
+    /// Returns the join token pins of the trusted CAs, the signer first.
     pub fn pins(&self) -> Vec<String> {
-        self.held().trusted.iter().map(|ca| ca.pin.clone()).collect()
+        self.keyring().trusted.iter().map(|ca| ca.pin.clone()).collect()
     }
 
-    /// Whether a CA was believed earlier in this run and is not any more, by the name of its key. Connections that began
-    /// before are no better than new ones, which TLS refuses. One that is not known here may be the next one, verified
-    /// through the present one.
+    /// Whether the CA with this key identifier was trusted earlier in this run and no longer is. Its existing connections must be
+    /// refused like new ones, which TLS rejects. An unknown CA may be the next one, verified through the current one.
     pub fn has_dropped(&self, issuer: &str) -> bool {
         self.dropped.read().iter().any(|dropped| dropped == issuer)
     }
 
     /// The keys of service-account tokens, EC P-256, PKCS#8: the one that signs, then one that still verifies.
     pub fn service_account_keys(&self) -> Vec<String> {
-        let held = self.held();
-        let former = held
+        let keyring = self.keyring();
+        let former = keyring
             .former
             .as_ref()
             .map(|former| former.service_account_key.clone());
-        std::iter::once(held.service_account_key.clone())
+        std::iter::once(keyring.service_account_key.clone())
             .chain(former)
             .collect()
     }
 
-    /// What a node must know to join: `K<hex SHA-256 of the CA's certificate>::<secret>`. The first half lets the node
-    /// recognise the cluster, the second lets the cluster recognise the node.
+    /// Returns the token with which a node joins: `K<hex SHA-256 of the CA's certificate>::<secret>`. The first half lets the node
+    /// authenticate the cluster, the second lets the cluster authenticate the node.
     pub fn join_token(&self) -> String {
-        let held = self.held();
-        token('K', &held.trusted[0].pin, &held.join_token)
+        let keyring = self.keyring();
+        token('K', &keyring.trusted[0].pin, &keyring.join_token)
     }
 
-    /// What a server must know to join as a member; not the nodes' token, since members get the keys of the cluster.
+    /// Returns the token with which a server joins. It differs from the nodes' token, since members get the cluster's keys.
     pub fn server_token(&self) -> String {
-        let held = self.held();
-        token('S', &held.trusted[0].pin, &held.server_token)
+        let keyring = self.keyring();
+        token('S', &keyring.trusted[0].pin, &keyring.server_token)
     }
 
     /// Whether `token` (as made by [`Pki::join_token`]) is ours, or was until a rotation that is not finished.
@@ -191,15 +190,15 @@ impl Pki {
         self.takes(token, 'K', |former| &former.join_token) || is_same(token, &self.join_token())
     }
 
-    /// Whether `token` (as made by [`Pki::server_token`]) is ours; one from before a rotation is not, since it is worth the
-    /// keys of the cluster.
+    /// Whether `token` (as made by [`Pki::server_token`]) is ours. One from before a rotation is refused, since it grants the
+    /// cluster's keys.
     pub fn accepts_server(&self, token: &str) -> bool {
         is_same(token, &self.server_token())
     }
 
-    fn takes(&self, given: &str, letter: char, secret: impl Fn(&held::Former) -> &str) -> bool {
-        let held = self.held();
-        let (Some(former), Some(ca)) = (&held.former, held.trusted.get(1)) else {
+    fn takes(&self, given: &str, letter: char, secret: impl Fn(&keyring::Former) -> &str) -> bool {
+        let keyring = self.keyring();
+        let (Some(former), Some(ca)) = (&keyring.former, keyring.trusted.get(1)) else {
             return false;
         };
         is_same(given, &token(letter, &ca.pin, secret(former)))
@@ -216,10 +215,10 @@ impl Pki {
         };
         let key = KeyPair::generate().map_err(failed)?;
         let params = client_params(common_name, organizations, CLIENT_LIFETIME, SystemTime::now());
-        let held = self.held();
-        let certificate = params.signed_by(&key, &held.issuer).map_err(failed)?;
+        let keyring = self.keyring();
+        let certificate = params.signed_by(&key, &keyring.issuer).map_err(failed)?;
         Ok(Identity {
-            certificate_pem: held.with_cross(&certificate.pem()),
+            certificate_pem: keyring.with_cross(&certificate.pem()),
             key_pem: key.serialize_pem(),
         })
     }
@@ -249,14 +248,14 @@ impl Pki {
             let subject = &mut request.params.distinguished_name;
             subject.push(DnType::OrganizationalUnitName, unit);
         }
-        let held = self.held();
+        let keyring = self.keyring();
         let certificate = request
-            .signed_by(&held.issuer)
+            .signed_by(&keyring.issuer)
             .map_err(|source| PkiError::Certificate {
                 subject: node.into(),
                 source,
             })?;
-        Ok(held.with_cross(&certificate.pem()))
+        Ok(keyring.with_cross(&certificate.pem()))
     }
 
     fn issue_server(&self, names: &[String], now: SystemTime) -> Result<Identity, PkiError> {
@@ -271,17 +270,17 @@ impl Pki {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
         validity(&mut params, SERVER_LIFETIME, now);
-        let held = self.held();
-        let certificate = params.signed_by(&key, &held.issuer).map_err(failed)?;
+        let keyring = self.keyring();
+        let certificate = params.signed_by(&key, &keyring.issuer).map_err(failed)?;
         Ok(Identity {
-            // The CAs travel along, so that a joining node can find the one its token pins.
-            certificate_pem: held.with_cross(&certificate.pem()) + &held.bundle(),
+            // Include the CAs, so that a joining node can find the one its token pins.
+            certificate_pem: keyring.with_cross(&certificate.pem()) + &keyring.bundle(),
             key_pem: key.serialize_pem(),
         })
     }
 }
 
-/// A server as a kubeconfig names it.
+/// A server entry in a kubeconfig.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Name of its cluster and of its context.
@@ -291,7 +290,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// The only one.
+    /// Returns the entry for a kubeconfig with a single server.
     pub fn only(url: impl Into<String>) -> Self {
         Self {
             name: CLUSTER.into(),
@@ -303,12 +302,11 @@ impl Place {
 /// Name of the cluster where a kubeconfig names one server only, or one that stands for all.
 pub const CLUSTER: &str = "skiff";
 
-/// A kubeconfig for one user of the cluster behind these servers, with the CA `ca_pem`. `current` is the name of the one
-/// to be used.
+/// Returns a kubeconfig for one user of the cluster behind these servers, with the CA `ca_pem`. `current` names the current context.
 pub fn kubeconfig(ca_pem: &str, servers: &[Place], current: &str, user: &str, identity: &Identity) -> String {
     use base64::{Engine, prelude::BASE64_STANDARD};
     let b64 = |text: &str| BASE64_STANDARD.encode(text);
-    // Names of hosts that YAML would read as something else than text: a JSON string is one in YAML, too.
+    // Quote host names that YAML would not read as strings. A JSON string is also a YAML string.
     let quoted = |name: &str| match name {
         CLUSTER => name.to_owned(),
         _ => serde_json::Value::from(name).to_string(),
@@ -337,7 +335,7 @@ fn token(letter: char, pin: &str, secret: &str) -> String {
     format!("{letter}{pin}::{}", secret.trim())
 }
 
-/// Hashing both sides takes the timing of the comparison away from whoever guesses.
+/// Compares the hashes of two tokens, so that timing reveals nothing to an attacker who guesses.
 fn is_same(token: &str, ours: &str) -> bool {
     Sha256::digest(token.as_bytes()) == Sha256::digest(ours.as_bytes())
 }
@@ -352,7 +350,7 @@ pub fn ca_pin(ca_pem: &str) -> String {
     der_pin(&pem::parse(ca_pem).map(|p| p.into_contents()).unwrap_or_default())
 }
 
-/// What names a public key: hex SHA-256 of it, as [`skiff_auth::authn::key_hash`] says it of a certificate.
+/// Returns the name of a public key: its hex SHA-256, as [`skiff_auth::authn::key_hash`] computes it for a certificate.
 pub fn key_name(key: &impl rcgen::PublicKeyData) -> String {
     der_pin(&key.subject_public_key_info())
 }
@@ -448,7 +446,7 @@ mod tests {
         let identity = first.issue_client("jane", &[]).unwrap();
         std::fs::remove_file(path.join("ca.crt")).unwrap();
         let second = Pki::open(&path).unwrap();
-        // The same key and name: what the first had issued still verifies.
+        // The key and name are the same, so the certificates that the first CA issued still verify.
         let der = |pem: &str| pem::parse(pem).unwrap().into_contents();
         let (ca, leaf) = (der(&second.ca_pem()), der(&identity.certificate_pem));
         let (_, ca) = x509_parser::parse_x509_certificate(&ca).unwrap();

@@ -14,11 +14,11 @@ use rustls::{
 
 use super::{BACKDATE, Identity, PkiError};
 
-/// Clocks jump, and machines sleep for weeks: until it is looked, everybody refuses a certificate that has ended, so it is
-/// looked often, which costs nothing.
-const LOOK: Duration = Duration::from_secs(5);
+/// The longest time between expiry checks. Clocks jump and machines sleep for weeks, and every peer refuses an expired certificate
+/// until the next check, so checks are frequent; they cost nothing.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The present certificate and when it ends. It is replaced in the last third of its life, and when another CA signs.
+/// The current certificate and its expiry. It is replaced in the last third of its life, and when another CA signs.
 #[derive(Debug)]
 pub(super) struct Renewable {
     current: RwLock<Current>,
@@ -32,7 +32,7 @@ struct Current {
     stage: Stage,
 }
 
-/// Of the keys, when the certificate was made.
+/// The rotation stage of the keys when the certificate was issued.
 pub(super) type Stage = (u64, bool);
 
 impl Renewable {
@@ -51,8 +51,8 @@ impl Renewable {
         self.current.read().key.clone()
     }
 
-    /// Replaces the certificate when less than a third of its life is left, or it has not begun or is about to be one that has not (the
-    /// clock was set back), or the keys have changed. Returns when to look again.
+    /// Replaces the certificate when less than a third of its life is left, when the clock was set back to before or near its start,
+    /// or when the keys have changed. Returns the time until the next check.
     pub(super) fn renew_if_due(
         &self,
         now: SystemTime,
@@ -71,11 +71,11 @@ impl Renewable {
                 stage,
             };
         }
-        Ok((self.lifetime / 30).min(LOOK))
+        Ok((self.lifetime / 30).min(CHECK_INTERVAL))
     }
 }
 
-/// Key and chain as TLS wants them.
+/// Converts a key and its chain for rustls.
 pub(super) fn certified(identity: &Identity) -> Result<CertifiedKey, PkiError> {
     let broken = |e: rustls::pki_types::pem::Error| PkiError::Tls(rustls::Error::General(e.to_string()));
     let chain = CertificateDer::pem_slice_iter(identity.certificate_pem.as_bytes());

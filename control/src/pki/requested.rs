@@ -33,18 +33,18 @@ impl CertificateAuthority for Pki {
     fn issue(&self, request: &Request, usages: &[Usage], lifetime: Duration) -> Result<String, String> {
         let key = SubjectPublicKeyInfo::from_der(&request.public_key)
             .map_err(|_| "unsupported public key: use RSA, Ed25519, or ECDSA on P-256 or P-384")?;
-        let (held, now) = (self.held(), SystemTime::now());
-        let ca_end = expiry(held.trusted[0].pem.as_bytes()).map(SystemTime::from);
+        let (keyring, now) = (self.keyring(), SystemTime::now());
+        let ca_end = expiry(keyring.trusted[0].pem.as_bytes()).map(SystemTime::from);
         let end = ca_end.into_iter().fold(now + lifetime, Ord::min);
         let signed = || {
             let mut params = params(request, usages)?;
             (params.not_before, params.not_after) = ((now - BACKDATE).into(), end.into());
-            let draft = params.signed_by(&key, &held.issuer)?;
-            with_subject(draft.der(), &request.subject, held.issuer.key())
+            let draft = params.signed_by(&key, &keyring.issuer)?;
+            with_subject(draft.der(), &request.subject, keyring.issuer.key())
         };
         let der = signed().map_err(|error| format!("cannot create the certificate: {error}"))?;
         let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        Ok(held.with_cross(&pem::encode_config(&pem::Pem::new("CERTIFICATE", der), lines)))
+        Ok(keyring.with_cross(&pem::encode_config(&pem::Pem::new("CERTIFICATE", der), lines)))
     }
 }
 

@@ -25,10 +25,10 @@ use super::{
     renewable::{Renewable, certified},
 };
 
-/// The oldest TLS that clients may speak.
+/// The minimum TLS version for clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MinTls {
-    /// For clients that know nothing newer.
+    /// For clients that support nothing newer.
     V1_2,
     /// The default.
     #[default]
@@ -50,12 +50,12 @@ impl MinTls {
 pub struct Serving {
     current: Renewable,
     names: Vec<String>,
-    clients: Arc<Clients>,
+    clients: Arc<ClientVerifier>,
 }
 
 impl Serving {
-    /// Makes the first certificate for `names`, and the TLS configuration that serves it: h2 and HTTP/1.1, client
-    /// certificates of our CA taken but not demanded (tokens and anonymous exist).
+    /// Issues the first certificate for `names`, and builds the TLS configuration that serves it: h2 and HTTP/1.1, with
+    /// client certificates of our CA accepted but not required (there are tokens and anonymous requests).
     ///
     /// # Errors
     /// `Certificate`, `Tls`.
@@ -65,10 +65,10 @@ impl Serving {
         min: MinTls,
         now: SystemTime,
     ) -> Result<(Arc<Self>, Arc<ServerConfig>), PkiError> {
-        let clients = Arc::new(Clients::new(pki)?);
+        let clients = Arc::new(ClientVerifier::new(pki)?);
         let first = certified(&pki.issue_server(&names, now)?)?;
         let serving = Arc::new(Self {
-            current: Renewable::new(first, SERVER_LIFETIME, now, pki.held().stage()),
+            current: Renewable::new(first, SERVER_LIFETIME, now, pki.keyring().stage()),
             names,
             clients: clients.clone(),
         });
@@ -82,13 +82,13 @@ impl Serving {
         Ok((serving, Arc::new(config)))
     }
 
-    /// Replaces the certificate when less than a third of its life is left, or the keys of the cluster have changed.
-    /// Returns when to look again.
+    /// Replaces the certificate when less than a third of its life is left, or the cluster's keys have changed. Returns
+    /// the time until the next check.
     ///
     /// # Errors
     /// `Certificate`; the old one stays.
     pub fn renew_if_due(&self, pki: &Pki, now: SystemTime) -> Result<Duration, PkiError> {
-        self.current.renew_if_due(now, pki.held().stage(), || {
+        self.current.renew_if_due(now, pki.keyring().stage(), || {
             self.clients.renew(pki)?;
             certified(&pki.issue_server(&self.names, now)?)
         })
@@ -101,27 +101,27 @@ impl ResolvesServerCert for Serving {
     }
 }
 
-/// Which client certificates are taken: those of the CAs that are believed now.
+/// Verifies client certificates against the currently trusted CAs.
 #[derive(Debug)]
-struct Clients(RwLock<Believed>);
+struct ClientVerifier(RwLock<TrustedCas>);
 
 #[derive(Debug)]
-struct Believed {
+struct TrustedCas {
     verifier: Arc<dyn ClientCertVerifier>,
-    /// A session that is resumed is not verified again: so sessions go with the CAs they began under.
+    /// A resumed session is not verified again, so the session cache is replaced together with the CAs.
     sessions: Arc<dyn StoresServerSessions>,
 }
 
-/// Sessions that are remembered.
+/// The size of the session cache.
 const SESSIONS: usize = 256;
 
-impl Clients {
+impl ClientVerifier {
     fn new(pki: &Pki) -> Result<Self, PkiError> {
-        Ok(Self(RwLock::new(Believed::new(pki)?)))
+        Ok(Self(RwLock::new(TrustedCas::new(pki)?)))
     }
 
     fn renew(&self, pki: &Pki) -> Result<(), PkiError> {
-        *self.0.write() = Believed::new(pki)?;
+        *self.0.write() = TrustedCas::new(pki)?;
         Ok(())
     }
 
@@ -134,7 +134,7 @@ impl Clients {
     }
 }
 
-impl Believed {
+impl TrustedCas {
     fn new(pki: &Pki) -> Result<Self, PkiError> {
         let provider = Arc::new(ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots(pki)?.into(), provider)
@@ -148,8 +148,9 @@ impl Believed {
     }
 }
 
-impl ClientCertVerifier for Clients {
-    /// No hints: a client whose certificate is of the next CA would not offer it to one that hints at the present one.
+impl ClientCertVerifier for ClientVerifier {
+    /// Sends no hints: a client with a certificate of the next CA would not offer it to a server that hints at the
+    /// current one.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -193,7 +194,7 @@ impl ClientCertVerifier for Clients {
     }
 }
 
-impl StoresServerSessions for Clients {
+impl StoresServerSessions for ClientVerifier {
     fn put(&self, key: Vec<u8>, value: Vec<u8>) -> bool {
         self.sessions().put(key, value)
     }
@@ -211,7 +212,7 @@ impl StoresServerSessions for Clients {
     }
 }
 
-/// The CAs as who verifies wants them.
+/// Returns the trusted CAs as a rustls root store.
 pub(super) fn roots(pki: &Pki) -> Result<RootCertStore, PkiError> {
     let mut roots = RootCertStore::empty();
     for ca in CertificateDer::pem_slice_iter(pki.ca_pem().as_bytes()) {

@@ -98,7 +98,7 @@ pub(super) fn is_superseded(store: &Store, key: &str, certificate: &NodeCertific
     stored.is_some_and(|stored| !stored.admits(key, certificate.origin))
 }
 
-/// Registers the key of a machine that has shown a join token.
+/// Registers the key of a machine that has presented a join token.
 pub(super) async fn register(store: &Store, node: &str, key: &str) -> Result<(), Status> {
     loop {
         store.read_barrier().await?;

@@ -46,7 +46,7 @@ pub(super) struct Claimant<'a> {
 /// The decision about a [`Claimant`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Nothing speaks against it, and nothing is to be written.
+    /// It is accepted, and nothing needs to be written.
     Accept,
     /// It gets the name, which no other key holds.
     Bind,

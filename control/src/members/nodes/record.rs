@@ -232,7 +232,7 @@ mod tests {
         );
         set_node(&store, None).await;
         assert_eq!(swept(100).await.unwrap().missing_since, Some(100));
-        // It came back, so the time starts again.
+        // The Node came back, so the retention period restarts.
         set_node(&store, Some("a")).await;
         assert_eq!(swept(2 * RETENTION).await, Some(presumed));
         set_node(&store, None).await;

@@ -1,5 +1,5 @@
-//! The three things that go on while a member runs: it follows who the others are, keeps its own record true, and, as
-//! long as it leads, brings the group in line with the records.
+//! The three background tasks of a member: it follows the other members' records, keeps its own record current and, while it
+//! leads, reconciles the Raft group with the records.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -15,21 +15,21 @@ use super::{
     version::{self, Version},
 };
 
-/// How often the leader looks: nobody tells it that a member has gone silent.
-const LOOK: Duration = Duration::from_millis(250);
-const RETRY: Duration = Duration::from_millis(200);
-/// How often it is looked at whether something has happened that nobody tells.
-pub(super) const POLL: Duration = Duration::from_millis(50);
-/// How often it is made sure that everybody can see where the servers are, since anybody may change it. Kubernetes: 10 s.
-const PUBLISH: Duration = Duration::from_secs(10);
+/// How often the leader checks the members: no event signals that one has gone silent.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The interval for polling conditions that no event signals.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often the servers' published addresses are checked, since any client may change them. Kubernetes: 10 s.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where the servers are, and which CAs are to be believed; and when that was seen to be so.
+/// The published server addresses and trusted CAs, and when they were last verified.
 type Published = (Vec<SocketAddr>, Vec<String>, Instant);
 
 impl Membership {
-    /// Follows the records, and writes them down for the next start. `identity` is what was written down last.
+    /// Follows the records, and saves them for the next start. `identity` is the last saved state.
     pub async fn follow(self: Arc<Self>, data: PathBuf, mut identity: Identity) {
-        // Until this member has heard from a leader its own state may be older than what was written down.
+        // Until this member has heard from a leader, its store may be older than the saved identity.
         let mut is_current = false;
         loop {
             let revision = self.store.revision();
@@ -59,7 +59,7 @@ impl Membership {
                 Ok(watch) => watch,
                 Err(Error::Closed(_)) => return,
                 Err(_) => {
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -68,20 +68,20 @@ impl Membership {
                 barrier = self.store.read_barrier(), if !is_current => match barrier {
                     Ok(_) => is_current = true,
                     Err(Error::Closed(_)) => return,
-                    Err(_) => tokio::time::sleep(RETRY).await,
+                    Err(_) => tokio::time::sleep(RETRY_DELAY).await,
                 },
             }
         }
     }
 
-    /// Sees to it that the cluster knows this member under its present address.
+    /// Updates this member's record with its current address, retrying until it succeeds.
     pub async fn announce(self: Arc<Self>, name: String, key: String) {
         while let Err(error) = self.try_announce(&name, &key).await {
             if matches!(error, Error::Closed(_)) {
                 return;
             }
             tracing::debug!(%error, "announcing this member");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -107,18 +107,18 @@ impl Membership {
                     self.changed.notify_one();
                 }
             }
-            // The first one is its own witness; all others are recorded when they join.
+            // The first member records itself; all others are recorded when they join.
             None if self.me() == FIRST => record::put(&self.store, &mine, None).await?,
             None => tracing::warn!("the cluster has no record of this member"),
         }
         Ok(())
     }
 
-    /// While this member leads: one step after the other, and the list of servers that are there.
+    /// While this member leads, executes the membership plan step by step and publishes the live servers.
     pub async fn lead(self: Arc<Self>) {
         let mut leadership = self.store.leadership();
         let mut published = None;
-        // Alone, nobody can go silent, and all else that has to be done is told: such a member is seldom woken.
+        // A sole member has no peer that can go silent, and all other work is signalled, so it seldom wakes.
         let mut is_settled = false;
         loop {
             if leadership.wait_for(|l| l.is_leader).await.is_err() {
@@ -126,7 +126,7 @@ impl Membership {
             }
             tokio::select! {
                 () = self.changed.notified() => {}
-                () = tokio::time::sleep(if is_settled { PUBLISH } else { LOOK }) => {}
+                () = tokio::time::sleep(if is_settled { PUBLISH_INTERVAL } else { RECONCILE_INTERVAL }) => {}
                 gone = leadership.wait_for(|l| !l.is_leader) => {
                     if gone.is_err() {
                         return;
@@ -157,22 +157,22 @@ impl Membership {
         }
     }
 
-    /// Whether the group works on without a member, by the word of those that would be left: who was heard a moment ago may have
-    /// died since.
+    /// Checks that the group keeps its quorum without a member. It waits to hear from the remaining members, since one that was
+    /// heard a moment ago may have died since.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why the member must stay.
     pub(super) async fn may_go(&self, id: u64) -> Result<(), String> {
         let asked = std::time::Instant::now();
         loop {
             let members = self.store.members().borrow().clone();
-            // This ends the loop: who says nothing is soon not counted on.
+            // This bounds the loop: a silent member soon stops counting as alive.
             plan::may_remove(&members, &|id| self.peers.is_alive(id), id)?;
             let has_answered = |id| self.peers.was_heard_since(id, asked);
             if plan::may_remove(&members, &has_answered, id).is_ok() {
                 return Ok(());
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -185,7 +185,7 @@ impl Membership {
         if let Some(id) = leaving
             && let Err(why) = self.may_go(id).await
         {
-            // Nor later, when nobody expects it any more.
+            // Cancel it, so that the removal does not happen unexpectedly later.
             tracing::warn!(id, why, "cancelled the removal of a member");
             return record::mark(&self.store, id, false).await;
         }
@@ -212,7 +212,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Hands leadership to the member that is furthest; true when another one leads.
+    /// Transfers leadership to the most up-to-date member. Returns whether another member leads.
     pub async fn hand_over(&self) -> bool {
         let mut leadership = self.store.leadership();
         if !leadership.borrow().is_leader {
@@ -236,7 +236,7 @@ impl Membership {
         members.voters.len() == 1 && members.learners.is_empty()
     }
 
-    /// True when everybody can see where the servers are.
+    /// Publishes the servers' addresses. Returns whether they are up to date.
     async fn publish(&self, records: &[Record], published: &mut Option<Published>) -> bool {
         let Some(registry) = self.registry.get() else {
             return false;
@@ -249,7 +249,7 @@ impl Membership {
             .collect();
         let (pins, now) = (self.pki.pins(), Instant::now());
         let is_same = |(at, of, since): &Published| {
-            (at, of) == (&servers, &pins) && now.duration_since(*since) < PUBLISH
+            (at, of) == (&servers, &pins) && now.duration_since(*since) < PUBLISH_INTERVAL
         };
         if servers.is_empty() || published.as_ref().is_some_and(is_same) {
             return !servers.is_empty();
@@ -265,7 +265,7 @@ impl Membership {
     }
 }
 
-/// What was written down, and records of others that were not in it.
+/// Returns the saved records, plus the known records of members that are not among them.
 fn merged(written: &[Record], known: &[Record]) -> Vec<Record> {
     let new = known
         .iter()

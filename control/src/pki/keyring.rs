@@ -1,14 +1,14 @@
-//! The keys of the cluster as a member has them on disk: who signs, and who is believed.
+//! A member's copy of the cluster's keys on disk: the signing CA and the trusted CAs.
 //!
 //! ```text
-//! one CA ──renewed──► two: the new one signs, both are believed ──settled──► one CA, the new one
+//! one CA ──renewed──► two: the new one signs, both are trusted ──settled──► one CA, the new one
 //! ```
-//! While there are two, the new CA's certificate also exists as one that the old CA has signed. It travels along with
-//! everything the new CA signs, so whoever knows only the old one (a kubeconfig, a node that was off, a member that has
-//! not heard yet) goes on without knowing of the change.
+//! While there are two, the old CA also cross-signs the new CA's certificate. The cross-signed certificate is sent with
+//! everything the new CA signs, so a peer that trusts only the old one (a kubeconfig, a node that was off, a lagging
+//! member) keeps working.
 //!
-//! On disk `ca.key` says who signs: it is that certificate of `ca.crt` whose key it is. It is written last, so that every
-//! moment of [`Keys::install`](super::Keys::install) is the state before or the state after.
+//! On disk, `ca.key` selects the signer: the certificate in `ca.crt` with that key. It is written last, so that
+//! [`Keys::install`](super::Keys::install) leaves either the old state or the new one at every moment.
 
 use std::{io::ErrorKind, path::Path};
 
@@ -30,37 +30,37 @@ pub(super) const FORMER_FORMAT: Format = Format {
     remedy: "copy it from another server, or restore it from a backup",
 };
 
-/// The first CA of a cluster; the number is in the name of each later one.
+/// The generation of a cluster's first CA. Each later one has its generation in its name.
 const FIRST: u64 = 1;
 const CA_NAME: &str = "skiff-ca";
 
-/// What else was valid before the keys were made anew, and is until that is finished.
+/// The other credentials from before a rotation, which stay valid until it is finished.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Former {
     /// Verifies service-account tokens.
     pub(super) service_account_key: String,
     pub(super) join_token: String,
     pub(super) server_token: String,
-    /// Seconds since the epoch when it ceased to be the present one.
+    /// The start of the rotation, in seconds since the epoch.
     pub(super) since: u64,
 }
 
-/// A CA that is believed.
+/// A trusted CA.
 pub(super) struct Ca {
     pub pem: String,
     pub pin: String,
-    /// As [`skiff_auth::authn::key_hash`] says it.
+    /// Its key's hash, as [`skiff_auth::authn::key_hash`] computes it.
     key: String,
-    /// As the certificates it signs name it.
+    /// Its key identifier, as it appears in the certificates that it signs.
     key_id: String,
     generation: u64,
 }
 
-pub(super) struct Held {
+pub(super) struct Keyring {
     /// One or two; the first one signs.
     pub trusted: Vec<Ca>,
     pub issuer: Issuer<'static, KeyPair>,
-    /// The signing CA's certificate, signed by the one before.
+    /// The signing CA's certificate, cross-signed by the previous CA.
     pub cross: Option<String>,
     pub service_account_key: String,
     pub join_token: String,
@@ -68,8 +68,8 @@ pub(super) struct Held {
     pub former: Option<Former>,
 }
 
-impl Held {
-    /// Reads what is in `dir`, and makes what is missing.
+impl Keyring {
+    /// Reads the keys in `dir`, and creates the missing ones.
     pub fn open(dir: &Path) -> Result<Self, PkiError> {
         let key_path = dir.join(CA_KEY);
         let key_pem = files::read_or_make(&key_path, || new_key_pem("ca"))?;
@@ -91,7 +91,7 @@ impl Held {
             cross = read(&dir.join(CROSS))?;
             former = FORMER_FORMAT.read(&dir.join(FORMER))?;
         }
-        // What an interrupted change has left is of another key.
+        // A leftover of an interrupted rotation belongs to another key.
         let is_own = |pem: &String| parse(pem).is_ok_and(|cas| cas[0].key == own);
         Ok(Self {
             trusted,
@@ -104,22 +104,22 @@ impl Held {
         })
     }
 
-    /// Everything that is believed, PEM, who signs first.
+    /// Returns all trusted CAs as PEM, the signer first.
     pub fn bundle(&self) -> String {
         self.trusted.iter().map(|ca| ca.pem.as_str()).collect()
     }
 
-    /// What a certificate that the present CA has signed is sent with, for those who know only the one before.
+    /// Appends the cross-signed certificate to a leaf of the current CA, for peers that trust only the previous CA.
     pub fn with_cross(&self, leaf_pem: &str) -> String {
         format!("{leaf_pem}{}", self.cross.as_deref().unwrap_or_default())
     }
 
-    /// Names of the keys of all CAs that are believed, as the certificates they sign name them.
+    /// Returns the key identifiers of all trusted CAs, as they appear in the certificates that they sign.
     pub fn key_ids(&self) -> impl Iterator<Item = &str> {
         self.trusted.iter().map(|ca| ca.key_id.as_str())
     }
 
-    /// How far the keys are: the number of the CA that signs, and whether it is the only one. Grows with each change.
+    /// Returns the rotation stage: the signing CA's generation, and whether it is the only CA. Grows with each change.
     pub fn stage(&self) -> (u64, bool) {
         (self.trusted[0].generation, self.trusted.len() == 1)
     }
@@ -135,7 +135,7 @@ pub(super) fn new_token() -> String {
     hex::encode(rand::random::<[u8; 16]>())
 }
 
-/// The certificate of a CA, of the key alone or, for another one's subjects, signed by that one.
+/// Creates a CA certificate: self-signed, or cross-signed by `signed_by` for the peers that trust that CA.
 pub(super) fn make_ca(
     key: &KeyPair,
     generation: u64,
@@ -156,7 +156,7 @@ pub(super) fn make_ca(
     params.use_authority_key_identifier_extension = signed_by.is_some();
     let now = std::time::SystemTime::now();
     validity(&mut params, CA_LIFETIME, now);
-    // The clock may be ahead at the first start of a machine, and be set back by any time.
+    // The clock may be ahead at a machine's first start, and later be set back by any amount.
     params.not_before = (now - CA_LIFETIME).into();
     let made = match signed_by {
         Some(issuer) => params.signed_by(key, issuer),
