@@ -1,4 +1,5 @@
-//! Decides which Events a recorder writes, for the agent and the controllers. It does no I/O.
+//! Decides which Events a recorder writes, for the agent and the controllers. It does no I/O. The main path is
+//! [`Correlator::observe`].
 //!
 //! The rules and numbers are those of client-go's `tools/record`:
 //! - A repeated event raises the count of its Event object.
