@@ -1,4 +1,5 @@
-//! Kubernetes' CEL environment over JSON values, with bounded evaluation cost.
+//! Kubernetes' CEL environment over JSON values, with bounded evaluation cost. The main path is [`Program::compile`],
+//! then [`Program::evaluate`].
 //!
 //! The `cel` crate parses and interprets. This crate adds the rest of what an API server needs:
 //!
