@@ -1,4 +1,5 @@
-//! Resource quantities (`100m`, `1.5Gi`, `2e3`): parse, compare, add, print in canonical form.
+//! Resource quantities (`100m`, `1.5Gi`, `2e3`): parse, compare, add, print in canonical form. The main path is the
+//! `FromStr` implementation of [`Quantity`]; [`canonical`] normalizes a stored field.
 //!
 //! A quantity is a whole number of nano-units, which covers what Kubernetes keeps (values up to 2^63-1, three digits
 //! below a millionth); finer fractions are rounded away from zero.
@@ -8,7 +9,7 @@ use std::{cmp::Ordering, fmt, ops::Add, str::FromStr};
 
 use serde_json::Value;
 
-/// What Kubernetes says about text that is no quantity.
+/// Kubernetes' error message for text that is not a quantity.
 pub const FORMAT_ERROR: &str =
     "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
 
@@ -34,7 +35,7 @@ pub struct Quantity {
     form: Form,
 }
 
-/// Why a text is not a quantity, as Kubernetes words it.
+/// The reason why a text is not a quantity, in Kubernetes' wording.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// Not a number with a suffix.
@@ -230,7 +231,7 @@ fn scaled(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
     } else {
         (tens, exponent)
     };
-    // Scale down by tens after scaling up by twos, so that nothing is lost in between.
+    // Multiply by the power of two before dividing by the power of ten, so that no precision is lost.
     let Some(mut n) = mantissa.checked_mul(1i128 << twos.clamp(0, 60)) else {
         // Beyond i128 by far; with a fraction this long only the leading digits matter.
         return if tens >= 0 {
@@ -352,8 +353,8 @@ pub fn canonical(text: &str) -> Result<String, ParseError> {
     Ok(quantity.to_string())
 }
 
-/// Puts a quantity field into canonical form (`1000m` becomes `1`, the number 2 becomes `"2"`). What is no
-/// quantity stays as it is, for validation to report.
+/// Puts a quantity field into canonical form (`1000m` becomes `1`, the number 2 becomes `"2"`). An invalid value is left
+/// unchanged, for validation to report.
 pub fn canonicalize(value: &mut Value) {
     if let Ok(quantity) = Quantity::from_value(value) {
         *value = Value::String(quantity.to_string());
