@@ -29,7 +29,7 @@ const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const BPF_CGROUP_DEVICE: u32 = 6;
 const BPF_F_ALLOW_MULTI: u32 = 2;
 
-/// What the kernel tells of a program, as far as it is asked for here. Source: Linux, `struct bpf_prog_info`.
+/// The fields of a program's info that this module uses. Source: Linux, `struct bpf_prog_info`.
 #[repr(C)]
 #[derive(Default)]
 struct Info {
@@ -43,10 +43,10 @@ struct Info {
     instructions: u64,
 }
 
-/// Asks about the program behind a descriptor; `room` is filled with its instructions.
+/// Queries the program behind a descriptor; `room` is filled with its instructions.
 fn info(program: BorrowedFd<'_>, room: &mut [Instruction]) -> io::Result<Info> {
     #[repr(C)]
-    struct Ask {
+    struct InfoRequest {
         program: u32,
         length: u32,
         info: u64,
@@ -56,29 +56,30 @@ fn info(program: BorrowedFd<'_>, room: &mut [Instruction]) -> io::Result<Info> {
         instructions: room.as_mut_ptr() as u64,
         ..Default::default()
     };
-    let mut attributes = Ask {
+    let mut attributes = InfoRequest {
         program: program.as_raw_fd() as u32,
         length: size_of::<Info>() as u32,
         info: (&raw mut info) as u64,
     };
-    // SAFETY: live attributes that point to a live struct of the length given, which points to as many live bytes as it says.
+    // SAFETY: the attributes are live and point to a live struct of the length given, which points to as many live bytes as it
+    // says.
     unsafe { bpf(BPF_OBJ_GET_INFO_BY_FD, &mut attributes) }?;
     Ok(info)
 }
 
-/// The number under which the kernel knows a loaded program until nobody uses it any more.
+/// Returns the kernel's ID of a loaded program, which is valid while the program is in use.
 ///
 /// # Errors
-/// bpf(2)'s.
+/// Those of bpf(2).
 pub fn device_filter_id(program: BorrowedFd<'_>) -> io::Result<u32> {
     Ok(info(program, &mut [])?.id)
 }
 
-/// A loaded device filter by its number, if it consists of `program` and nothing else: then it need not be loaded, and checked
-/// by the kernel, again. `None` where it does not, or is gone, or may not be looked at.
+/// Opens a loaded device filter by ID if it consists exactly of `program`, which saves loading and verifying it again. `None`
+/// if it differs, is gone, or may not be inspected.
 pub fn loaded_device_filter(id: u32, program: &[Instruction]) -> Option<OwnedFd> {
     let found = by_id(id).ok()?;
-    // As the kernel has it after its check, which changes nothing in a program without calls, maps and dead code.
+    // This returns the program after verification, which does not change one without calls, maps or dead code.
     let nothing = Instruction {
         code: 0,
         registers: 0,
@@ -106,13 +107,13 @@ fn by_id(id: u32) -> io::Result<OwnedFd> {
         id,
         ..Default::default()
     };
-    // SAFETY: live attributes.
+    // SAFETY: the attributes are live.
     let fd = unsafe { bpf(BPF_PROG_GET_FD_BY_ID, &mut by_id) }?;
     // SAFETY: the kernel has just made this descriptor for us.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as libc::c_int) })
 }
 
-/// Loads a program that decides on devices. Source: bpf(2), BPF_PROG_LOAD.
+/// Loads a device filter. Source: bpf(2), BPF_PROG_LOAD.
 ///
 /// # Errors
 /// `EPERM` without CAP_BPF or CAP_SYS_ADMIN, `ENOSYS` where the kernel has no such programs, `EINVAL` or `EACCES` when the
@@ -140,7 +141,7 @@ pub fn load_device_filter(program: &[Instruction]) -> io::Result<OwnedFd> {
     };
     // SAFETY: the attributes are live, zero where not set, and point to `count` live instructions and a C string.
     let fd = unsafe { bpf(BPF_PROG_LOAD, &mut attributes) }?;
-    // SAFETY: the kernel has just made this descriptor (close-on-exec) for us and nobody else knows it.
+    // SAFETY: the kernel has just created this descriptor (close-on-exec), and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as libc::c_int) })
 }
 
@@ -154,8 +155,8 @@ struct Attach {
     replaced: u32,
 }
 
-/// Lets `program` decide on devices for the processes of `cgroup`, beside those of its parents; the programs that were
-/// attached to it go. Source: bpf(2), BPF_PROG_ATTACH.
+/// Attaches `program` to `cgroup` and detaches its previous device filters. The filters of its ancestors still apply. Source:
+/// bpf(2), BPF_PROG_ATTACH.
 ///
 /// # Errors
 /// `EPERM` when a parent forbids it.
@@ -168,7 +169,7 @@ pub fn replace_device_filter(cgroup: BorrowedFd<'_>, program: BorrowedFd<'_>) ->
         flags: BPF_F_ALLOW_MULTI,
         ..Default::default()
     };
-    // SAFETY: live attributes with two open descriptors.
+    // SAFETY: the attributes are live and hold two open descriptors.
     unsafe { bpf(BPF_PROG_ATTACH, &mut attributes) }?;
     for id in old {
         let Ok(fd) = by_id(id) else {
@@ -180,7 +181,7 @@ pub fn replace_device_filter(cgroup: BorrowedFd<'_>, program: BorrowedFd<'_>) ->
             attach_type: BPF_CGROUP_DEVICE,
             ..Default::default()
         };
-        // SAFETY: live attributes with two open descriptors.
+        // SAFETY: the attributes are live and hold two open descriptors.
         unsafe { bpf(BPF_PROG_DETACH, &mut attributes) }?;
     }
     Ok(())
@@ -208,7 +209,7 @@ fn attached(cgroup: BorrowedFd<'_>) -> io::Result<Vec<u32>> {
         count: ids.len() as u32,
         ..Default::default()
     };
-    // SAFETY: live attributes that point to as many live words as they say.
+    // SAFETY: the attributes are live and point to as many live words as they say.
     unsafe { bpf(BPF_PROG_QUERY, &mut attributes) }?;
     Ok(ids[..(attributes.count as usize).min(ids.len())].to_vec())
 }
@@ -216,7 +217,7 @@ fn attached(cgroup: BorrowedFd<'_>) -> io::Result<Vec<u32>> {
 /// # Safety
 /// `attributes` must be what `command` takes, with pointers to live memory.
 unsafe fn bpf<T>(command: libc::c_long, attributes: &mut T) -> io::Result<libc::c_long> {
-    // SAFETY: the caller's promise; the size is that of the live attributes.
+    // SAFETY: guaranteed by the caller; the size is that of the live attributes.
     let done = unsafe { libc::syscall(libc::SYS_bpf, command, &raw mut *attributes, size_of::<T>()) };
     if done == -1 {
         Err(io::Error::last_os_error())

@@ -14,14 +14,14 @@ use rustix::fs::{CWD, Mode, OFlags};
 
 /// Standard input, output and error of this process.
 pub fn standard_streams() -> [BorrowedFd<'static>; 3] {
-    // SAFETY: the three are open from the start of every program on, since the standard library sees to that, and nobody closes them.
+    // SAFETY: the standard library ensures that all three are open from program start, and nothing closes them.
     [0, 1, 2].map(|number| unsafe { BorrowedFd::borrow_raw(number) })
 }
 
-/// The names in a directory.
+/// Lists the names in a directory.
 ///
 /// # Errors
-/// The kernel's.
+/// Any error from the kernel.
 pub fn names(path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let directory = rustix::fs::open(path.as_ref(), flags, Mode::empty())?;
@@ -35,16 +35,16 @@ pub fn names(path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// What one of them holds. They have no length to go by, so a reader who does not know how short they are asks for a few
-/// bytes at first, and looks at the file before that.
+/// Reads a small file. These files report no length, so a generic reader would stat them first and then start with reads of a few
+/// bytes.
 ///
 /// # Errors
-/// The kernel's, and `InvalidData` for what is no UTF-8.
+/// Any error from the kernel, and `InvalidData` if the content is not UTF-8.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     read_at(CWD, path)
 }
 
-/// The same, with a path that begins at an open directory.
+/// Like [`read`], with a path relative to an open directory.
 ///
 /// # Errors
 /// As [`read`].

@@ -2,32 +2,33 @@
 
 use std::{fs, io, process::Command};
 
-/// One line of a map: `size` ids from `inside` on are `outside` and so on in the parent namespace.
+/// One line of a map: `size` ids starting at `inside` map to ids starting at `outside` in the parent namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdRange {
     /// First id inside.
     pub inside: u32,
     /// First id in the parent namespace.
     pub outside: u32,
-    /// How many.
+    /// Number of ids.
     pub size: u32,
 }
 
-/// The number that the kernel gives the first user namespace. Source: Linux, include/linux/proc_ns.h, PROC_USER_INIT_INO.
-const FIRST_NAMESPACE: u64 = 0xEFFF_FFFD;
+/// The inode number of the initial user namespace. Source: Linux, include/linux/proc_ns.h, PROC_USER_INIT_INO.
+const INITIAL_NAMESPACE_INODE: u64 = 0xEFFF_FFFD;
 
-/// This process is in the first user namespace. (Its map does not tell: others may know all ids too.)
+/// Whether this process is in the initial user namespace. (The id map cannot show that: other namespaces may map all ids
+/// too.)
 pub fn in_first_namespace() -> bool {
-    rustix::fs::stat("/proc/self/ns/user").is_ok_and(|found| found.st_ino == FIRST_NAMESPACE)
+    rustix::fs::stat("/proc/self/ns/user").is_ok_and(|found| found.st_ino == INITIAL_NAMESPACE_INODE)
 }
 
 /// Writes the maps of the user namespace of process `pid`, a child of the caller that waits for it.
 ///
-/// With CAP_SETUID over the parent namespace directly, or when each map is one id, the caller's own; otherwise with
-/// `newuidmap` and `newgidmap`, which check /etc/subuid and /etc/subgid.
+/// Writes them directly with CAP_SETUID over the parent namespace, or if each map holds only the caller's own id.
+/// Otherwise uses `newuidmap` and `newgidmap`, which check /etc/subuid and /etc/subgid.
 ///
 /// # Errors
-/// The write's, or `Other` with the helper's message.
+/// The error of the write, or `Other` with the helper's message.
 pub fn write_id_maps(pid: u32, uids: &[IdRange], gids: &[IdRange]) -> io::Result<()> {
     let text = |ranges: &[IdRange]| -> String {
         ranges
@@ -38,7 +39,7 @@ pub fn write_id_maps(pid: u32, uids: &[IdRange], gids: &[IdRange]) -> io::Result
     let proc = format!("/proc/{pid}");
     match fs::write(format!("{proc}/uid_map"), text(uids)) {
         Ok(()) => {
-            // Without CAP_SETGID over the parent, the kernel takes a group map only once setgroups is given up.
+            // Without CAP_SETGID over the parent, the kernel takes a group map only once setgroups is denied.
             if fs::write(format!("{proc}/gid_map"), text(gids)).is_ok() {
                 return Ok(());
             }

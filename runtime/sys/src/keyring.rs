@@ -31,7 +31,7 @@ pub fn join_session(name: &CStr) -> io::Result<()> {
     let Some(permissions) = permissions else {
         return Err(io::Error::other("the new keyring has no description"));
     };
-    // SAFETY: three integers.
+    // SAFETY: the arguments are three integers.
     let done = unsafe { libc::syscall(libc::SYS_keyctl, SETPERM, id, permissions | USER_SEARCH) };
     if done == 0 {
         Ok(())

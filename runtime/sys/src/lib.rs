@@ -2,6 +2,8 @@
 //!
 //! Calls that those crates do offer safely (the new mount API, `pivot_root`, `setns`, `pidfd_open`, `SCM_RIGHTS`) are
 //! used from there directly; [`mod@file`], [`idmap`], [`path`] and [`tree`] add helpers that several crates need around them.
+//!
+//! There is no main path: each module stands alone. Every container starts with [`process::clone3`] in `process.rs`.
 
 pub mod bpf;
 pub mod device;

@@ -11,7 +11,7 @@ pub use libc::{
     MOUNT_ATTR_STRICTATIME,
 };
 
-/// What [`mount_setattr`] changes.
+/// The changes that [`mount_setattr`] applies.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MountAttr<'fd> {
     /// `MOUNT_ATTR_*` to set.

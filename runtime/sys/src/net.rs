@@ -1,5 +1,4 @@
-//! Devices and sockets of the network that carry packets with their offload header (`struct virtio_net_hdr`, 10 bytes); what
-//! sockets tell by ioctl(2).
+//! TUN devices and packet sockets that carry an offload header (`struct virtio_net_hdr`, 10 bytes), and socket state queries.
 
 use std::{
     fs::OpenOptions,
@@ -21,8 +20,9 @@ const SIOCATMARK: libc::c_ulong = 0x8905;
 const PACKET_VNET_HDR: libc::c_int = 15;
 const PACKET_IGNORE_OUTGOING: libc::c_int = 23;
 
-/// Makes the TUN device `name` in the calling thread's network namespace: IP packets, each behind an offload header, with
-/// checksums and TCP segmentation left to the reader. It goes with the descriptor, which does not block.
+/// Creates the TUN device `name` in the calling thread's network namespace. It carries IP packets, each behind an offload
+/// header, and leaves checksums and TCP segmentation to the reader. Closing the non-blocking file descriptor removes the
+/// device.
 ///
 /// # Errors
 /// As open(2) of `/dev/net/tun`; `EPERM` without CAP_NET_ADMIN; `EBUSY` for a name that is taken.
@@ -47,21 +47,21 @@ pub fn open_tun(name: &str) -> io::Result<OwnedFd> {
     Ok(file.into())
 }
 
-/// What a TCP socket has from its peer.
+/// The activity of a TCP socket's peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heard {
-    /// Segments of any kind.
+    /// Received segments of any kind.
     pub segments: u32,
-    /// Whether the peer owes an answer: to bytes that it had room for, or to the question whether it has room or is there.
+    /// Whether the peer owes an ACK: for data within its window, or for a window or keepalive probe.
     pub is_due: bool,
 }
 
-/// Asks what a TCP socket has heard. Source: `struct tcp_info` (linux/tcp.h), Linux 5.4.
+/// Returns the activity of a TCP socket's peer. Source: `struct tcp_info` (linux/tcp.h), Linux 5.4.
 ///
 /// # Errors
-/// As getsockopt(2); `Unsupported` by an older kernel.
+/// As getsockopt(2); `Unsupported` on an older kernel.
 pub fn heard(socket: BorrowedFd<'_>) -> io::Result<Heard> {
-    /// Where `tcpi_probes`, one byte, and these numbers are.
+    /// Offsets of `tcpi_probes`, which is one byte, and of the following fields.
     const PROBES: usize = 3;
     const UNACKED: usize = 24;
     const SEGS_IN: usize = 140;
@@ -88,10 +88,10 @@ pub fn heard(socket: BorrowedFd<'_>) -> io::Result<Heard> {
     })
 }
 
-/// Whether all that comes before a TCP socket's urgent byte has been read. Source: tcp(7), `SIOCATMARK`.
+/// Whether all data before a TCP socket's urgent byte has been read. Source: tcp(7), `SIOCATMARK`.
 ///
 /// # Errors
-/// As ioctl(2): for what is no TCP socket.
+/// As ioctl(2), if the socket is not a TCP socket.
 pub fn is_at_urgent_mark(socket: BorrowedFd<'_>) -> io::Result<bool> {
     let mut at_mark: libc::c_int = 0;
     // SAFETY: the descriptor is open, and the kernel writes an int, which lives through the call.
@@ -99,8 +99,8 @@ pub fn is_at_urgent_mark(socket: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(at_mark != 0)
 }
 
-/// A packet socket on one interface of the calling thread's network namespace: frames of a protocol (`ETH_P_IP`, `ETH_P_ALL`)
-/// that arrive there, each behind an offload header. It does not block. Source: packet(7).
+/// Opens a packet socket on one interface of the calling thread's network namespace: frames of a protocol (`ETH_P_IP`,
+/// `ETH_P_ALL`) that arrive there, each behind an offload header. It does not block. Source: packet(7).
 ///
 /// # Errors
 /// `EPERM` without CAP_NET_RAW; `ENODEV` without that interface.
@@ -110,11 +110,11 @@ pub fn packet_socket(interface: u32, protocol: u16) -> io::Result<OwnedFd> {
     // Protocol 0: nothing is received before the socket is bound to its interface.
     // SAFETY: the arguments are integers.
     let fd = check(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
-    // SAFETY: the kernel has just made this descriptor for us and nobody else knows it.
+    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     let socket = unsafe { OwnedFd::from_raw_fd(fd) };
     for option in [PACKET_VNET_HDR, PACKET_IGNORE_OUTGOING] {
         let on: libc::c_int = 1;
-        // SAFETY: the value is a live int of the size told.
+        // SAFETY: the value is a live int of the size given.
         check(unsafe {
             libc::setsockopt(
                 socket.as_raw_fd(),
@@ -130,7 +130,7 @@ pub fn packet_socket(interface: u32, protocol: u16) -> io::Result<OwnedFd> {
     address.sll_family = libc::AF_PACKET as libc::c_ushort;
     address.sll_protocol = protocol;
     address.sll_ifindex = interface as libc::c_int;
-    // SAFETY: the address is live and of the size told.
+    // SAFETY: the address is live and of the size given.
     check(unsafe {
         libc::bind(
             socket.as_raw_fd(),
@@ -149,7 +149,7 @@ pub fn packet_socket(interface: u32, protocol: u16) -> io::Result<OwnedFd> {
 pub fn path_mtu(socket: BorrowedFd<'_>) -> io::Result<u32> {
     let mut mtu: libc::c_int = 0;
     let mut length = mem::size_of::<libc::c_int>() as libc::socklen_t;
-    // SAFETY: both places are live, and the length tells the size of the first.
+    // SAFETY: both pointers are to live values, and the length is the size of the first.
     check(unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),

@@ -1,4 +1,4 @@
-//! Opening paths that somebody hostile may have prepared.
+//! Opens paths that an attacker may have prepared.
 
 use std::{
     collections::VecDeque,
@@ -17,7 +17,7 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 /// links of procfs are refused. Source: openat2(2), Linux 5.6.
 ///
 /// # Errors
-/// openat2's; `EAGAIN` (a racing rename) is tried again here.
+/// Those of openat2(2). `EAGAIN` (a racing rename) is retried.
 pub fn open_in_root(root: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mode) -> io::Result<OwnedFd> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     loop {
@@ -28,7 +28,7 @@ pub fn open_in_root(root: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mode
     }
 }
 
-/// Like [`open_in_root`], but a symbolic link anywhere in `path` is an error: what is opened is where it says.
+/// Like [`open_in_root`], but a symbolic link anywhere in `path` is an error, so the opened file is really at that path.
 ///
 /// # Errors
 /// As [`open_in_root`], and `ELOOP` for a link.
@@ -42,8 +42,8 @@ pub fn open_straight(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Re
     }
 }
 
-/// The directory `path` without empty parts, when it is absolute and goes straight there: through no link and no `..`. That takes
-/// one system call, and [`Path::canonicalize`], which has the same answer then, one for each part.
+/// Returns the directory `path` without empty components, if it is absolute and contains no symlink and no `..`. This takes one
+/// system call; [`Path::canonicalize`] gives the same result with one per component.
 pub fn straight_directory(path: &Path) -> Option<PathBuf> {
     let is_plain = |part| matches!(part, Component::RootDir | Component::Normal(_));
     if !path.is_absolute() || !path.components().all(is_plain) {
@@ -55,8 +55,8 @@ pub fn straight_directory(path: &Path) -> Option<PathBuf> {
     Some(path.components().collect())
 }
 
-/// Makes the directory `path` and opens it (`O_PATH`) when its parent is there and no link leads to it, which is how most
-/// directories come to be; `None` otherwise.
+/// Creates and opens (`O_PATH`) the directory `path` in the common case that its parent exists and the path has no symlinks;
+/// `None` otherwise.
 pub fn make_straight(root: BorrowedFd<'_>, path: &Path) -> Option<OwnedFd> {
     let name = path.file_name()?;
     let parent = open_straight(root, path.parent()?, OFlags::PATH | OFlags::DIRECTORY).ok()?;
@@ -64,7 +64,7 @@ pub fn make_straight(root: BorrowedFd<'_>, path: &Path) -> Option<OwnedFd> {
     open_straight(parent.as_fd(), Path::new(name), OFlags::PATH).ok()
 }
 
-/// What [`make_in_root`] makes at the end of the path.
+/// The type of the last component that [`make_in_root`] creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A directory.
@@ -73,9 +73,8 @@ pub enum Kind {
     File,
 }
 
-/// Opens `path` below `root` (`O_PATH`) and makes what is missing of it: directories with mode 0755 and at the end
-/// a directory or an empty file. What exists is left as it is; a symbolic link to nothing is followed, inside the root, to
-/// what it names, and that is made.
+/// Opens `path` below `root` (`O_PATH`), creating missing components: directories with mode 0755, and last a directory or an
+/// empty file. Existing files are unchanged. A dangling symlink is followed inside the root, and its target is created.
 ///
 /// # Errors
 /// `NotADirectory` when a component in between is a file; `ELOOP`, `EACCES` and so on from the kernel.
@@ -85,13 +84,13 @@ pub fn make_in_root(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> io::Result
         done => return done,
     }
     let mut left: VecDeque<OsString> = names(path).collect();
-    // How far it exists, as an open directory inside the root.
+    // The prefix that exists, as an open directory inside the root.
     let mut done = PathBuf::from("/");
     let mut parent = None;
     let mut links = 0;
     while let Some(name) = left.pop_front() {
         let next = done.join(&name);
-        // All of it is not there: most often only the last part is missing.
+        // The whole path is known not to exist; usually only the last component is missing.
         if !left.is_empty() || links > 0 {
             match open_in_root(root, &next, OFlags::PATH, Mode::empty()) {
                 Ok(found) => {
@@ -123,7 +122,7 @@ pub fn make_in_root(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> io::Result
             Err(rustix::io::Errno::EXIST) => {
                 if let Ok(target) = rustix::fs::readlinkat(within.as_fd(), &name, Vec::new()) {
                     links += 1;
-                    if links > MOST_LINKS {
+                    if links > MAX_SYMLINKS {
                         return Err(io::Error::from_raw_os_error(libc::ELOOP));
                     }
                     let target = PathBuf::from(OsString::from_vec(target.into_bytes()));
@@ -135,7 +134,7 @@ pub fn make_in_root(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> io::Result
                     names(&target).rev().for_each(|name| left.push_front(name));
                     continue;
                 }
-                // Somebody was faster: the final open tells what is there.
+                // Another process created it first; the final open shows what is there.
             }
             Err(e) => return Err(e.into()),
         }
@@ -144,10 +143,10 @@ pub fn make_in_root(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> io::Result
     open_in_root(root, &done, OFlags::PATH, Mode::empty())
 }
 
-/// As many as the kernel follows in one path. Source: path_resolution(7).
-const MOST_LINKS: usize = 40;
+/// The number of symlinks that the kernel follows in one path. Source: path_resolution(7).
+const MAX_SYMLINKS: usize = 40;
 
-/// The components of a path that lead somewhere.
+/// Returns the significant components of a path.
 fn names(path: &Path) -> impl DoubleEndedIterator<Item = OsString> + '_ {
     path.components().filter_map(|c| match c {
         Component::Normal(name) => Some(name.to_owned()),

@@ -1,4 +1,4 @@
-//! Making, signalling and preparing processes.
+//! Creating, signalling and preparing processes.
 
 use std::{
     fs, io,
@@ -12,7 +12,7 @@ use std::{
 };
 
 /// The first descriptor that a program gets beside its standard streams. Source: sd_listen_fds(3), `SD_LISTEN_FDS_START`.
-const FIRST_HANDED: RawFd = 3;
+const LISTEN_FDS_START: RawFd = 3;
 
 /// A process made by [`clone3`] or [`fork`].
 #[derive(Debug)]
@@ -43,23 +43,23 @@ pub fn thread_count() -> io::Result<usize> {
     Ok((found.st_nlink as usize).saturating_sub(2))
 }
 
-/// When a process began, and whether it is over.
+/// The start time and zombie state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Life {
-    /// Clock ticks from boot to its start: with the id it names the process for good.
+    /// Start time in clock ticks since boot. With the PID, it identifies the process uniquely.
     pub started: u64,
     /// It has ended and waits to be reaped (a zombie).
     pub ended: bool,
 }
 
-/// Looks at process `pid`. Source: proc_pid_stat(5).
+/// Reads the start time and state of process `pid`. Source: proc_pid_stat(5).
 ///
 /// # Errors
-/// `NotFound` when there is none, and those of a `/proc` that can't be read.
+/// `NotFound` if there is no such process; otherwise errors from reading `/proc`.
 pub fn life(pid: u32) -> io::Result<Life> {
     let path = format!("/proc/{pid}/stat");
     let stat = crate::file::read(&path).map_err(|e| match e.raw_os_error() {
-        // It has gone between the opening and the reading.
+        // It exited between the open and the read.
         Some(libc::ESRCH) => io::ErrorKind::NotFound.into(),
         _ => e,
     })?;
@@ -81,8 +81,8 @@ fn parse_life(stat: &str) -> Option<Life> {
     })
 }
 
-/// Has a command's process killed when the thread that starts it ends. Source: PR_SET_PDEATHSIG(2const); a program that changes its
-/// user undoes it.
+/// Arranges for a command's process to be killed when the thread that starts it ends. Source: PR_SET_PDEATHSIG(2const); a program that
+/// changes its user undoes it.
 pub fn end_with_thread(command: &mut Command) {
     // SAFETY: between fork and exec the closure makes one system call with integers, and neither allocates nor locks.
     unsafe {
@@ -93,21 +93,21 @@ pub fn end_with_thread(command: &mut Command) {
     }
 }
 
-/// Starts a command that has these descriptors from 3 on, as sd_listen_fds(3) finds them. When its program can't be executed, it ends, and
-/// that is all one hears of it: the way to tell may be in the place of a descriptor.
+/// Spawns a command with these file descriptors numbered from 3 up, as sd_listen_fds(3) expects. A failed exec may show only as the
+/// child's exit, because one of them may have replaced the descriptor that reports the error.
 ///
 /// # Errors
 /// Those of fork(2); `InvalidInput` unless their numbers ascend from 3 on: in any other order, one could take another's place.
 pub fn spawn_with(mut command: Command, descriptors: &[BorrowedFd<'_>]) -> io::Result<std::process::Child> {
     let numbers: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
-    if numbers.first().is_some_and(|first| *first < FIRST_HANDED) || !numbers.is_sorted_by(|a, b| a < b) {
+    if numbers.first().is_some_and(|first| *first < LISTEN_FDS_START) || !numbers.is_sorted_by(|a, b| a < b) {
         return Err(io::ErrorKind::InvalidInput.into());
     }
     // SAFETY: between fork and exec the closure makes system calls with integers, and neither allocates nor locks. The descriptors are open
     // until the command has been started, which is done here and once. What they replace is the child's, which only executes a program.
     unsafe {
         command.pre_exec(move || {
-            for (to, &from) in (FIRST_HANDED..).zip(&numbers) {
+            for (to, &from) in (LISTEN_FDS_START..).zip(&numbers) {
                 let done = if from == to {
                     libc::fcntl(to, libc::F_SETFD, 0)
                 } else {
@@ -123,8 +123,8 @@ pub fn spawn_with(mut command: Command, descriptors: &[BorrowedFd<'_>]) -> io::R
     command.spawn()
 }
 
-/// Takes over the descriptors that whoever started this process hands to it, with their names; close-on-exec from now on. None when they are
-/// another process's, or have been taken. Source: sd_listen_fds(3).
+/// Takes ownership of the file descriptors that were passed to this process, with their names, and makes them close-on-exec. Empty if
+/// they are meant for another process or were already taken. Source: sd_listen_fds(3).
 pub fn handed_over() -> Vec<(String, OwnedFd)> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
     let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
@@ -134,23 +134,27 @@ pub fn handed_over() -> Vec<(String, OwnedFd)> {
     let count = number("LISTEN_FDS").unwrap_or(0) as usize;
     let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
     let names = names.split(':').chain(std::iter::repeat(""));
-    let taken = (FIRST_HANDED..).zip(names).take(count).filter_map(|(fd, name)| {
-        // SAFETY: asks about a number, which may be closed.
-        let is_open = unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) } != -1;
-        // SAFETY: open since before this program began, for nobody but who asks here, and the first does.
-        is_open.then(|| (name.to_owned(), unsafe { OwnedFd::from_raw_fd(fd) }))
-    });
+    let taken = (LISTEN_FDS_START..)
+        .zip(names)
+        .take(count)
+        .filter_map(|(fd, name)| {
+            // SAFETY: fcntl accepts any descriptor number, even a closed one.
+            let is_open = unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) } != -1;
+            // SAFETY: the descriptor has been open since before this program started, and is meant only for the caller of this function;
+            // only the first call gets here.
+            is_open.then(|| (name.to_owned(), unsafe { OwnedFd::from_raw_fd(fd) }))
+        });
     taken.collect()
 }
 
-/// Makes a process with the namespaces in `namespaces` (`CLONE_NEW*`), born in the cgroup v2 directory `cgroup`.
+/// Creates a process with the new namespaces `namespaces` (`CLONE_NEW*`), directly in the cgroup v2 directory `cgroup`.
 ///
 /// The child gets a copy of the caller's memory and must end with an exec or [`exit`].
 /// Source: clone3(2), Linux 5.7 for the cgroup.
 ///
 /// # Errors
-/// `Other` when the caller has more than one thread: the child would inherit locks that nobody opens again. Otherwise
-/// clone3's own errors, and `InvalidInput` for flags that are not namespaces.
+/// `Other` when the caller has more than one thread: the child would inherit locks that are never released. Otherwise clone3's own
+/// errors, and `InvalidInput` for flags that are not namespaces.
 pub fn clone3(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     clone3_with(namespaces, cgroup, 0, libc::SIGCHLD as u64)
 }
@@ -186,12 +190,12 @@ fn clone3_with(
     match pid {
         -1 => Err(io::Error::last_os_error()),
         0 => Ok(Forked::Child),
-        // SAFETY: the kernel has just made this descriptor for us and nobody else knows it.
-        pid => Ok(Forked::Parent(unsafe { made(pid, pidfd) })),
+        // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
+        pid => Ok(Forked::Parent(unsafe { wrap_child(pid, pidfd) })),
     }
 }
 
-/// What clone3 takes; the new process's descriptor comes into `pidfd`.
+/// Builds the arguments of clone3, which stores the new process's pidfd in `pidfd`.
 fn clone_arguments(
     namespaces: u64,
     cgroup: Option<BorrowedFd<'_>>,
@@ -225,12 +229,12 @@ fn clone_arguments(
     Ok(args)
 }
 
-/// A child that clone3 has just made.
+/// Wraps a child that clone3 has just created.
 ///
 /// # Safety
-/// `pidfd` is open and belongs to nobody.
-unsafe fn made(pid: libc::c_long, pidfd: libc::c_int) -> Child {
-    // SAFETY: the caller's promise.
+/// `pidfd` must be open and have no other owner.
+unsafe fn wrap_child(pid: libc::c_long, pidfd: libc::c_int) -> Child {
+    // SAFETY: the caller guarantees that `pidfd` is open and has no other owner.
     let pidfd = unsafe { OwnedFd::from_raw_fd(pidfd) };
     Child {
         pid: pid as u32,
@@ -244,7 +248,7 @@ const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 /// CLONE_NEWTIME; `libc` has it as a negative-looking c_int only.
 pub const NEWTIME: u64 = 0x80;
 
-/// Makes a process that shares the caller's namespaces. See [`clone3`].
+/// Creates a process that shares the caller's namespaces. See [`clone3`].
 ///
 /// # Errors
 /// As [`clone3`].
@@ -280,11 +284,11 @@ pub fn pidfd_signal(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<()> {
     }
 }
 
-/// Closes all descriptors from 3 on but those in `keep`, for a process that has just been forked and goes on with
-/// nothing but them. The values that owned the others must have been forgotten (they live in frames that never return).
+/// Closes all descriptors from 3 up except those in `keep`, for a newly forked process that needs no others. The values that owned the
+/// others must have been forgotten (they live in frames that never return).
 ///
 /// # Errors
-/// The system call's, or `Other` when more than one thread runs (another thread might own one of them).
+/// The error of the system call, or `Other` when more than one thread runs (another thread might own one of them).
 pub fn close_inherited(keep: &[BorrowedFd<'_>]) -> io::Result<()> {
     if thread_count()? != 1 {
         return Err(io::Error::other(
@@ -294,8 +298,8 @@ pub fn close_inherited(keep: &[BorrowedFd<'_>]) -> io::Result<()> {
     close_from(3, keep)
 }
 
-/// The same for a process that is known to have one thread, may not see its own `/proc` any more, and is to become a program: of those
-/// before `first` only what is close-on-exec is closed.
+/// Like [`close_inherited`], for a process that is known to be single-threaded, may have lost access to its `/proc`, and is about to
+/// exec. Below `first`, only close-on-exec descriptors are closed.
 ///
 /// # Errors
 /// As [`close_inherited`].
@@ -303,7 +307,7 @@ pub fn close_from(first: u32, keep: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut keep: Vec<u32> = keep.iter().map(|fd| fd.as_raw_fd() as u32).collect();
     keep.sort_unstable();
     for fd in (3..first).filter(|fd| !keep.contains(fd)) {
-        // SAFETY: asks about a number, which may be closed.
+        // SAFETY: fcntl accepts any descriptor number, even a closed one.
         let flags = unsafe { libc::fcntl(fd as libc::c_int, libc::F_GETFD) };
         if flags != -1 && flags & libc::FD_CLOEXEC != 0 {
             close_range(fd, fd)?;
@@ -319,7 +323,7 @@ pub fn close_from(first: u32, keep: &[BorrowedFd<'_>]) -> io::Result<()> {
     Ok(())
 }
 
-/// Closes only these, for a process that has just been forked and goes on without them.
+/// Closes only these descriptors, for a newly forked process that does not need them.
 ///
 /// # Errors
 /// As [`close_inherited`].
@@ -328,7 +332,7 @@ pub fn close_some(descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
     numbers.try_for_each(|fd| close_range(fd, fd))
 }
 
-/// Source: close_range(2), Linux 5.9; where a system call filter refuses that, one by one.
+/// Closes a range of descriptors, one by one if a seccomp filter denies the call. Source: close_range(2), Linux 5.9.
 fn close_range(first: u32, last: u32) -> io::Result<()> {
     // SAFETY: the contract of `close_from`: the owners' frames are never returned to, so no destructor or use can reach a
     // closed (or reused) number.
@@ -340,15 +344,15 @@ fn close_range(first: u32, last: u32) -> io::Result<()> {
         if let Some(fd) = name.to_str().and_then(|name| name.parse::<u32>().ok())
             && (first..=last).contains(&fd)
         {
-            // SAFETY: as above. The directory itself is closed by now, and its number closed a second time in vain.
+            // SAFETY: as above. The directory's own descriptor is already closed, so closing its number again has no effect.
             unsafe { libc::close(fd as libc::c_int) };
         }
     }
     Ok(())
 }
 
-/// Sets every signal with a name to its default action and unblocks all signals, as a program expects to be started. (The
-/// exec does the rest: only an ignored signal stays so, and nobody ignores those that mean nothing by themselves.)
+/// Resets every named signal to its default action and unblocks all signals, as a new program expects. (The exec does the rest: only
+/// ignored signals survive it, and signals without a predefined meaning are not ignored in practice.)
 pub fn reset_signals() {
     for signal in 1..=31 {
         if signal == libc::SIGKILL || signal == libc::SIGSTOP {
@@ -366,8 +370,8 @@ pub fn reset_signals() {
     }
 }
 
-/// Lets the signals by which people end a process end this one, also when it is the first of a PID namespace, to which the kernel gives
-/// no signal that it has no handler for. Source: pid_namespaces(7). Until [`reset_signals`] or an exec.
+/// Makes the usual termination signals end this process even as PID 1 of a namespace, which receives only signals that it handles.
+/// Lasts until [`reset_signals`] or an exec. Source: pid_namespaces(7).
 pub fn end_by_signals() {
     extern "C" fn end(signal: libc::c_int) {
         exit(128 + signal)
@@ -409,7 +413,7 @@ pub fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> {
     }
 }
 
-/// Raises the number of descriptors that this process may have as far as it may be raised. Returns it.
+/// Raises this process's file descriptor limit as far as allowed, and returns it.
 ///
 /// # Errors
 /// Those of setrlimit(2).
@@ -433,9 +437,9 @@ pub fn trim_heap() {
     }
 }
 
-/// Lets go of the program's own unchanged pages (code, constants), which come back from the page cache when they are
-/// used again, and of the part of the stack that an earlier, deeper call has used. For a process that has done its large
-/// work and then waits: all of that counts for its memory. Call [`trim_heap`] after it, not before: it reads a long text.
+/// Drops the binary's clean pages (code, constants), which are faulted back in from the page cache, and the stack pages of earlier,
+/// deeper calls. All of these count towards the memory of a process that idles after heavy work. Call [`trim_heap`] after it, not
+/// before, because it reads a long text.
 ///
 /// # Errors
 /// When `/proc/self/smaps` cannot be read.
@@ -447,7 +451,7 @@ pub fn forget_unused_pages() -> io::Result<()> {
         if let Some((start, end)) = line.ends_with("[stack]").then(|| mapping_range(line)).flatten()
             && (start..end).contains(&here)
         {
-            // Below this frame there is only what is called from here, which needs far less than the distance.
+            // Only this function's callees use the stack below this frame, and they need far less than the margin.
             let unused = (here - 16 * 1024) & !0xfff;
             if unused > start {
                 // SAFETY: the stack of this, the only thread that uses it, grows downwards; below its lowest live frame
@@ -495,7 +499,7 @@ fn mapping_range(line: &str) -> Option<(usize, usize)> {
 /// # Errors
 /// `EINVAL` when the kernel knows no such domain.
 pub fn set_personality(domain: u64) -> io::Result<()> {
-    // SAFETY: takes any integer.
+    // SAFETY: personality accepts any integer.
     let done = unsafe { libc::personality(domain) };
     if done == -1 {
         Err(io::Error::last_os_error())

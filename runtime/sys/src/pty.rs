@@ -5,11 +5,11 @@ use std::{
     os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
 };
 
-/// Unlocks the terminal whose controlling end is `controller` and opens its other end, whatever is mounted at
-/// `/dev/pts`. Source: ioctl_tty(2), TIOCSPTLCK and TIOCGPTPEER (Linux 4.13).
+/// Unlocks the terminal whose master is `controller` and opens its slave, whatever is mounted at `/dev/pts`. Source:
+/// ioctl_tty(2), TIOCSPTLCK and TIOCGPTPEER (Linux 4.13).
 ///
 /// # Errors
-/// `ENOTTY` when `controller` is no such end.
+/// `ENOTTY` if `controller` is not a terminal master.
 pub fn open_peer(controller: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let unlock: libc::c_int = 0;
     // SAFETY: the descriptor is open while borrowed and the argument points to a live int.
@@ -27,6 +27,6 @@ pub fn open_peer(controller: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the kernel has just made this descriptor for us and nobody else knows it.
+    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }

@@ -1,8 +1,8 @@
-//! How the kernel schedules this process and places its memory.
+//! Scheduling and memory policies of this process.
 
 use std::io;
 
-/// What [`set_scheduler`] sets. Source: sched_setattr(2), `struct sched_attr`.
+/// The parameters of [`set_scheduler`]. Source: sched_setattr(2), `struct sched_attr`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scheduler {
     /// `SCHED_*`.
@@ -57,7 +57,7 @@ pub fn set_scheduler(scheduler: &Scheduler) -> io::Result<()> {
 /// # Errors
 /// `EPERM` for the real-time class without privilege.
 pub fn set_io_priority(class: u32, level: u32) -> io::Result<()> {
-    // SAFETY: three integers; IOPRIO_WHO_PROCESS (1) with 0 is the caller.
+    // SAFETY: the arguments are three integers; IOPRIO_WHO_PROCESS (1) with 0 is the caller.
     let done = unsafe { libc::syscall(libc::SYS_ioprio_set, 1, 0, (class << 13) | level) };
     result(done)
 }
