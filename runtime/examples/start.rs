@@ -1,6 +1,6 @@
-//! How much the library adds to what the kernel itself takes: `start ROUNDS` starts containers in turns through spawner and
-//! supervisor, and by the bare system calls (clone3, the same mounts, execve), each until the program is executed. Prints
-//! JSON: milliseconds per round, and the memory (PSS, KiB) of a supervisor among ten. For tests/bench/runtime; as root.
+//! Measures the library's overhead over the bare system calls. `start ROUNDS` starts containers alternately through spawner and
+//! supervisor and with the bare calls (clone3, the same mounts, execve), timing each up to the exec. Prints JSON: milliseconds per
+//! round, and the memory (PSS, KiB) of one supervisor among ten. Used by tests/bench/runtime; run it as root.
 
 use std::{
     fs, io,
@@ -52,7 +52,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a start leaves to do for later (a spare supervisor, namespaces that the kernel puts away) is not to slow down the next one.
+/// Waits for a start's deferred work (the spare supervisor, namespace teardown), so that it does not slow down the next start.
 fn settle() {
     thread::sleep(Duration::from_millis(10));
 }
@@ -82,7 +82,7 @@ fn sandbox(dir: &Path, uid: &str) -> Sandbox {
     }
 }
 
-/// The default configuration without cgroups, which the bare calls have neither.
+/// The default configuration without cgroups, which the bare calls do not use either.
 fn configuration(args: &[&str]) -> Spec {
     let mut spec = Spec::default();
     let mut process = spec.process().clone().unwrap_or_default();
@@ -137,7 +137,7 @@ fn start_container(pod: &Pod, root: &Path, round: usize) -> anyhow::Result<f64> 
     Ok(spent)
 }
 
-/// What no runtime can do without.
+/// Times the system calls that every runtime needs.
 fn bare(namespaces: i32, root: &Path) -> anyhow::Result<f64> {
     let spec = configuration(&["/bin/true"]);
     let (read, write) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
@@ -149,7 +149,7 @@ fn bare(namespaces: i32, root: &Path) -> anyhow::Result<f64> {
     };
     drop(write);
     let mut message = [0; 200];
-    // Its end is the exec.
+    // EOF means that the exec succeeded.
     let length = rustix::io::read(&read, &mut message)?;
     let spent = milliseconds(begin);
     rustix::process::waitid(
@@ -228,7 +228,7 @@ fn become_container(root: &Path, spec: &Spec) -> anyhow::Result<std::convert::In
     Ok(nix::unistd::execve(program, &[program], &[path])?)
 }
 
-/// Of one among ten, idle for a moment: the program's pages are shared, as they are between an agent's supervisors.
+/// Returns the PSS of one idle supervisor among ten, which share the binary's pages as an agent's supervisors do.
 fn supervisor_memory(spawner: &Spawner, dir: &Path, root: &Path) -> anyhow::Result<f64> {
     let mut pods = Vec::new();
     for number in 0..10 {
@@ -237,7 +237,7 @@ fn supervisor_memory(spawner: &Spawner, dir: &Path, root: &Path) -> anyhow::Resu
         pod.start("one")?;
         pods.push(pod);
     }
-    // They give memory back after 200 ms.
+    // Supervisors release memory after 200 ms.
     thread::sleep(Duration::from_secs(1));
     let mut all = 0.0;
     for pod in &pods {

@@ -1,6 +1,6 @@
-//! Errors: `io::Error` with what was being done around it.
+//! Errors: `io::Error` with the failed operation as context.
 //!
-//! The public interface speaks `io::Error`, because every failure here is one of the kernel's. [`Context::context`] adds
+//! The public interface uses `io::Error`, because every failure here comes from the kernel. [`Context::context`] adds
 //! the operation and its object and keeps the kind and the error number.
 
 use std::{fmt, io};
@@ -13,14 +13,14 @@ struct Step {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // One line with the causes: an io::Error prints only its own text and callers hand it to people as it is.
+        // Includes the causes, because an io::Error prints only its own text and callers show it to users unchanged.
         write!(f, "{}: {}", self.what, self.source)
     }
 }
 
 impl std::error::Error for Step {}
 
-/// Adds to an error what was being done.
+/// Adds the failed operation to an error.
 pub(crate) trait Context<T> {
     /// Wraps the error with `what`, which names the operation and its object.
     fn context(self, what: impl FnOnce() -> String) -> io::Result<T>;
@@ -43,7 +43,7 @@ pub(crate) fn errno(error: &io::Error) -> Option<i32> {
     })
 }
 
-/// A request or configuration that cannot be carried out.
+/// Builds the error for an invalid request or configuration.
 pub(crate) fn invalid(text: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, text.into())
 }
@@ -57,7 +57,7 @@ pub(crate) struct Failure {
 
 impl From<io::Error> for Failure {
     fn from(e: io::Error) -> Self {
-        // Kinds that std makes without an error number keep their meaning through the number they stand for.
+        // Map kinds that std creates without an errno to the matching errno, so that they survive serialization.
         let errno = errno(&e).or(match e.kind() {
             io::ErrorKind::NotFound => Some(libc::ENOENT),
             io::ErrorKind::PermissionDenied => Some(libc::EACCES),

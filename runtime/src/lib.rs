@@ -1,7 +1,9 @@
 //! OCI runtime: from a bundle to namespaces, a cgroup and a process.
 //!
-//! Two users: [`cli`] is runc's command line, as `skiff oci` and as the binary `skiff-oci`; and the node agent links this library
-//! and starts no program to start a container. For the agent three processes work together:
+//! It has two users. [`cli`] implements runc's command line, as `skiff oci` and as the binary `skiff-oci`; its main path starts
+//! at [`cli::main`] in `cli/mod.rs`. The node agent links this library and executes no program to start a container; its main
+//! path starts at [`spawner::Spawner::create_pod`] in `spawner/mod.rs`. Both paths lead to `create` in `container/create.rs`. For
+//! the agent, three processes work together:
 //!
 //! ```text
 //! agent ──re-execute (or fork)────► spawner (single-threaded)

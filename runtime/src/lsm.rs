@@ -1,10 +1,10 @@
-//! Security modules of the kernel.
+//! Linux security modules.
 
 use std::{fs, path::Path};
 
-/// The kernel has the module (`apparmor`, `selinux`) and uses it.
+/// Whether the module (`apparmor`, `selinux`) is present and active.
 pub(crate) fn active(module: &str) -> bool {
-    // securityfs is not mounted everywhere; SELinux and AppArmor have places of their own.
+    // securityfs is not mounted everywhere; SELinux and AppArmor have paths of their own.
     let is_there = match fs::read_to_string("/sys/kernel/security/lsm") {
         Ok(enabled) => enabled.split(',').any(|m| m.trim() == module),
         Err(_) => match module {
@@ -15,7 +15,7 @@ pub(crate) fn active(module: &str) -> bool {
             _ => false,
         },
     };
-    // Until it has a policy SELinux takes every label and heeds none; all have this one then.
+    // Until a policy is loaded, SELinux accepts every label and enforces none, and every process has this label.
     let has_policy = || {
         fs::read_to_string("/proc/self/attr/current")
             .is_ok_and(|own| own.trim_end_matches(['\0', '\n']) != "kernel")

@@ -15,18 +15,18 @@ use crate::{
     supervisor::{ContainerState, Sandbox},
 };
 
-/// Replaces the content of `path` (mode 0600). Not synced to disk: run directories do not survive a reboot, and
-/// nor do the processes they speak of.
+/// Replaces the content of `path` (mode 0600). Not synced to disk: run directories do not survive a reboot, and nor do
+/// the processes they describe.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     Draft::write(path, content)?.publish()
 }
 
-/// Replaces a file with the id of a process, which is for others: as the umask has it.
-pub(crate) fn tell_pid(path: &Path, pid: u32) -> io::Result<()> {
+/// Replaces a PID file. Other programs read it, so its mode follows the umask.
+pub(crate) fn write_pid_file(path: &Path, pid: u32) -> io::Result<()> {
     Draft::write_with(path, pid.to_string().as_bytes(), 0o666)?.publish()
 }
 
-/// Writes a file (mode 0600) that nobody reads yet.
+/// Writes a file (mode 0600) that has no readers yet.
 pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     write_with(path, content, 0o600)
 }
@@ -41,10 +41,10 @@ fn write_with(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
         .and_then(|mut file| file.write_all(content))
 }
 
-/// End of the name of a new content.
+/// Suffix of a draft's file name.
 const UNPUBLISHED: &str = ".new";
 
-/// The new content of a file, beside it.
+/// The new content of a file, in a temporary file beside it.
 #[derive(Debug)]
 pub(crate) struct Draft {
     path: PathBuf,
@@ -52,7 +52,7 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    /// Writes it, for `path`.
+    /// Writes a draft for `path`.
     pub fn write(path: &Path, content: &[u8]) -> io::Result<Self> {
         Self::write_with(path, content, 0o600)
     }
@@ -71,7 +71,7 @@ impl Draft {
         })
     }
 
-    /// Those for `path` whose writers have ended before they were published.
+    /// Lists the drafts for `path` whose writers exited before publishing them.
     pub fn left_for(path: &Path) -> Vec<PathBuf> {
         let begin = path.file_name().unwrap_or_default().as_encoded_bytes();
         let found = path.parent().map(fs::read_dir);
@@ -89,7 +89,7 @@ impl Draft {
             .collect()
     }
 
-    /// From here on it is what a reader sees.
+    /// Renames the draft into place, which makes it visible to readers.
     pub fn publish(self) -> io::Result<()> {
         let renamed = fs::rename(&self.new, &self.path);
         if renamed.is_err() {
@@ -99,7 +99,7 @@ impl Draft {
     }
 }
 
-/// `state.json` of a pod: what a cleaner needs when the supervisor is gone.
+/// `state.json` of a pod: enough to clean up after a dead supervisor.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PodState {
     /// Layout of this file.
@@ -111,7 +111,7 @@ pub(crate) struct PodState {
     pub pid: u32,
     /// Its start time in clock ticks since boot.
     pub start_time: u64,
-    /// As asked for.
+    /// The sandbox as requested.
     pub sandbox: Sandbox,
     /// The pod's cgroup.
     pub cgroup: Option<Cgroup>,
@@ -129,7 +129,7 @@ impl PodState {
 /// A container in [`PodState`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SavedContainer {
-    /// As reported.
+    /// The state as reported to the agent.
     pub state: ContainerState,
     /// Start time of its first process.
     pub start_time: u64,

@@ -13,11 +13,11 @@ use rustix::net::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Longest message; a container's configuration is some ten thousand bytes.
-pub(crate) const LONGEST: usize = 16 << 20;
+/// Maximum message size; a container's configuration is some tens of kilobytes.
+pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// Descriptors in one message, at most: one for every hierarchy of cgroup v1.
-const DESCRIPTORS: usize = 16;
+/// Maximum number of file descriptors in a message: one per cgroup v1 hierarchy.
+const MAX_FDS: usize = 16;
 
 /// A connected pair of sockets, both close-on-exec.
 pub(crate) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
@@ -29,25 +29,25 @@ pub(crate) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
     )?)
 }
 
-/// The bytes of a message.
+/// Encodes a message.
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; 4];
     serde_json::to_writer(&mut bytes, value)?;
     let len = bytes.len() - 4;
-    if len > LONGEST {
+    if len > MAX_MESSAGE_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "message too long"));
     }
     bytes[..4].copy_from_slice(&(len as u32).to_le_bytes());
     Ok(bytes)
 }
 
-/// Length of the first message in `bytes` with its header, when that is complete.
+/// Returns the length of the first message in `bytes`, including its header, once that is complete.
 pub(crate) fn complete(bytes: &[u8]) -> io::Result<Option<usize>> {
     let Some(header) = bytes.first_chunk::<4>() else {
         return Ok(None);
     };
     let len = u32::from_le_bytes(*header) as usize;
-    if len > LONGEST {
+    if len > MAX_MESSAGE_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "message too long"));
     }
     Ok((bytes.len() >= 4 + len).then_some(4 + len))
@@ -56,7 +56,7 @@ pub(crate) fn complete(bytes: &[u8]) -> io::Result<Option<usize>> {
 /// Sends a message and waits until all of it is in the socket.
 pub(crate) fn send<T: Serialize>(socket: impl AsFd, value: &T, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
     let bytes = encode(value)?;
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_FDS))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !fds.is_empty() && !control.push(SendAncillaryMessage::ScmRights(fds)) {
         return Err(io::Error::new(
@@ -93,7 +93,7 @@ pub(crate) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<(T, 
     let mut header = [0; 4];
     read_exact(&socket, &mut header, &mut fds)?;
     let len = u32::from_le_bytes(header) as usize;
-    if len > LONGEST {
+    if len > MAX_MESSAGE_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "message too long"));
     }
     let mut body = vec![0; len];
@@ -114,14 +114,14 @@ fn read_exact(socket: impl AsFd, buffer: &mut [u8], fds: &mut Vec<OwnedFd>) -> i
     Ok(())
 }
 
-/// One recvmsg; 0 at the end.
+/// Calls recvmsg once; returns 0 at EOF.
 pub(crate) fn receive_some(
     socket: impl AsFd,
     buffer: &mut [u8],
     fds: &mut Vec<OwnedFd>,
     flags: RecvFlags,
 ) -> io::Result<usize> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_FDS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let got = rustix::net::recvmsg(
         &socket,

@@ -1,8 +1,8 @@
-//! A connection to systemd's manager: as much of D-Bus as the scope of a container takes.
+//! A minimal D-Bus client for the systemd manager, sufficient for container scopes.
 //!
-//! `libcgroups` has a client that it keeps to itself. Of the libraries, `dbus` binds one of C, and `zbus` works asynchronously and is larger than
-//! the runtime. `rustbus` is small and waits, but tells the bus which user it is: in a user namespace, where an ordinary user's engine runs us,
-//! that is a number the bus refuses, and it takes no connection that was let in another way.
+//! The client in `libcgroups` is private, `dbus` binds a C library, and `zbus` is async and larger than the runtime. `rustbus` is
+//! small and blocking, but sends its UID to the bus. In the user namespace where a rootless engine runs us, the bus rejects that UID,
+//! and `rustbus` accepts no connection that was authenticated in another way.
 //!
 //! Source: D-Bus Specification, "Message Protocol" and "Authentication Protocol"; org.freedesktop.systemd1(5).
 
@@ -18,23 +18,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, invalid};
 
-/// How long the manager may think: at boot it has much to do.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous, because the manager is busy at boot.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// No answer that we ask for is nearly as long.
-const LONGEST: usize = 1 << 20;
+/// Far above the size of any reply that we request.
+const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const BUS: &str = "org.freedesktop.DBus";
 
-/// In the order of this machine, as all who talk on it write numbers.
-const ORDER: u8 = if cfg!(target_endian = "little") {
+/// Native byte order, which all peers on this machine use.
+const BYTE_ORDER: u8 = if cfg!(target_endian = "little") {
     b'l'
 } else {
     b'B'
 };
 
-/// What a property can be.
+/// The value of a unit property.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Value {
     Flag(bool),
@@ -53,18 +53,18 @@ pub(super) type Properties<'a> = Vec<(&'a str, Value)>;
 #[derive(Debug)]
 pub(super) struct Manager {
     stream: UnixStream,
-    /// Others talk on it too, so we have to say what we want to hear.
+    /// A bus is shared, so we must subscribe to the signals that we want.
     is_bus: bool,
     serial: u32,
-    /// Jobs that have ended, and how.
+    /// Finished jobs and their results.
     ended: Vec<(String, String)>,
 }
 
 impl Manager {
-    /// Connects by the bus, or where there is none by the manager's own socket.
+    /// Connects through the bus or, without one, to the manager's private socket.
     ///
     /// # Errors
-    /// Of the last attempt.
+    /// The error of the last attempt.
     pub fn connect(system: bool) -> io::Result<Self> {
         let mut failed = invalid("cannot find the systemd user instance: XDG_RUNTIME_DIR is not set");
         for (path, is_bus) in sockets(system) {
@@ -79,9 +79,9 @@ impl Manager {
 
     /// Authenticates on a connected socket.
     pub fn handshake(mut stream: UnixStream, is_bus: bool) -> io::Result<Self> {
-        stream.set_read_timeout(Some(PATIENCE))?;
-        // Who we are the socket says: within a user namespace we know only another number. All at once: systemd would not look
-        // at a call that it reads together with the last of these lines.
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        // The socket's credentials identify us: inside a user namespace we know only the mapped UID. Sent in one write, because
+        // systemd would ignore a call that it reads together with the last of these lines.
         stream.write_all(b"\0AUTH EXTERNAL\r\nDATA\r\nBEGIN\r\n")?;
         let mut answer = line(&mut stream)?;
         if answer.starts_with("DATA") {
@@ -105,7 +105,7 @@ impl Manager {
         Ok(manager)
     }
 
-    /// The cgroup below which its units are, from the top of the hierarchy.
+    /// Returns the parent cgroup of the manager's units, relative to the root of the hierarchy.
     pub fn control_group(&mut self) -> io::Result<String> {
         let mut body = Writer::default();
         body.text(MANAGER);
@@ -116,18 +116,18 @@ impl Manager {
         answer.text()
     }
 
-    /// Makes a unit that is gone with its last process; returns when that is done.
+    /// Starts a transient unit, which ends with its last process, and waits for the job.
     pub fn start(&mut self, unit: &str, properties: &Properties<'_>) -> io::Result<()> {
         let mut body = Writer::default();
         body.text(unit);
         body.text("replace");
         body.properties(properties);
-        // No units beside it.
+        // No auxiliary units.
         body.array(8, |_| ());
         self.job("StartTransientUnit", "ssa(sv)a(sa(sv))", body)
     }
 
-    /// Ends a unit; returns when that is done.
+    /// Stops a unit and waits for the job.
     pub fn stop(&mut self, unit: &str) -> io::Result<()> {
         let mut body = Writer::default();
         body.text(unit);
@@ -135,7 +135,7 @@ impl Manager {
         self.job("StopUnit", "ss", body)
     }
 
-    /// Changes a unit until it ends.
+    /// Sets properties of a unit for the rest of its lifetime.
     pub fn change(&mut self, unit: &str, properties: &Properties<'_>) -> io::Result<()> {
         let mut body = Writer::default();
         body.text(unit);
@@ -154,7 +154,7 @@ impl Manager {
             .map(drop)
     }
 
-    /// Asks for something that is done later, and waits for it.
+    /// Calls a method that queues a job, and waits for the job.
     fn job(&mut self, method: &str, signature: &str, body: Writer) -> io::Result<()> {
         if self.is_bus {
             let mut wanted = Writer::default();
@@ -173,11 +173,11 @@ impl Manager {
                 };
             }
             let message = self.receive()?;
-            self.hear(&message)?;
+            self.record_signal(&message)?;
         }
     }
 
-    /// Calls a method, and returns the body of the answer.
+    /// Calls a method, and returns the body of the reply.
     fn call(&mut self, interface: &str, method: &str, signature: &str, body: Writer) -> io::Result<Vec<u8>> {
         let (to, path) = if interface == BUS {
             (BUS, "/org/freedesktop/DBus")
@@ -186,7 +186,7 @@ impl Manager {
         };
         self.serial += 1;
         let mut message = Writer::default();
-        message.bytes.extend([ORDER, CALL, 0, 1]);
+        message.bytes.extend([BYTE_ORDER, CALL, 0, 1]);
         message.u32(body.bytes.len() as u32);
         message.u32(self.serial);
         message.array(8, |fields| {
@@ -215,13 +215,13 @@ impl Manager {
                     let why = Reader::new(&answer.body).text().unwrap_or_default();
                     return Err(io::Error::other(format!("{method}: {why}")));
                 }
-                _ => self.hear(&answer)?,
+                _ => self.record_signal(&answer)?,
             }
         }
     }
 
-    /// Keeps what a message says that answers nothing.
-    fn hear(&mut self, message: &Message) -> io::Result<()> {
+    /// Records the result in a `JobRemoved` signal, and ignores other messages.
+    fn record_signal(&mut self, message: &Message) -> io::Result<()> {
         if message.kind == SIGNAL && message.member == "JobRemoved" {
             let mut body = Reader::new(&message.body);
             body.u32()?;
@@ -241,8 +241,8 @@ impl Manager {
         let size = fields
             .checked_next_multiple_of(8)
             .and_then(|f| f.checked_add(body));
-        let size = size.filter(|size| head[0] == ORDER && *size <= LONGEST);
-        let mut rest = vec![0; size.ok_or_else(garbled)?];
+        let size = size.filter(|size| head[0] == BYTE_ORDER && *size <= MAX_MESSAGE_BYTES);
+        let mut rest = vec![0; size.ok_or_else(malformed)?];
         self.stream.read_exact(&mut rest)?;
         let mut message = Message {
             kind: head[1],
@@ -255,18 +255,18 @@ impl Manager {
             let code = reader.take(1)?[0];
             match (code, &*reader.signature()?) {
                 (MEMBER, "s") => message.member = reader.text()?,
-                (ANSWERS, "u") => message.answers = reader.u32()?,
+                (REPLY_SERIAL, "u") => message.answers = reader.u32()?,
                 (_, "s" | "o") => drop(reader.text()?),
                 (_, "g") => drop(reader.signature()?),
                 (_, "u") => drop(reader.u32()?),
-                _ => return Err(garbled()),
+                _ => return Err(malformed()),
             }
         }
         Ok(message)
     }
 }
 
-/// Where the manager may be reached, and whether that is a bus.
+/// Returns the manager's possible sockets, and whether each is a bus.
 fn sockets(system: bool) -> Vec<(PathBuf, bool)> {
     let (variable, directory) = if system {
         ("DBUS_SYSTEM_BUS_ADDRESS", Some(PathBuf::from("/run")))
@@ -293,23 +293,23 @@ fn line(stream: &mut UnixStream) -> io::Result<String> {
         stream.read_exact(&mut byte)?;
         line.push(byte[0]);
         if line.len() > 4096 {
-            return Err(garbled());
+            return Err(malformed());
         }
     }
     Ok(String::from_utf8_lossy(&line).into_owned())
 }
 
-fn garbled() -> io::Error {
+fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "malformed D-Bus message")
 }
 
-// Kinds of messages, and codes of their header's fields.
+// Message types and header field codes.
 const CALL: u8 = 1;
 const RETURN: u8 = 2;
 const ERROR: u8 = 3;
 const SIGNAL: u8 = 4;
 const MEMBER: u8 = 3;
-const ANSWERS: u8 = 5;
+const REPLY_SERIAL: u8 = 5;
 const SIGNATURE: u8 = 8;
 
 #[derive(Debug, Default)]
@@ -321,7 +321,7 @@ struct Message {
     body: Vec<u8>,
 }
 
-/// Writes values as they are sent, each at a multiple of its size.
+/// Serializes values in the wire format, each aligned to its size.
 #[derive(Debug, Default)]
 struct Writer {
     bytes: Vec<u8>,
@@ -411,7 +411,7 @@ impl Writer {
     }
 }
 
-/// Reads what a [`Writer`] writes.
+/// Deserializes the format of [`Writer`].
 #[derive(Debug)]
 struct Reader<'a> {
     bytes: &'a [u8],
@@ -428,22 +428,22 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, count: usize) -> io::Result<&'a [u8]> {
-        let end = self.at.checked_add(count).ok_or_else(garbled)?;
-        let taken = self.bytes.get(self.at..end).ok_or_else(garbled)?;
+        let end = self.at.checked_add(count).ok_or_else(malformed)?;
+        let taken = self.bytes.get(self.at..end).ok_or_else(malformed)?;
         self.at = end;
         Ok(taken)
     }
 
     fn u32(&mut self) -> io::Result<u32> {
         self.align(4);
-        let bytes = self.take(4)?.try_into().map_err(|_| garbled())?;
+        let bytes = self.take(4)?.try_into().map_err(|_| malformed())?;
         Ok(u32::from_ne_bytes(bytes))
     }
 
     fn string(&mut self, length: usize) -> io::Result<String> {
         let text = self.take(length)?.to_vec();
         self.take(1)?;
-        String::from_utf8(text).map_err(|_| garbled())
+        String::from_utf8(text).map_err(|_| malformed())
     }
 
     fn text(&mut self) -> io::Result<String> {
@@ -466,11 +466,11 @@ mod tests {
     /// A message as a manager sends it.
     fn message(kind: u8, answers: u32, member: &str, body: &Writer) -> Vec<u8> {
         let mut message = Writer::default();
-        message.bytes.extend([ORDER, kind, 0, 1]);
+        message.bytes.extend([BYTE_ORDER, kind, 0, 1]);
         message.u32(body.bytes.len() as u32);
         message.u32(7);
         message.array(8, |fields| {
-            fields.field(ANSWERS, "u");
+            fields.field(REPLY_SERIAL, "u");
             fields.u32(answers);
             fields.field(MEMBER, "s");
             fields.text(member);
@@ -482,7 +482,7 @@ mod tests {
         message.bytes
     }
 
-    /// Answers each call with the next of `answers`, and returns what was asked.
+    /// Answers each call with the next of `answers`, and returns the requests.
     fn manager(listener: UnixListener, answers: Vec<Vec<u8>>) -> thread::JoinHandle<Vec<Vec<u8>>> {
         thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
@@ -523,7 +523,7 @@ mod tests {
                 removed("/job/2", "done"),
             ]
             .concat(),
-            // It may have ended before we are told its name.
+            // The job may finish before the reply that names it arrives.
             [removed("/job/2", "timeout"), message(RETURN, 2, "", &job)].concat(),
             message(ERROR, 3, "", &refused),
         ];

@@ -1,5 +1,4 @@
-//! Which devices the processes of a cgroup may use: the rules of a configuration written to the files of v1, or made a BPF
-//! program for v2.
+//! Device access control: writes the configured rules to the v1 files, or compiles them to a BPF program for v2.
 
 use std::{
     fs,
@@ -19,8 +18,8 @@ use skiff_sys::{
 use super::{Cgroup, Version, files};
 use crate::error::Context;
 
-/// What every container may do, as runc lets it: make any node, use the default devices, terminals and `/dev/net/tun`.
-const ALWAYS: &[(LinuxDeviceType, Option<i64>, Option<i64>, &str)] = &[
+/// Rules for every container, as in runc: create any node, and use the default devices, terminals and `/dev/net/tun`.
+const DEFAULT_RULES: &[(LinuxDeviceType, Option<i64>, Option<i64>, &str)] = &[
     (LinuxDeviceType::C, None, None, "m"),
     (LinuxDeviceType::B, None, None, "m"),
     (LinuxDeviceType::C, Some(1), Some(3), "rwm"),
@@ -34,8 +33,8 @@ const ALWAYS: &[(LinuxDeviceType, Option<i64>, Option<i64>, &str)] = &[
     (LinuxDeviceType::C, Some(10), Some(200), "rwm"),
 ];
 
-fn always() -> impl Iterator<Item = LinuxDeviceCgroup> {
-    ALWAYS.iter().map(|(kind, major, minor, access)| {
+fn default_rules() -> impl Iterator<Item = LinuxDeviceCgroup> {
+    DEFAULT_RULES.iter().map(|(kind, major, minor, access)| {
         let mut rule = LinuxDeviceCgroup::default();
         rule.set_allow(true)
             .set_typ(Some(*kind))
@@ -47,7 +46,7 @@ fn always() -> impl Iterator<Item = LinuxDeviceCgroup> {
 }
 
 impl Cgroup {
-    /// Carries out `rules`, in order, and then those every container has. Returns a note when the kernel does not let us.
+    /// Applies `rules` in order, then the default rules. Returns a note if the kernel denies that.
     pub(super) fn limit_devices(
         &self,
         rules: &[LinuxDeviceCgroup],
@@ -65,22 +64,21 @@ impl Cgroup {
             opened.context(|| format!("open {path:?}"))
         };
         let (allow, deny) = (open("devices.allow")?, open("devices.deny")?);
-        for rule in rules.iter().cloned().chain(always()) {
+        for rule in rules.iter().cloned().chain(default_rules()) {
             let Some(text) = v1_rule(&rule) else { continue };
             let (mut file, name) = if rule.allow() {
                 (&allow, "allowed")
             } else {
                 (&deny, "denied")
             };
-            // Each write is a rule, wherever in the file it lands.
+            // Each write is one rule, regardless of the file offset.
             file.write_all(text.as_bytes())
                 .context(|| format!("device rule {text:?} can't be {name} in {dir:?}"))?;
         }
         Ok(None)
     }
 
-    /// Lets processes use the devices that `rules` allow, in order, and those every container may use. Returns a note
-    /// when the kernel does not let us.
+    /// Attaches a BPF filter for `rules`, in order, and the default rules. Returns a note if the kernel denies that.
     fn filter_devices(
         &self,
         rules: &[LinuxDeviceCgroup],
@@ -90,7 +88,7 @@ impl Cgroup {
         let loaded = match filters.map_or_else(|| load_device_filter(&program), |file| shared(&program, file))
         {
             Err(e) if matches!(e.raw_os_error(), Some(libc::EPERM | libc::ENOSYS)) => {
-                // In other user namespaces no device node can be made: a filter would add nothing.
+                // Outside the initial user namespace no device node can be created, so a filter would add nothing.
                 return Ok(in_first_namespace().then(|| {
                     format!(
                         "device access is not restricted: the kernel rejected the eBPF device filter ({e})"
@@ -99,7 +97,7 @@ impl Cgroup {
             }
             done => done.context(|| "load the device filter".into())?,
         };
-        let Some(cgroup) = self.birthplace()? else {
+        let Some(cgroup) = self.clone_target()? else {
             return Ok(None);
         };
         replace_device_filter(cgroup.as_fd(), loaded.as_fd())
@@ -108,19 +106,19 @@ impl Cgroup {
     }
 }
 
-/// A loaded filter, if there is one that another container uses already: `file` has the numbers of such filters, each at a place
-/// that follows from its instructions. A number may be old, torn or wrong, so what the kernel has under it is compared.
+/// Returns a loaded filter, reusing another container's if possible. `file` caches program IDs, each in a slot derived from the
+/// instructions. An ID may be stale, torn or wrong, so the kernel's program is compared with ours.
 fn shared(program: &[Instruction], file: &Path) -> io::Result<OwnedFd> {
-    const PLACES: u64 = 64;
+    const CACHE_SLOTS: u64 = 64;
     const SIZE: u64 = size_of::<u32>() as u64;
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-    // Without it the next container loads its filter too.
+    // Without the cache, the next container loads its own filter.
     let Ok(file) = rustix::fs::open(file, flags, Mode::from_raw_mode(0o600)) else {
         return load_device_filter(program);
     };
     let mut hasher = DefaultHasher::new();
     program.hash(&mut hasher);
-    let at = hasher.finish() % PLACES * SIZE;
+    let at = hasher.finish() % CACHE_SLOTS * SIZE;
     let mut number = [0; SIZE as usize];
     if rustix::io::pread(&file, &mut number, at) == Ok(number.len())
         && let Some(loaded) = loaded_device_filter(u32::from_ne_bytes(number), program)
@@ -134,7 +132,7 @@ fn shared(program: &[Instruction], file: &Path) -> io::Result<OwnedFd> {
     Ok(loaded)
 }
 
-/// A rule as the files of v1 take it; none if it is about no device or no access.
+/// Formats a rule for the v1 files; `None` if it covers no device or no access.
 fn v1_rule(rule: &LinuxDeviceCgroup) -> Option<String> {
     let number = |n: Option<i64>| {
         n.filter(|n| *n >= 0)
@@ -142,7 +140,7 @@ fn v1_rule(rule: &LinuxDeviceCgroup) -> Option<String> {
     };
     let kind = match rule.typ().unwrap_or(LinuxDeviceType::A) {
         LinuxDeviceType::U => LinuxDeviceType::C,
-        // Fifos are no devices.
+        // FIFOs are not devices.
         LinuxDeviceType::P => return None,
         kind => kind,
     };
@@ -150,7 +148,7 @@ fn v1_rule(rule: &LinuxDeviceCgroup) -> Option<String> {
     (!letters.is_empty()).then(|| format!("{} {major}:{minor} {letters}", kind.as_str()))
 }
 
-/// The letters of a rule's access that mean something: all of them where none is said. As with runc, others are ignored.
+/// Returns the valid letters of a rule's access, or all of them if it is unset. Other letters are ignored, as in runc.
 fn access(rule: &LinuxDeviceCgroup) -> String {
     let said = rule.access().as_deref().filter(|access| !access.is_empty());
     let mut letters = said.unwrap_or("rwm").to_owned();
@@ -190,7 +188,7 @@ fn instruction(code: u8, registers: u8, offset: i16, immediate: i32) -> Instruct
     }
 }
 
-/// The program: the last rule that fits decides, so they are asked from the last to the first.
+/// Compiles `rules`. The last matching rule wins, so they are tested in reverse order.
 fn program(rules: &[LinuxDeviceCgroup]) -> Vec<Instruction> {
     let mut program = vec![
         // struct bpf_cgroup_dev_ctx { u32 access_type (access << 16 | type), major, minor }, in register 1.
@@ -201,14 +199,14 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<Instruction> {
         instruction(LOAD_WORD, MAJOR | SCRATCH << 4, 4, 0),
         instruction(LOAD_WORD, MINOR | SCRATCH << 4, 8, 0),
     ];
-    let always: Vec<_> = always().collect();
-    let all: Vec<_> = rules.iter().chain(&always).rev().collect();
+    let default_rules: Vec<_> = default_rules().collect();
+    let all: Vec<_> = rules.iter().chain(&default_rules).rev().collect();
     for alike in all.chunk_by(|a, b| alike(a, b)) {
         let block = block(alike);
         let unconditional = block.len() == 2;
         program.extend(block);
         if unconditional {
-            // Nothing before it can decide any more, and the verifier refuses code that is never reached.
+            // Earlier rules can no longer match, and the verifier rejects unreachable code.
             return program;
         }
     }
@@ -223,7 +221,7 @@ fn decide(allow: bool) -> [Instruction; 2] {
     ]
 }
 
-/// Neighbours that differ in their minor numbers only are one question, which the kernel checks in half the time.
+/// Whether adjacent rules differ only in their minor numbers. Those share one test, which the kernel verifies in half the time.
 fn alike(one: &LinuxDeviceCgroup, other: &LinuxDeviceCgroup) -> bool {
     let number = |n: Option<i64>| n.filter(|n| *n >= 0);
     let rest = |rule: &LinuxDeviceCgroup| {
@@ -237,7 +235,7 @@ fn alike(one: &LinuxDeviceCgroup, other: &LinuxDeviceCgroup) -> bool {
     number(one.minor()).is_some() && number(other.minor()).is_some() && rest(one) == rest(other)
 }
 
-/// What rules that are [`alike`] do: decide, or jump over themselves.
+/// Compiles rules that are [`alike`] into a block that returns a verdict or jumps past its own end.
 fn block(rules: &[&LinuxDeviceCgroup]) -> Vec<Instruction> {
     let mut block = Vec::new();
     let rule = rules[0];
@@ -245,7 +243,7 @@ fn block(rules: &[&LinuxDeviceCgroup]) -> Vec<Instruction> {
         LinuxDeviceType::A => None,
         LinuxDeviceType::B => Some(BLOCK),
         LinuxDeviceType::C | LinuxDeviceType::U => Some(CHARACTER),
-        // Fifos are no devices.
+        // FIFOs are not devices.
         LinuxDeviceType::P => return block,
     };
     let letters = access(rule);
@@ -264,10 +262,10 @@ fn block(rules: &[&LinuxDeviceCgroup]) -> Vec<Instruction> {
         block.push(instruction(MOVE_REGISTER, SCRATCH | ACCESS << 4, 0, 0));
         block.push(instruction(AND, SCRATCH, 0, access));
         block.push(if rule.allow() {
-            // All that is wanted must be allowed,
+            // Every requested access must be allowed,
             instruction(JUMP_NOT_EQUAL_REGISTER, SCRATCH | ACCESS << 4, 0, 0)
         } else {
-            // and nothing of it denied.
+            // and none of them denied.
             instruction(JUMP_EQUAL, SCRATCH, 0, 0)
         });
     }
@@ -323,7 +321,7 @@ mod tests {
         rule
     }
 
-    /// What the program answers, by a small machine of our own.
+    /// Interprets the program and returns its verdict.
     fn answer(program: &[Instruction], kind: i32, access: i32, major: i32, minor: i32) -> bool {
         let context = [access << 16 | kind, major, minor];
         let mut registers = [0_i64; 8];
@@ -378,7 +376,7 @@ mod tests {
         assert!(!answer(&program, CHARACTER, READ, 8, 0));
         assert!(answer(&program, CHARACTER, READ, 10, 229));
         assert!(!answer(&program, CHARACTER, WRITE, 10, 229));
-        // What every container may use.
+        // The default rules.
         assert!(answer(&program, CHARACTER, READ | WRITE, 1, 3));
         assert!(answer(&program, CHARACTER, MKNOD, 77, 7));
         assert!(!answer(&program, CHARACTER, READ, 77, 7));
@@ -407,7 +405,7 @@ mod tests {
             minors.iter().map(|minor| one(*minor)).collect()
         };
         assert_eq!(program(&of(&[1, 2, 3])).len(), program(&of(&[1])).len() + 2);
-        // An order that matters is kept.
+        // The order is preserved where it matters.
         let mut rules = of(&[1, 2]);
         rules.insert(1, rule(false, LinuxDeviceType::C, Some((10, 1)), "r"));
         let program = program(&rules);
@@ -464,7 +462,7 @@ mod tests {
         let first = shared(&one, &file).unwrap();
         let id = |filter: &OwnedFd| device_filter_id(filter.as_fd()).unwrap();
         assert_eq!(id(&shared(&one, &file).unwrap()), id(&first));
-        // Another program under that number, as after a collision, is not taken for it.
+        // A different program under the cached ID, as after a collision, is not reused.
         let other = program(&[rule(true, LinuxDeviceType::C, Some((10, 2)), "rw")]);
         assert!(loaded_device_filter(id(&first), &one).is_some());
         assert!(loaded_device_filter(id(&first), &other).is_none());
@@ -473,10 +471,10 @@ mod tests {
         assert_ne!(id(&shared(&other, &file).unwrap()), id(&first));
     }
 
-    /// A cgroup of our own; gone when dropped.
-    struct Own(PathBuf);
+    /// A temporary cgroup, removed on drop.
+    struct TempCgroup(PathBuf);
 
-    impl Drop for Own {
+    impl Drop for TempCgroup {
         fn drop(&mut self) {
             let _ = fs::remove_dir(&self.0);
         }
@@ -496,7 +494,7 @@ mod tests {
             return skiff_test_skip::unavailable("cgroup v2 is not mounted");
         };
         let filter = load_device_filter(&program(&rules)).unwrap();
-        let own = Own(top.join(format!("skiff-devices-{}", std::process::id())));
+        let own = TempCgroup(top.join(format!("skiff-devices-{}", std::process::id())));
         fs::create_dir(&own.0).unwrap();
         let dir = fs::File::open(&own.0).unwrap();
         let may_open = |device: &str| {
@@ -507,7 +505,7 @@ mod tests {
                 .output()
                 .is_ok_and(|done| done.status.success())
         };
-        // First one that allows everything, whose place the second takes.
+        // Attach a filter that allows everything, for the second one to replace.
         let open = load_device_filter(&program(&[rule(true, LinuxDeviceType::A, None, "rwm")])).unwrap();
         replace_device_filter(dir.as_fd(), open.as_fd()).unwrap();
         // Every kernel has it, and it is not among the default devices.

@@ -1,7 +1,7 @@
-//! Files of control groups, looked for from the directory of all hierarchies, which stays open.
+//! Opens cgroup files relative to a cached file descriptor of `/sys/fs/cgroup`.
 //!
-//! On a path that begins at `/` the kernel takes a lock of sysfs for `fs` and for `cgroup`, the one that making a network namespace
-//! and its loopback device needs too. With a hundred containers at once all wait for each other there (`docs/internals/profiling.md`).
+//! Resolving an absolute path takes a sysfs lock for `fs` and for `cgroup`. Creating a network namespace and its loopback device takes
+//! the same lock, so a hundred concurrent starts contend on it (`docs/internals/profiling.md`).
 
 use std::{
     ffi::OsStr,
@@ -20,14 +20,14 @@ use super::hierarchy::TOP;
 
 static OPEN: OnceLock<Option<OwnedFd>> = OnceLock::new();
 
-/// That directory, if it is open: a process that closes what it has inherited goes on using it.
+/// Returns the cached directory, if it is open. A process that closes its inherited file descriptors must keep this one.
 pub(crate) fn top() -> Option<BorrowedFd<'static>> {
     OPEN.get()?.as_ref().map(AsFd::as_fd)
 }
 
-/// Where to look for a path, and under which name.
+/// Splits a path into a directory file descriptor and a path relative to it.
 fn begin(path: &Path) -> (BorrowedFd<'static>, &Path) {
-    // Of bytes: this is asked some sixty times for each container, and taking components apart takes ten times as long.
+    // Compares bytes: this runs about sixty times per container, and comparing components takes ten times as long.
     let below = match path.as_os_str().as_bytes().strip_prefix(TOP.as_bytes()) {
         Some([] | [b'/']) => Path::new("."),
         Some([b'/', below @ ..]) if !below.starts_with(b"/") => Path::new(OsStr::from_bytes(below)),
@@ -56,7 +56,7 @@ pub(super) fn read(path: &Path) -> io::Result<String> {
 }
 
 pub(super) fn write(path: &Path, text: &str) -> io::Result<()> {
-    // The kernel takes what is written at once or not at all.
+    // The kernel accepts a write entirely or not at all.
     rustix::io::write(open(path, OFlags::WRONLY)?, text.as_bytes())?;
     Ok(())
 }
@@ -79,10 +79,10 @@ pub(super) fn remove_directory(path: &Path) -> io::Result<()> {
 /// The root of a hierarchy is its first inode. Source: Linux, fs/kernfs/dir.c, kernfs_create_root.
 const ROOT: u64 = 1;
 
-/// Whether a hierarchy is mounted here, and all of it; not a part, as in a container.
+/// Whether the root of a hierarchy is mounted here, rather than a subtree as in a container.
 pub(super) fn is_whole_hierarchy(mount: &Path, is_v2: bool) -> bool {
     if !is_v2 {
-        // Only the top of one has this file. Source: Linux, kernel/cgroup/cgroup-v1.c, cgroup1_base_files.
+        // Only the root cgroup has this file. Source: Linux, kernel/cgroup/cgroup-v1.c, cgroup1_base_files.
         return may(&mount.join("release_agent"), Access::EXISTS);
     }
     let (top, path) = begin(mount);
@@ -90,7 +90,7 @@ pub(super) fn is_whole_hierarchy(mount: &Path, is_v2: bool) -> bool {
         && may(&mount.join("cgroup.procs"), Access::EXISTS)
 }
 
-/// Whether the directory itself is cgroup v2, and all of it.
+/// Whether `/sys/fs/cgroup` itself is the root of the v2 hierarchy.
 pub(super) fn is_whole_v2() -> bool {
     begin(Path::new(TOP));
     top().is_some_and(|top| {

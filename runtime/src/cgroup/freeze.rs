@@ -1,4 +1,4 @@
-//! Stopping all processes of a cgroup for a while.
+//! The cgroup freezer.
 
 use std::{
     fs::File,
@@ -11,32 +11,32 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::{Cgroup, Version, files};
 use crate::error::Context;
 
-/// How long the processes may take to stop: one in the middle of a disk operation stops after it.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// A process in the middle of a disk operation freezes only after it.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cgroup {
-    /// Freezes or thaws every process in it and below; returns when that is so.
+    /// Freezes or thaws every process in this cgroup and its descendants, and waits for completion.
     ///
     /// # Errors
-    /// `Unsupported` without a freezer, `TimedOut` when a process does not stop; they run again then.
+    /// `Unsupported` without a freezer. `TimedOut` if a process does not freeze; the cgroup is then thawed.
     pub fn freeze(&self, frozen: bool) -> io::Result<()> {
-        let done = self.set_frozen(frozen, PATIENCE);
+        let done = self.set_frozen(frozen, FREEZE_TIMEOUT);
         if frozen && done.is_err() {
-            let _ = self.set_frozen(false, PATIENCE);
+            let _ = self.set_frozen(false, FREEZE_TIMEOUT);
         }
         done
     }
 
-    /// The same, and after `patience` those that have stopped stay so.
-    pub(super) fn set_frozen(&self, frozen: bool, patience: Duration) -> io::Result<()> {
-        let deadline = Instant::now() + patience;
+    /// Like [`Cgroup::freeze`], but processes that have frozen stay frozen after `timeout`.
+    pub(super) fn set_frozen(&self, frozen: bool, timeout: Duration) -> io::Result<()> {
+        let deadline = Instant::now() + timeout;
         match self.version {
             Version::V2 => self.freeze_v2(frozen, deadline),
             _ => self.freeze_v1(frozen, deadline),
         }
     }
 
-    /// Its processes are frozen, or about to be.
+    /// Whether the cgroup is frozen or freezing.
     pub fn frozen(&self) -> bool {
         let Some(dir) = self.directory("freezer") else {
             return false;
@@ -77,7 +77,7 @@ impl Cgroup {
             if left.is_zero() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            // The kernel tells a change of this file as an exceptional condition.
+            // The kernel signals a change of this file with POLLPRI.
             let _ = poll(&mut [PollFd::new(&events, PollFlags::PRI)], Some(&timespec(left)));
         }
     }
@@ -86,7 +86,7 @@ impl Cgroup {
         let path = self.freezer()?.join("freezer.state");
         let wanted = if frozen { "FROZEN" } else { "THAWED" };
         loop {
-            // A process that was forked meanwhile may have been missed: writing again makes the kernel look again.
+            // A process that was forked meanwhile may have been missed; writing again makes the kernel rescan.
             std::fs::write(&path, wanted).context(|| format!("write {path:?}"))?;
             let state = std::fs::read_to_string(&path).context(|| format!("read {path:?}"))?;
             if state.trim() == wanted {
@@ -95,7 +95,7 @@ impl Cgroup {
             if Instant::now() > deadline {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            // Nothing tells when the last one has stopped.
+            // v1 has no notification for the end of freezing.
             let _ = poll(&mut [], Some(&timespec(Duration::from_millis(1))));
         }
     }

@@ -1,4 +1,4 @@
-//! The cgroup hierarchies of this machine and our place in them.
+//! The host's cgroup hierarchies and this process's cgroup in each.
 
 use std::{
     io,
@@ -15,7 +15,7 @@ pub(crate) const TOP: &str = "/sys/fs/cgroup";
 /// One mounted hierarchy and the cgroup of this process in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hierarchy {
-    /// Where it is mounted.
+    /// The mount point.
     pub mount: PathBuf,
     /// Controllers bound to it (v1); empty for v2 and `name=systemd` for a named one.
     pub controllers: Vec<String>,
@@ -24,7 +24,7 @@ pub(crate) struct Hierarchy {
 }
 
 impl Hierarchy {
-    /// The unified hierarchy.
+    /// Whether this is the unified hierarchy.
     pub fn is_v2(&self) -> bool {
         self.controllers.is_empty()
     }
@@ -35,18 +35,18 @@ impl Hierarchy {
     }
 }
 
-/// A hierarchy that is mounted.
+/// A mounted hierarchy.
 #[derive(Clone, Debug)]
-struct Mounted {
-    /// Its controllers as /proc/self/cgroup names them: nothing for v2, `cpu,cpuacct`, `name=systemd`.
+struct HierarchyMount {
+    /// Its controllers as /proc/self/cgroup names them: empty for v2, `cpu,cpuacct`, `name=systemd`.
     names: String,
     mount: PathBuf,
-    /// What it shows: in a container a part of the hierarchy only.
+    /// The root of the mount; inside a container, only a subtree of the hierarchy.
     root: PathBuf,
 }
 
-impl Mounted {
-    /// With the cgroup `path` of a process.
+impl HierarchyMount {
+    /// Combines the mount with the cgroup `path` of a process.
     fn with(&self, path: &str) -> Hierarchy {
         let path = Path::new(path);
         let relative = path
@@ -62,7 +62,7 @@ impl Mounted {
     }
 }
 
-/// Names of a hierarchy's controllers, and the cgroup of a process in it. Source: cgroups(7) on /proc/pid/cgroup.
+/// Parses the controller names and the process's cgroup for each hierarchy. Source: cgroups(7) on /proc/pid/cgroup.
 fn memberships(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -70,13 +70,13 @@ fn memberships(text: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// All hierarchies that are mounted and that this process is in; where v2 is mounted at [`TOP`], that alone.
+/// Returns the mounted hierarchies that this process is in; only v2 if that is mounted at [`TOP`].
 pub(crate) fn own() -> io::Result<Vec<Hierarchy>> {
-    /// Long to find out where much is mounted; hierarchies stay where they are, also in the mount namespace of a child.
-    static MOUNTED: OnceLock<Vec<Mounted>> = OnceLock::new();
+    /// Cached, because the lookup is slow with many mounts. Hierarchies do not move, even in a child's mount namespace.
+    static MOUNTED: OnceLock<Vec<HierarchyMount>> = OnceLock::new();
     let membership =
         skiff_sys::file::read("/proc/self/cgroup").context(|| "read /proc/self/cgroup".into())?;
-    // Then mountinfo need not be read, which takes long where much is mounted.
+    // Avoids reading mountinfo, which is slow with many mounts.
     if MOUNTED.get().is_none()
         && files::is_whole_v2()
         && let Some(path) = membership.lines().find_map(|line| line.strip_prefix("0::/"))
@@ -101,8 +101,8 @@ pub(crate) fn own() -> io::Result<Vec<Hierarchy>> {
     Ok(joined(MOUNTED.get_or_init(|| found), &membership))
 }
 
-/// Each hierarchy with the cgroup that `membership` names in it.
-fn joined(mounted: &[Mounted], membership: &str) -> Vec<Hierarchy> {
+/// Pairs each hierarchy with the cgroup that `membership` names in it.
+fn joined(mounted: &[HierarchyMount], membership: &str) -> Vec<Hierarchy> {
     let path = |names: &str| memberships(membership).find(|(known, _)| *known == names);
     mounted
         .iter()
@@ -110,9 +110,9 @@ fn joined(mounted: &[Mounted], membership: &str) -> Vec<Hierarchy> {
         .collect()
 }
 
-/// All hierarchies when those of v1 are where they usually are. mountinfo takes long to read where much is mounted, and nobody can
-/// mount anything meanwhile.
-fn usual(membership: &str) -> Option<Vec<Mounted>> {
+/// Returns all hierarchies if those of v1 are at their standard mount points. Reading mountinfo is slow with many mounts, and
+/// blocks all mounting meanwhile.
+fn usual(membership: &str) -> Option<Vec<HierarchyMount>> {
     let mut all = Vec::new();
     for (names, _) in memberships(membership) {
         let directory = match names {
@@ -121,7 +121,7 @@ fn usual(membership: &str) -> Option<Vec<Mounted>> {
         };
         let mount = Path::new(TOP).join(directory);
         if files::is_whole_hierarchy(&mount, names.is_empty()) {
-            all.push(Mounted {
+            all.push(HierarchyMount {
                 names: names.to_owned(),
                 mount,
                 root: "/".into(),
@@ -134,8 +134,8 @@ fn usual(membership: &str) -> Option<Vec<Mounted>> {
 }
 
 /// The hierarchies in mountinfo that `membership` names. Source: proc_pid_mountinfo(5).
-fn mounted(mountinfo: &str, membership: &str) -> Vec<Mounted> {
-    let mut all: Vec<Mounted> = Vec::new();
+fn mounted(mountinfo: &str, membership: &str) -> Vec<HierarchyMount> {
+    let mut all: Vec<HierarchyMount> = Vec::new();
     for line in mountinfo.lines() {
         let Some((left, right)) = line.split_once(" - ") else {
             continue;
@@ -158,13 +158,13 @@ fn mounted(mountinfo: &str, membership: &str) -> Vec<Mounted> {
         let Some((names, _)) = memberships(membership).find(|(names, _)| fits(names)) else {
             continue;
         };
-        let found = Mounted {
+        let found = HierarchyMount {
             names: names.to_owned(),
             mount: unescape(mount),
             root: root.into(),
         };
-        // Of several mounts of one hierarchy that at the usual place counts, not one for somebody's other root; and of two there
-        // the last, which may hide the other.
+        // If a hierarchy is mounted several times, prefer the standard location to a mount under another root. Of two mounts
+        // there, take the last, which may hide the other.
         let usual = found.mount.starts_with(TOP);
         match all.iter_mut().find(|known| known.names == found.names) {
             None => all.push(found),

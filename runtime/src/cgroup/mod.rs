@@ -1,7 +1,7 @@
-//! Control groups: which are there, a group per pod and per container, limits, and removal without leftovers.
+//! Cgroups: detection, one cgroup per pod and per container, limits, and complete removal.
 //!
-//! Directories, membership and removal are done here (they need birth in a cgroup and waiting without sleeping);
-//! `libcgroups` translates OCI resources into what the files of v2 want.
+//! Directories, membership and removal are implemented here, because they need `CLONE_INTO_CGROUP` and waiting without sleeping.
+//! `libcgroups` translates OCI resources into the v2 files.
 
 mod bus;
 mod delegate;
@@ -30,17 +30,17 @@ use skiff_sys::file::read;
 use self::hierarchy::Hierarchy;
 use crate::error::{Context, invalid};
 
-/// Name of the cgroup below which everything of ours lies where we may write to the top of a hierarchy.
+/// Name of the parent of all our cgroups when the root of a hierarchy is writable.
 const TOP: &str = "skiff";
 
 /// Name of the cgroup that holds the agent and its supervisors in a delegated v2 subtree, whose inner cgroups may hold
 /// no processes.
-const OWN: &str = "skiff-agent";
+const AGENT_LEAF: &str = "skiff-agent";
 
-/// Kind of control groups in use.
+/// The cgroup version in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Version {
-    /// None that we may use.
+    /// No usable cgroups.
     None,
     /// One hierarchy per controller (also on hybrid hosts, whose v2 hierarchy has no controllers).
     V1,
@@ -48,48 +48,48 @@ pub enum Version {
     V2,
 }
 
-/// What this process can do with control groups.
+/// The cgroup support that is available to this process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Available {
-    /// Which kind.
+    /// The cgroup version.
     pub version: Version,
-    /// Controllers that limits can be set with, in the kernel's words (`cpu`, `memory`, `pids`, …).
+    /// Controllers that can enforce limits, by their kernel names (`cpu`, `memory`, `pids`, …).
     pub controllers: Vec<String>,
-    /// Why there are none, or why some are missing; a sentence for people.
+    /// A human-readable reason why some or all controllers are missing.
     pub reason: Option<String>,
 }
 
 impl Available {
-    /// Limits of this controller are enforced.
+    /// Whether limits of this controller are enforced.
     pub fn has(&self, controller: &str) -> bool {
         self.controllers.iter().any(|c| c == controller)
     }
 }
 
-/// Where our cgroups go.
+/// The locations under which our cgroups are created.
 #[derive(Clone, Debug)]
 struct Base {
     available: Available,
     /// v1: one per controller; v2: one.
-    places: Vec<Place>,
-    /// v1: all hierarchies as this process is in them, also those that limit nothing.
+    locations: Vec<BaseLocation>,
+    /// v1: this process's membership in all hierarchies, including those that limit nothing.
     own: Vec<Hierarchy>,
 }
 
 #[derive(Clone, Debug)]
-struct Place {
+struct BaseLocation {
     /// First controller of the hierarchy, `""` for v2.
     controller: String,
     /// Mount point.
     mount: PathBuf,
-    /// Relative to the mount: cgroups are made below.
+    /// The parent of our cgroups, relative to the mount.
     prefix: PathBuf,
 }
 
 static BASE: OnceLock<Base> = OnceLock::new();
 
-/// Finds out once per process, and for v2 makes the subtree ready: our own processes move to a leaf of it and the
-/// controllers are handed down.
+/// Detects the base once per process. On v2 it also prepares the subtree: moves our own processes to a leaf and enables the
+/// controllers.
 fn base() -> &'static Base {
     BASE.get_or_init(|| {
         find().unwrap_or_else(|e| Base {
@@ -98,13 +98,13 @@ fn base() -> &'static Base {
                 controllers: Vec::new(),
                 reason: Some(e.to_string()),
             },
-            places: Vec::new(),
+            locations: Vec::new(),
             own: Vec::new(),
         })
     })
 }
 
-/// What this process can do with control groups. The first call may move it into a leaf of its delegated cgroup.
+/// Returns the cgroup support that is available to this process. The first call may move it into a leaf of its delegated cgroup.
 pub fn cgroups_available() -> Available {
     base().available.clone()
 }
@@ -123,7 +123,7 @@ fn unified(own: &[Hierarchy]) -> Option<&Hierarchy> {
         .find(|h| h.is_v2() && h.mount == Path::new(hierarchy::TOP))
 }
 
-/// This host has the unified hierarchy only.
+/// Whether this host has only the unified hierarchy.
 pub(crate) fn is_unified() -> io::Result<bool> {
     Ok(unified(&hierarchy::own()?).is_some())
 }
@@ -138,13 +138,14 @@ fn writable(dir: &Path) -> bool {
     files::may(dir, Access::WRITE_OK) && files::open(&dir.join("cgroup.procs"), OFlags::WRONLY).is_ok()
 }
 
-/// Containers can have limits by this controller (`""` for v2). Named hierarchies of v1 are service managers'.
+/// Whether this controller (`""` for v2) can limit containers. Named v1 hierarchies belong to service managers.
 fn can_limit(controller: &str) -> bool {
     !matches!(controller, "perf_event" | "misc") && !controller.contains('=')
 }
 
-/// Containers can have cgroups of their own in this hierarchy of v1: wherever there is a controller, also one that limits nothing. systemd
-/// would take a container for a part of the service that has created it; where it does not run nobody looks at named hierarchies.
+/// Whether containers get their own cgroups in this v1 hierarchy. They do wherever there is a controller, even one that limits
+/// nothing. In a named hierarchy, systemd would treat a container as part of the service that created it; without systemd, named
+/// hierarchies are unused.
 fn is_ours(hierarchy: &Hierarchy, systemd_runs: impl FnOnce() -> bool) -> bool {
     match hierarchy.controllers.first().map(String::as_str) {
         None => false,
@@ -154,10 +155,10 @@ fn is_ours(hierarchy: &Hierarchy, systemd_runs: impl FnOnce() -> bool) -> bool {
 }
 
 fn find_v1(own: Vec<Hierarchy>) -> io::Result<Base> {
-    let mut places = Vec::new();
+    let mut locations = Vec::new();
     let mut controllers = Vec::new();
     let ours: Vec<_> = own.iter().filter(|h| is_ours(h, systemd::runs)).collect();
-    // Root may write to all of the many or to none.
+    // Root can write to all hierarchies or to none, so one check suffices.
     let by_right = rustix::process::geteuid().is_root()
         && ours
             .first()
@@ -167,7 +168,7 @@ fn find_v1(own: Vec<Hierarchy>) -> io::Result<Base> {
         if !by_right && !writable(&h.mount) {
             continue;
         }
-        places.push(Place {
+        locations.push(BaseLocation {
             controller: h.controllers[0].clone(),
             mount: h.mount.clone(),
             prefix: TOP.into(),
@@ -191,28 +192,28 @@ fn find_v1(own: Vec<Hierarchy>) -> io::Result<Base> {
             controllers,
             reason: None,
         },
-        places,
+        locations,
         own,
     })
 }
 
 fn find_v2(v2: &Hierarchy) -> io::Result<Base> {
-    let place = |prefix: PathBuf| Place {
+    let place = |prefix: PathBuf| BaseLocation {
         controller: String::new(),
         mount: v2.mount.clone(),
         prefix,
     };
     if writable(&v2.mount) {
-        // The cgroup that holds ours is made with the first of them.
+        // Our parent cgroup is created together with its first child.
         let enabled = enable(&v2.mount)?;
         return Ok(Base {
             available: v2_available(&v2.mount, &enabled),
-            places: vec![place(TOP.into())],
+            locations: vec![place(TOP.into())],
             own: Vec::new(),
         });
     }
-    // A process in the leaf already (the agent was started by one of ours): the subtree is the parent.
-    let path = if v2.path.ends_with(OWN) {
+    // If this process is already in the leaf (one of our processes started the agent), the subtree is its parent.
+    let path = if v2.path.ends_with(AGENT_LEAF) {
         v2.path.parent().unwrap_or(&v2.path).to_owned()
     } else {
         v2.path.clone()
@@ -225,7 +226,7 @@ fn find_v2(v2: &Hierarchy) -> io::Result<Base> {
             group.display()
         )));
     }
-    // An inner cgroup with processes in it hands nothing down, and others are not ours to move.
+    // An inner cgroup with processes cannot enable controllers, and we must not move foreign processes.
     let own = std::process::id().to_string();
     let members = read(group.join("cgroup.procs")).unwrap_or_default();
     let others: Vec<_> = members.split_whitespace().filter(|pid| *pid != own).collect();
@@ -237,7 +238,7 @@ fn find_v2(v2: &Hierarchy) -> io::Result<Base> {
             group.display()
         )));
     }
-    let leaf = group.join(OWN);
+    let leaf = group.join(AGENT_LEAF);
     make(&leaf)?;
     fs::write(leaf.join("cgroup.procs"), "0").context(|| format!("move into {leaf:?}"))?;
     let available = v2_available(&group, &enable(&group)?);
@@ -249,7 +250,7 @@ fn find_v2(v2: &Hierarchy) -> io::Result<Base> {
     }
     Ok(Base {
         available,
-        places: vec![place(path)],
+        locations: vec![place(path)],
         own: Vec::new(),
     })
 }
@@ -274,8 +275,8 @@ fn v2_available(group: &Path, enabled: &str) -> Available {
     }
 }
 
-/// Hands every controller of a v2 cgroup down to its children, each by itself: one that is refused must not keep the
-/// others back. Returns those that are handed down.
+/// Enables every controller of a v2 cgroup for its children, one at a time so that a rejected one does not block the others. Returns
+/// the enabled controllers.
 fn enable(group: &Path) -> io::Result<String> {
     let file = group.join("cgroup.subtree_control");
     let enabled = || files::read(&file).context(|| format!("read {file:?}"));
@@ -294,7 +295,7 @@ fn enable(group: &Path) -> io::Result<String> {
     enabled()
 }
 
-/// Returns whether it was not there before.
+/// Creates a directory; returns whether it is new.
 fn make(dir: &Path) -> io::Result<bool> {
     match files::make_directory(dir) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(false),
@@ -308,17 +309,17 @@ pub(crate) struct Cgroup {
     pub version: Version,
     /// Controller (`""` for v2) and directory.
     directories: Vec<(String, PathBuf)>,
-    /// From the mount of each hierarchy.
+    /// Relative to the mount point of each hierarchy.
     path: PathBuf,
-    /// How many components of `path`, from the left, are not ours to remove.
+    /// Number of leading components of `path` that must not be removed.
     keep: usize,
-    /// systemd makes it.
+    /// Set if systemd creates the cgroup.
     #[serde(default)]
     unit: Option<systemd::Unit>,
 }
 
 impl Cgroup {
-    /// Makes the cgroup `relative` and what is missing above it.
+    /// Creates the cgroup `relative` and its missing ancestors.
     ///
     /// # Errors
     /// `Unsupported` when no cgroup may be used, with the reason.
@@ -328,8 +329,8 @@ impl Cgroup {
         Ok(cgroup)
     }
 
-    /// The cgroup `relative` below where ours start, which need not exist. Only where something can be limited: each hierarchy adds a
-    /// twentieth to a start.
+    /// Returns the cgroup `relative` under our base; it need not exist. Uses only hierarchies that can limit something, because each
+    /// one adds 5% to a start.
     ///
     /// # Errors
     /// As [`Cgroup::create`].
@@ -342,8 +343,8 @@ impl Cgroup {
         self
     }
 
-    /// The cgroup at `path`, which need not exist: with a leading slash from the top of the hierarchies where we may write
-    /// there (parents are not ours to remove then), and otherwise where ours start.
+    /// Returns the cgroup at `path`, which need not exist. An absolute path starts at the root of the hierarchies if that is writable
+    /// (its parents are then never removed); any other path starts at our base.
     ///
     /// # Errors
     /// As [`Cgroup::create`].
@@ -351,7 +352,7 @@ impl Cgroup {
         Self::plan(path, path.starts_with('/'))
     }
 
-    /// The cgroup that a configuration asks for, made by systemd or by us, or one of that `name`.
+    /// Returns the cgroup that a configuration requests, managed by systemd or by us. `name` is the default.
     ///
     /// # Errors
     /// As [`Cgroup::create`].
@@ -360,20 +361,20 @@ impl Cgroup {
         let path = path.map(|path| path.to_string_lossy()).unwrap_or_default();
         match &*path {
             path if by_systemd => Self::of_systemd(path, id, spec.annotations().as_ref()),
-            // At the top, with no parent that would have to be made and removed each time.
+            // Directly under the root, to avoid creating and removing a parent each time.
             "" => Self::at(&format!("/{name}")),
             path => Self::at(path),
         }
     }
 
-    /// Limits can only be set when it has a process.
+    /// Whether limits can be set only once the cgroup has a process.
     pub fn needs_process(&self) -> bool {
         self.unit.is_some()
     }
 
     fn plan(relative: &str, from_top: bool) -> io::Result<Self> {
         let relative = Path::new(relative.trim_start_matches('/'));
-        // The empty path would be the hierarchy itself, and with it everything on this machine.
+        // An empty path would name the root cgroup, and thus every process on the machine.
         if relative.as_os_str().is_empty()
             || relative
                 .components()
@@ -387,7 +388,7 @@ impl Cgroup {
             return Ok(cgroup);
         }
         let base = base();
-        let Some(first) = base.places.first() else {
+        let Some(first) = base.locations.first() else {
             let reason = base
                 .available
                 .reason
@@ -395,7 +396,7 @@ impl Cgroup {
                 .unwrap_or_else(|| "no cgroups".into());
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         };
-        // Where only a subtree is ours, a path from the top starts there all the same.
+        // With only a delegated subtree, an absolute path starts at that subtree too.
         let ours = first.prefix == Path::new(TOP);
         let prefix = if from_top && ours {
             Path::new("")
@@ -411,7 +412,7 @@ impl Cgroup {
             prefix.components().count()
         };
         let directories = base
-            .places
+            .locations
             .iter()
             .map(|place| (place.controller.clone(), place.mount.join(&path)))
             .collect();
@@ -424,8 +425,8 @@ impl Cgroup {
         })
     }
 
-    /// In v2, a path from the top whose nearest existing parent the user may write to, though not the top itself: part of
-    /// a subtree that was delegated to the user.
+    /// On v2, resolves an absolute path in a subtree that was delegated to the user: its nearest existing parent is writable, although
+    /// the root is not.
     fn delegated(path: &Path) -> io::Result<Option<Self>> {
         let top = Path::new(hierarchy::TOP);
         if !files::may(&top.join("cgroup.controllers"), Access::EXISTS) || writable(top) {
@@ -445,10 +446,10 @@ impl Cgroup {
         }))
     }
 
-    /// Makes its directories and what is missing above them.
+    /// Creates the cgroup's directories and their missing ancestors.
     ///
     /// # Errors
-    /// The kernel's.
+    /// Any error from the kernel.
     pub fn make(&self) -> io::Result<()> {
         if self.unit.is_some() {
             return Ok(());
@@ -459,7 +460,7 @@ impl Cgroup {
     fn make_directories(&self) -> io::Result<()> {
         for (controller, dir) in &self.directories {
             let mount = self.mount_of(dir);
-            // A parent may vanish between two steps, removed with the last container in it: begin again.
+            // Retry: a parent may be removed with its last container between two steps.
             let mut tries = 0;
             loop {
                 match make_below(mount, &self.path, controller) {
@@ -471,13 +472,13 @@ impl Cgroup {
         Ok(())
     }
 
-    /// The mount point of the hierarchy that one of its directories is in.
+    /// Returns the mount point of the hierarchy that contains `dir`.
     fn mount_of<'a>(&self, dir: &'a Path) -> &'a Path {
         let depth = self.path.components().count();
         dir.ancestors().nth(depth).unwrap_or(dir)
     }
 
-    /// A cgroup below this one: `path` in every hierarchy, or `controller[,controller…]:path` in some of v1.
+    /// Returns a child cgroup: `path` in every hierarchy, or `controller[,controller…]:path` in some v1 hierarchies.
     pub fn below(&self, text: &str) -> io::Result<Self> {
         let (controllers, path) = match text.split_once(':') {
             Some((controllers, path)) => (Some(controllers), path),
@@ -509,15 +510,15 @@ impl Cgroup {
         Ok(below)
     }
 
-    /// The other one lies below this one, everywhere.
+    /// Whether `other` is below this cgroup in every hierarchy.
     pub fn holds(&self, other: &Self) -> bool {
         other.path != self.path && other.path.starts_with(&self.path) && other.unit.is_none()
     }
 
-    /// A descriptor to be born into (v2).
-    pub fn birthplace(&self) -> io::Result<Option<OwnedFd>> {
+    /// Opens the directory for `CLONE_INTO_CGROUP` (v2).
+    pub fn clone_target(&self) -> io::Result<Option<OwnedFd>> {
         let dir = &self.directories[0].1;
-        // Into a scope of systemd's, an ordinary user's processes outside it are moved by systemd only.
+        // Only systemd can move an unprivileged user's process from outside into one of its scopes.
         let by_systemd = self
             .unit
             .as_ref()
@@ -529,14 +530,14 @@ impl Cgroup {
         opened.context(|| format!("open cgroup {dir:?}")).map(Some)
     }
 
-    /// Files by which a process moves itself in with [`enter`]; none where it is born there or must be moved.
+    /// Opens the files through which a process moves itself in with [`enter`]. Empty if it is cloned into the cgroup or must be moved
+    /// by another process.
     ///
-    /// To move another process the kernel stops every fork and exit of this machine, for which it waits for all
-    /// processors: 4 to 20 ms after a quiet while. A thread that moves itself needs none of that, and a process with one
-    /// thread is moved with it. v2 has this for threads of threaded cgroups only. Source: Linux 5.7,
-    /// cgroup_procs_write_start.
-    pub fn doors(&self) -> io::Result<Vec<OwnedFd>> {
-        if !self.has_doors() {
+    /// To move another process, the kernel blocks every fork and exit on the machine and waits for all CPUs: 4 to 20 ms after an idle
+    /// period. A thread that moves itself avoids that, and a single-threaded process moves with it. v2 offers this only in threaded
+    /// cgroups. Source: Linux 5.7, cgroup_procs_write_start.
+    pub fn tasks_files(&self) -> io::Result<Vec<OwnedFd>> {
+        if !self.can_self_attach() {
             return Ok(Vec::new());
         }
         self.directories
@@ -548,15 +549,18 @@ impl Cgroup {
             .collect()
     }
 
-    /// A process moves itself in by [`Cgroup::doors`].
-    fn has_doors(&self) -> bool {
+    /// Whether a process moves itself in through [`Cgroup::tasks_files`].
+    fn can_self_attach(&self) -> bool {
         self.version == Version::V1 && self.unit.is_none()
     }
 
-    /// The hierarchies as a process is in them that has moved itself in by [`Cgroup::doors`]. The kernel need not be asked, who would
-    /// let it wait for all that make cgroups.
-    pub fn seen_inside(&self) -> io::Result<Vec<Hierarchy>> {
-        let Some(base) = BASE.get().filter(|base| self.has_doors() && !base.own.is_empty()) else {
+    /// Computes the membership of a process that has moved itself in through [`Cgroup::tasks_files`]. Asking the kernel would wait for
+    /// every process that is creating cgroups.
+    pub fn predicted_membership(&self) -> io::Result<Vec<Hierarchy>> {
+        let Some(base) = BASE
+            .get()
+            .filter(|base| self.can_self_attach() && !base.own.is_empty())
+        else {
             return hierarchy::own();
         };
         let inside = |outside: &Hierarchy| {
@@ -572,8 +576,8 @@ impl Cgroup {
         Ok(all.collect())
     }
 
-    /// A process can be born in it, once it is made.
-    pub fn is_birthplace(&self) -> bool {
+    /// Whether a process can be cloned into this cgroup once it exists.
+    pub fn is_clone_target(&self) -> bool {
         self.version == Version::V2
     }
 
@@ -589,8 +593,8 @@ impl Cgroup {
         self.directories.iter().try_for_each(|(_, dir)| add(pid, dir))
     }
 
-    /// Moves a process to where process `first` of the container is now (v2): one that has made cgroups below its own and
-    /// handed controllers down has left it, and nobody can be in it any more.
+    /// Moves a process to the current cgroup of the container's process `first` (v2). If that process has created child cgroups and
+    /// enabled controllers, it has left the container's cgroup, which then accepts no processes.
     pub fn attach_beside(&self, pid: u32, first: u32) -> io::Result<()> {
         let membership = read(format!("/proc/{first}/cgroup"))
             .context(|| format!("read the cgroup of process {first}"))?;
@@ -604,7 +608,7 @@ impl Cgroup {
 
     /// The directory for one controller.
     pub fn directory(&self, controller: &str) -> Option<&Path> {
-        // Several may share a hierarchy, which is named after all of them: `cpu,cpuacct`.
+        // Several controllers may share a hierarchy, which is named after all of them: `cpu,cpuacct`.
         let serves = |dir: &Path| {
             let below = dir.strip_prefix(hierarchy::TOP).ok();
             let names = below.and_then(|below| below.iter().next()?.to_str());
@@ -616,7 +620,7 @@ impl Cgroup {
             .map(|(_, dir)| dir.as_path())
     }
 
-    /// How many processes the kernel's OOM killer has taken here.
+    /// Returns the number of OOM kills in this cgroup.
     pub fn oom_kills(&self) -> u64 {
         let file = if self.version == Version::V2 {
             "memory.events"
@@ -632,7 +636,7 @@ impl Cgroup {
             .unwrap_or(0)
     }
 
-    /// Processes in it and below.
+    /// Returns the PIDs in this cgroup and its descendants.
     pub fn pids(&self) -> Vec<u32> {
         let mut pids = Vec::new();
         // In a named hierarchy of v1 a service manager may have moved them.
@@ -644,11 +648,11 @@ impl Cgroup {
     }
 }
 
-/// Moves the calling process, which has one thread, through `doors` into a cgroup. What may open the files need not be
-/// allowed to the caller: the kernel asks for the right of who has opened them.
-pub(crate) fn enter(doors: &[OwnedFd]) -> io::Result<()> {
-    for door in doors {
-        rustix::io::write(door, b"0").context(|| "move into the cgroup".into())?;
+/// Moves the calling process, which must be single-threaded, into a cgroup through `tasks_files`. The caller needs no permission of
+/// its own: the kernel checks the credentials of the process that opened the files.
+pub(crate) fn enter(tasks_files: &[OwnedFd]) -> io::Result<()> {
+    for tasks_file in tasks_files {
+        rustix::io::write(tasks_file, b"0").context(|| "move into the cgroup".into())?;
     }
     Ok(())
 }
@@ -666,7 +670,8 @@ fn collect_pids(dir: &Path, pids: &mut Vec<u32>) {
     }
 }
 
-/// Makes each component of `relative` below `dir`, where controllers are handed down already; inner ones of v2 do the same.
+/// Creates each component of `relative` below `dir`, whose controllers are already enabled. On v2, enables them in the inner
+/// components too.
 fn make_below(dir: &Path, relative: &Path, controller: &str) -> io::Result<()> {
     let mut at = dir.to_owned();
     for part in relative {
@@ -682,7 +687,7 @@ fn make_below(dir: &Path, relative: &Path, controller: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// A new v1 cpuset is empty and takes no process until it has processors and memory nodes.
+/// Copies the parent's CPUs and memory nodes: a new v1 cpuset is empty and accepts no process without them.
 fn inherit_cpuset(dir: &Path, is_new: bool) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
         let own = || files::read(&dir.join(file)).unwrap_or_default();

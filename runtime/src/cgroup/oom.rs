@@ -1,4 +1,4 @@
-//! Being told when the kernel's OOM killer has taken a process of a cgroup.
+//! Notifications of OOM kills in a cgroup.
 
 use std::{
     fs, io,
@@ -10,11 +10,11 @@ use rustix::event::{EventfdFlags, PollFlags, eventfd};
 use super::{Cgroup, Version};
 use crate::error::Context;
 
-/// Something to poll, and the count so far.
+/// A pollable file descriptor, and the OOM kill count so far.
 #[derive(Debug)]
 pub(crate) struct OomWatch<'a> {
     cgroup: &'a Cgroup,
-    /// v1: an eventfd the kernel writes to; v2: the events file, whose changes are exceptional conditions.
+    /// v1: an eventfd the kernel writes to; v2: the events file, which signals changes with POLLPRI.
     fd: OwnedFd,
     /// v1: must stay open.
     _control: Option<fs::File>,
@@ -52,7 +52,7 @@ impl Cgroup {
 }
 
 impl OomWatch<'_> {
-    /// What to poll, and for what.
+    /// Returns the file descriptor and the events to poll for.
     pub fn polled(&self) -> (BorrowedFd<'_>, PollFlags) {
         let flags = match self.cgroup.version {
             Version::V2 => PollFlags::PRI,
@@ -61,17 +61,17 @@ impl OomWatch<'_> {
         (self.fd.as_fd(), flags)
     }
 
-    /// Call when it is ready: whether there have been OOM kills since the last call.
+    /// Returns whether there were OOM kills since the last call. Call it when the file descriptor is ready.
     pub fn happened(&mut self) -> bool {
-        // Reading is what makes the descriptor not ready again.
+        // Reading clears the readiness.
         let mut buffer = [0; 4096];
         let told = rustix::io::read(&self.fd, &mut buffer).unwrap_or(0);
         if self.cgroup.version == Version::V2 {
             let _ = rustix::fs::seek(&self.fd, rustix::fs::SeekFrom::Start(0));
         }
         let now = self.cgroup.oom_kills();
-        // On v1 the event also says "out of memory" when nothing is killed (the killer is disabled), and comes with the
-        // removal of the cgroup, when there is nothing to read any more.
+        // On v1 the event also fires when nothing is killed (the OOM killer is disabled), and when the cgroup is
+        // removed, which leaves nothing to read.
         let happened = now > self.seen
             || (self.cgroup.version != Version::V2
                 && told > 0

@@ -15,13 +15,13 @@ use super::{Cgroup, Version, files};
 use crate::error::Context;
 
 /// How long a killed process may take to vanish (it may be in the middle of a slow disk operation).
-const PATIENCE: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long processes usually take to be frozen or thawed, or to be gone when they have ended.
-const PROMPT: Duration = Duration::from_millis(200);
+/// Typical upper bound for processes to freeze, thaw, or disappear after they exit.
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Cgroup {
-    /// Kills every process in it and below, paused ones too, and those that are made meanwhile; returns how many there were.
+    /// Kills every process in this cgroup and its descendants, including frozen ones and those forked meanwhile. Returns their number.
     pub fn kill(&self) -> usize {
         let count = self.pids().len();
         if count == 0 {
@@ -33,14 +33,14 @@ impl Cgroup {
         {
             return count;
         }
-        // Who is frozen makes no others while they are gone through, nor does who can't be frozen: it waits for a disk.
-        let _ = self.set_frozen(true, PROMPT);
+        // A frozen process cannot fork during the scan. Neither can one that fails to freeze, because it is waiting for a disk.
+        let _ = self.set_frozen(true, SETTLE_TIMEOUT);
         let count = self.signal_each(libc::SIGKILL);
-        let _ = self.set_frozen(false, PROMPT);
+        let _ = self.set_frozen(false, SETTLE_TIMEOUT);
         count
     }
 
-    /// Sends a signal to every process in it and below; returns how many there were.
+    /// Signals every process in this cgroup and its descendants. Returns their number.
     pub fn signal(&self, signal: i32) -> usize {
         if signal == libc::SIGKILL {
             self.kill()
@@ -53,7 +53,7 @@ impl Cgroup {
         let mut count = 0;
         for pid in self.pids() {
             if let Some(fd) = open(pid)
-                // The number may have been given away since the list was read: look again, now that the pidfd holds it.
+                // The PID may have been reused since the list was read, so check again with the pidfd open.
                 && self.pids().contains(&pid)
                 && skiff_sys::process::pidfd_signal(std::os::fd::AsFd::as_fd(&fd), signal).is_ok()
             {
@@ -63,7 +63,7 @@ impl Cgroup {
         count
     }
 
-    /// Kills what is in it and removes it with everything below, and parents of ours that are empty then. Idempotent.
+    /// Kills the cgroup's processes and removes it, its descendants, and any of our parent cgroups that become empty. Idempotent.
     ///
     /// Processes whose parent is the caller must be reaped by it for the cgroup to become empty; `reap` is called for
     /// that while waiting.
@@ -71,11 +71,11 @@ impl Cgroup {
         self.remove_with(true, reap)
     }
 
-    /// The same for one whose own processes have all ended: who is still there belongs to another container, whose cgroup lies below, and
-    /// is left alone.
+    /// Like [`Cgroup::remove`], for a container whose own processes have all exited. Remaining processes belong to another container
+    /// in a nested cgroup, and are left alone.
     ///
     /// # Errors
-    /// `ResourceBusy` when there is somebody.
+    /// `ResourceBusy` if such processes exist.
     pub fn remove_ended(&self) -> io::Result<()> {
         self.remove_with(false, || ())
     }
@@ -93,12 +93,12 @@ impl Cgroup {
                 }
             }
             let Some((dir, error)) = busy else { break };
-            let patience = if kill || self.pids().is_empty() {
-                PATIENCE
+            let timeout = if kill || self.pids().is_empty() {
+                KILL_TIMEOUT
             } else {
-                PROMPT
+                SETTLE_TIMEOUT
             };
-            if begin.elapsed() > patience {
+            if begin.elapsed() > timeout {
                 return Err(error).context(|| {
                     format!(
                         "remove cgroup {dir:?}, which still has processes {:?}",
@@ -109,7 +109,7 @@ impl Cgroup {
             if kill {
                 self.kill();
             }
-            self.wait_for_one(begin + patience);
+            self.wait_for_one(begin + timeout);
             reap();
         }
         self.remove_empty_parents();
@@ -123,8 +123,8 @@ impl Cgroup {
     fn wait_for_one(&self, deadline: Instant) {
         let open: Vec<_> = self.pids().into_iter().filter_map(open).collect();
         let mut polled: Vec<_> = open.iter().map(|fd| PollFd::new(fd, PollFlags::IN)).collect();
-        // Without processes the kernel is still putting the cgroup away (a dying one counts until its last reference
-        // goes), which no descriptor tells: look again after a moment.
+        // With no processes left, the kernel is still tearing the cgroup down (a dying one counts until its last reference is
+        // dropped). No file descriptor signals that, so retry shortly.
         let left = if polled.is_empty() {
             Duration::from_millis(1)
         } else {

@@ -1,4 +1,4 @@
-//! What a cgroup has used, in runc's words.
+//! Cgroup statistics in runc's format.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -10,7 +10,7 @@ use super::{Cgroup, Version};
 const TICKS: u64 = 100;
 
 impl Cgroup {
-    /// The `data` of runc's `events --stats`. What the kernel does not tell is left out.
+    /// Returns the `data` of runc's `events --stats`, omitting values that the kernel does not report.
     pub fn stats(&self) -> Value {
         let mut stats = match self.version {
             Version::V2 => self.stats_v2(),
@@ -131,7 +131,7 @@ impl Cgroup {
     }
 }
 
-/// Leaves out what is nothing: null, 0, and the empty.
+/// Removes null, zero and empty values.
 fn compact(value: Value) -> Value {
     let Value::Object(map) = value else { return value };
     let nothing = |v: &Value| {
@@ -143,19 +143,19 @@ fn compact(value: Value) -> Value {
     Value::Object(map.into_iter().filter(|(_, v)| !nothing(v)).collect())
 }
 
-trait With {
-    /// Adds a member that is there even when it is 0.
+trait WithMember {
+    /// Adds a member that is kept even if it is 0.
     fn with(self, key: &str, value: impl Into<Value>) -> Self;
 }
 
-impl With for Value {
+impl WithMember for Value {
     fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
         self[key] = value.into();
         self
     }
 }
 
-/// The number in a file; 0 without one.
+/// Reads a number from a file; 0 if there is none.
 pub(super) fn number(path: &Path) -> u64 {
     fs::read_to_string(path)
         .ok()
@@ -163,7 +163,7 @@ pub(super) fn number(path: &Path) -> u64 {
         .unwrap_or(0)
 }
 
-/// `max` is the largest number.
+/// Reads a limit; `max` is the largest number.
 fn limit(path: &Path) -> u64 {
     match fs::read_to_string(path) {
         Ok(text) if text.trim() == "max" => u64::MAX,
@@ -177,7 +177,7 @@ fn numbers(path: &Path) -> Vec<u64> {
     text.split_whitespace().filter_map(|n| n.parse().ok()).collect()
 }
 
-/// Lines of a key and a number.
+/// Parses lines of a key and a number.
 fn table(path: &Path) -> BTreeMap<String, u64> {
     let text = fs::read_to_string(path).unwrap_or_default();
     text.lines()
@@ -194,7 +194,7 @@ fn pids(dir: &Path) -> Value {
     compact(json!({"current": number(&dir.join("pids.current")), "limit": limit}))
 }
 
-/// `8:0 Read 123`.
+/// Parses lines like `8:0 Read 123`.
 fn blkio_table(path: &Path) -> Vec<Value> {
     let text = fs::read_to_string(path).unwrap_or_default();
     text.lines()
@@ -209,7 +209,7 @@ fn blkio_table(path: &Path) -> Vec<Value> {
         .collect()
 }
 
-/// `8:0 rbytes=1 wbytes=2 …`.
+/// Parses lines like `8:0 rbytes=1 wbytes=2 …`.
 fn io_table(path: &Path, wanted: &[(&str, &str)]) -> Vec<Value> {
     let text = fs::read_to_string(path).unwrap_or_default();
     let mut entries = Vec::new();
@@ -238,7 +238,7 @@ fn device(name: &str) -> Option<(u64, u64)> {
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// `some avg10=0.00 avg60=0.00 avg300=0.00 total=0`, and `full`.
+/// Parses `some avg10=0.00 avg60=0.00 avg300=0.00 total=0` and the `full` line.
 fn pressure(path: &Path) -> Value {
     let Ok(text) = fs::read_to_string(path) else {
         return Value::Null;
@@ -283,7 +283,7 @@ fn cpuset(dir: &Path) -> Value {
         .with("sched_relax_domain_level", level)
 }
 
-/// The numbers of `0-2,5`; what is no number is left out.
+/// Expands a list like `0-2,5`, skipping invalid parts.
 pub(crate) fn ranges(text: &str) -> Vec<u16> {
     text.trim()
         .split(',')

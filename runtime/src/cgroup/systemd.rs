@@ -1,7 +1,7 @@
-//! Cgroups that systemd makes: a transient scope per container (`--systemd-cgroup`).
+//! Cgroups managed by systemd: a transient scope per container (`--systemd-cgroup`).
 //!
-//! On v2 the container is in the scope itself, and systemd is told its limits. On v1 it is in a cgroup below, which systemd leaves alone:
-//! a scope's own rules for devices it would replace by "all are allowed" whenever it reloads.
+//! On v2 the container runs in the scope itself, and systemd is informed of its limits. On v1 it runs in a child cgroup, which systemd
+//! leaves alone: on every reload, systemd would reset the scope's own device rules to allow everything.
 
 use std::{
     collections::HashMap,
@@ -21,32 +21,32 @@ use super::{
 use crate::error::{Context, invalid};
 
 /// The container's cgroup in its scope, on v1.
-const BELOW: &str = "container";
+const V1_CHILD_CGROUP: &str = "container";
 
 /// The scope of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Unit {
     slice: String,
     name: String,
-    /// Of the system's manager, not the user's.
+    /// Whether the system manager owns it, rather than the user's.
     pub system: bool,
-    /// What the configuration asks of it.
+    /// Unit properties that the configuration requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     asked: Vec<(String, Value)>,
 }
 
 impl Cgroup {
-    /// The cgroup of the unit that `path` (`slice:prefix:name`) names; systemd makes it with its first process.
+    /// Returns the cgroup of the unit that `path` (`slice:prefix:name`) names; systemd creates it with its first process.
     ///
     /// # Errors
-    /// For another path or a property that can't be read, and where systemd does not run; on v1 for all but root.
+    /// If the path or a property is malformed, or systemd is not running; on v1, also for any user but root.
     pub(super) fn of_systemd(
         path: &str,
         id: &str,
         annotations: Option<&HashMap<String, String>>,
     ) -> io::Result<Self> {
         let top = Path::new(TOP);
-        let (is_v2, system) = (top.join("cgroup.controllers").exists(), of_the_system());
+        let (is_v2, system) = (top.join("cgroup.controllers").exists(), uses_system_manager());
         // A user's manager has no controllers of v1.
         if !runs() || !(is_v2 || system) {
             return Err(invalid(
@@ -98,17 +98,17 @@ impl Cgroup {
                 unit: Some(unit),
             });
         }
-        // What systemd gives a scope by itself would hold beside the container's own limit.
+        // systemd's default limit for a scope would apply in addition to the container's own.
         unit.asked
             .insert(0, ("TasksMax".to_owned(), Value::Number(u64::MAX)));
         Ok(Cgroup {
             keep,
             unit: Some(unit),
-            ..Self::plan(&relative.join(BELOW).to_string_lossy(), true)?
+            ..Self::plan(&relative.join(V1_CHILD_CGROUP).to_string_lossy(), true)?
         })
     }
 
-    /// Moves a process into the cgroup of `unit`, which is begun if it is not there.
+    /// Moves a process into the cgroup of `unit`, starting the unit if necessary.
     pub(super) fn attach_by_systemd(&self, unit: &Unit, pid: u32) -> io::Result<()> {
         if self.version == Version::V2 {
             return unit.attach(pid, self.directories[0].1.exists());
@@ -122,12 +122,12 @@ impl Cgroup {
     }
 }
 
-/// This system was booted with systemd. Source: sd_booted(3).
+/// Whether this system was booted with systemd. Source: sd_booted(3).
 pub(super) fn runs() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-/// The properties among the annotations, as with runc.
+/// Extracts unit properties from the annotations, as runc does.
 fn asked(annotations: Option<&HashMap<String, String>>) -> io::Result<Vec<(String, Value)>> {
     let all = annotations.into_iter().flatten();
     all.filter_map(|(key, text)| Some((key.strip_prefix("org.systemd.property.")?, text)))
@@ -148,7 +148,7 @@ fn asked(annotations: Option<&HashMap<String, String>>) -> io::Result<Vec<(Strin
         .collect()
 }
 
-/// What scopes have of GVariant's text format: `true`, `5`, `uint64 5`, `'text'`, `['text', 'text']`.
+/// Parses the subset of GVariant's text format that scopes need: `true`, `5`, `uint64 5`, `'text'`, `['text', 'text']`.
 fn value(text: &str) -> Option<Value> {
     let quoted = |text: &str| {
         let text = text.trim();
@@ -182,15 +182,15 @@ fn seconds(text: &str) -> Option<Value> {
     Some(Value::Number(seconds.as_micros().try_into().ok()?))
 }
 
-/// Which manager is ours. Engines of ordinary users call us as root of a user namespace, and so does root of a system that is
-/// in one as a whole: only the former has a manager of its own.
-fn of_the_system() -> bool {
+/// Whether to use the system manager. We are root of a user namespace both under a rootless engine and on a system that runs entirely
+/// in one; only the former has a user manager.
+fn uses_system_manager() -> bool {
     let of_a_user =
         || std::env::var_os("XDG_RUNTIME_DIR").is_some_and(|dir| Path::new(&dir).join("systemd").is_dir());
     rustix::process::geteuid().is_root() && (in_first_namespace() || !of_a_user())
 }
 
-/// The directory of a slice, which has the slices its name consists of above it: `a-b.slice` is `a.slice/a-b.slice`.
+/// Expands a slice name into its path: `a-b.slice` is `a.slice/a-b.slice`.
 fn expand(slice: &str) -> io::Result<PathBuf> {
     let wrong = || invalid(format!("invalid slice name: {slice}"));
     let name = slice
@@ -218,7 +218,7 @@ impl Unit {
         Manager::connect(self.system)
     }
 
-    /// Moves a process into the scope, which it begins if it is not there.
+    /// Moves a process into the scope, starting the scope if necessary.
     pub fn attach(&self, pid: u32, exists: bool) -> io::Result<()> {
         let yes = || Value::Flag(true);
         let done = self.manager().and_then(|mut manager| {
@@ -234,7 +234,7 @@ impl Unit {
                 ("IOAccounting", yes()),
                 ("MemoryAccounting", yes()),
                 ("TasksAccounting", yes()),
-                // Or the next container of this name would find it, when processes of this one were killed for memory.
+                // Otherwise, after an OOM kill, the next container of this name would find the failed unit.
                 ("CollectMode", Value::Text("inactive-or-failed".to_owned())),
             ];
             properties.extend(self.asked.iter().map(|(name, value)| (&**name, value.clone())));
@@ -243,9 +243,9 @@ impl Unit {
         done.context(|| format!("start a systemd unit for process {pid}: {}", self.name))
     }
 
-    /// Tells systemd which limits the cgroup in `dir` has that it had not `before`: it writes all that it knows of a controller
-    /// again whenever it has a reason to.
-    pub fn tell(&self, before: &Properties<'_>, dir: &Path) -> io::Result<()> {
+    /// Sends systemd the limits of the cgroup in `dir` that differ from `before`, because systemd may rewrite all its settings for a
+    /// controller at any time.
+    pub fn sync_limits(&self, before: &Properties<'_>, dir: &Path) -> io::Result<()> {
         let mut changed = limits(dir);
         changed.retain(|now| !before.contains(now));
         if changed.is_empty() {
@@ -260,18 +260,18 @@ impl Unit {
                 let _ = manager.change(&self.name, &idle);
             }
             manager.change(&self.name, &changed)?;
-            // It writes after its answer, and before it listens again.
+            // systemd writes the files after it replies, but before it handles the next call.
             manager.control_group()
         });
         told.context(|| format!("set the limits of systemd unit {}", self.name))?;
-        // Written with the others, and systemd has no word for it that it takes now.
+        // systemd overwrites this file with the others, and accepts no property for it at this point.
         if read(&group).is_ok_and(|now| now != kills_all) {
             std::fs::write(&group, &kills_all).context(|| format!("write {kills_all:?} to {group:?}"))?;
         }
         Ok(())
     }
 
-    /// Lets systemd forget the scope, when it has not yet by itself.
+    /// Stops the scope, unless systemd has already dropped it.
     pub fn stop(&self) {
         if let Ok(mut manager) = self.manager() {
             let _ = manager.stop(&self.name);
@@ -281,7 +281,7 @@ impl Unit {
 
 const IDLE: (&str, Value) = ("CPUWeight", Value::Number(0));
 
-/// The limits of a cgroup that systemd has names for. Source: systemd.resource-control(5), org.freedesktop.systemd1(5).
+/// Reads the limits of a cgroup that have systemd properties. Source: systemd.resource-control(5), org.freedesktop.systemd1(5).
 pub(super) fn limits(dir: &Path) -> Properties<'static> {
     let text = |file: &str| Some(read(dir.join(file)).ok()?.trim().to_owned());
     let number = |text: &str| match text {
@@ -311,7 +311,7 @@ pub(super) fn limits(dir: &Path) -> Properties<'static> {
         && let Some((quota, period)) = text.split_once(' ')
         && let (Some(quota), Some(period)) = (number(quota), number(period))
     {
-        // Of each second. Rounded up, since it is rounded down on the way back.
+        // Per second. Rounded up, because the reverse conversion rounds down.
         let share = match quota {
             u64::MAX => quota,
             quota => (quota * 1_000_000).div_ceil(period.max(1)),
@@ -328,7 +328,7 @@ pub(super) fn limits(dir: &Path) -> Properties<'static> {
     limits
 }
 
-/// A list like `0-2,8` as bits, the first in the lowest one of the first byte.
+/// Converts a list like `0-2,8` to a bitmask, with 0 in the lowest bit of the first byte.
 fn bits(list: &str) -> Option<Vec<u8>> {
     let mut bits = Vec::new();
     for range in list.split(',').filter(|range| !range.is_empty()) {

@@ -1,8 +1,8 @@
-//! Command line arguments, those of runc.
+//! The command line arguments, which are runc's.
 
 use std::{ffi::OsString, path::PathBuf};
 
-use super::options::{Choice, Form, Given, Stop};
+use super::options::{CommandSpec, EarlyExit, OptionSpec, ParsedArgs};
 
 #[derive(Debug)]
 pub(super) struct Args {
@@ -34,7 +34,7 @@ pub(super) enum Command {
     },
     Update(Update),
     Events(Events),
-    /// Checkpoint and restore: process images can be neither written nor read back.
+    /// Checkpoint and restore, which are not implemented.
     Unsupported,
     Kill(Kill),
     Delete(Delete),
@@ -124,7 +124,7 @@ pub(super) struct Events {
     pub id: String,
 }
 
-/// Numbers of bytes may end in k, m, g or t; -1 is no limit.
+/// Byte counts may end in k, m, g or t; -1 is no limit.
 #[derive(Debug, Default)]
 pub(super) struct Update {
     pub resources: Option<PathBuf>,
@@ -148,7 +148,7 @@ pub(super) struct Update {
 }
 
 impl Create {
-    fn of(given: &Given) -> Result<Self, Stop> {
+    fn of(given: &ParsedArgs) -> Result<Self, EarlyExit> {
         Ok(Create {
             bundle: given.path("bundle").unwrap_or_else(|| ".".into()),
             config: given.path("config").unwrap_or_else(|| "config.json".into()),
@@ -164,7 +164,7 @@ impl Create {
 }
 
 impl Exec {
-    fn of(given: &Given) -> Result<Self, Stop> {
+    fn of(given: &ParsedArgs) -> Result<Self, EarlyExit> {
         Ok(Exec {
             detach: given.has("detach"),
             tty: given.has("tty"),
@@ -185,7 +185,7 @@ impl Exec {
             cgroup: given.all("cgroup")?,
             id: given.operand(0)?,
             command: match given.operands_from(1)? {
-                // Between the id and the command it says that no options follow.
+                // `--` between the id and the command ends the options.
                 mut words if words.first().is_some_and(|word| word == "--") => words.split_off(1),
                 words => words,
             },
@@ -194,7 +194,7 @@ impl Exec {
 }
 
 impl Update {
-    fn of(given: &Given) -> Result<Self, Stop> {
+    fn of(given: &ParsedArgs) -> Result<Self, EarlyExit> {
         Ok(Update {
             resources: given.path("resources"),
             blkio_weight: given.number("blkio-weight")?,
@@ -218,7 +218,7 @@ impl Update {
     }
 }
 
-const MAIN: Form = Form {
+const MAIN: CommandSpec = CommandSpec {
     name: "",
     operands: "COMMAND [ARGUMENTS]",
     about: "Open Container Initiative runtime: runs containers from bundles, as runc does.",
@@ -272,56 +272,56 @@ const MAIN: Form = Form {
     in_order: true,
 };
 
-const PID_FILE: Choice = ("pid-file", "", "PATH", "File to write the process id to.");
-const PIDFD_SOCKET: Choice = (
+const PID_FILE: OptionSpec = ("pid-file", "", "PATH", "File to write the process id to.");
+const PIDFD_SOCKET: OptionSpec = (
     "pidfd-socket",
     "",
     "PATH",
     "Unix socket that receives a pidfd of the process.",
 );
-const CONSOLE_SOCKET: Choice = (
+const CONSOLE_SOCKET: OptionSpec = (
     "console-socket",
     "",
     "PATH",
     "Unix socket that receives the master end of the pseudoterminal.",
 );
-const BUNDLE: Choice = ("bundle", "b", "PATH", "Directory with config.json [default: .].");
-const CONFIG: Choice = (
+const BUNDLE: OptionSpec = ("bundle", "b", "PATH", "Directory with config.json [default: .].");
+const CONFIG: OptionSpec = (
     "config",
     "f",
     "PATH",
     "Configuration, relative to the bundle (as with crun) [default: config.json].",
 );
-const NO_PIVOT: Choice = (
+const NO_PIVOT: OptionSpec = (
     "no-pivot",
     "",
     "",
     "Move the root file system to / instead of pivoting (on an initramfs).",
 );
-const NO_NEW_KEYRING: Choice = ("no-new-keyring", "", "", "Keep the caller's session keyring.");
-const NO_SUBREAPER: Choice = (
+const NO_NEW_KEYRING: OptionSpec = ("no-new-keyring", "", "", "Keep the caller's session keyring.");
+const NO_SUBREAPER: OptionSpec = (
     "no-subreaper",
     "",
     "",
     "Accepted and ignored: the runtime is never a subreaper.",
 );
-const PRESERVE_FDS: Choice = (
+const PRESERVE_FDS: OptionSpec = (
     "preserve-fds",
     "",
     "NUMBER",
     "Number of additional file descriptors, starting at 3, to pass to the process.",
 );
-const FORMAT: Choice = ("format", "f", "FORMAT", "table or json.");
+const FORMAT: OptionSpec = ("format", "f", "FORMAT", "table or json.");
 
-/// A command with operands, options and how many operands there may be.
+/// Describes a command: its operands, its options and the allowed number of operands.
 const fn form(
     name: &'static str,
     operands: &'static str,
     about: &'static str,
-    options: &'static [Choice],
+    options: &'static [OptionSpec],
     count: (usize, usize),
-) -> Form {
-    Form {
+) -> CommandSpec {
+    CommandSpec {
         name,
         operands,
         about,
@@ -332,15 +332,15 @@ const fn form(
 }
 
 /// As [`form`], with operands that may look like options.
-const fn in_order(form: Form) -> Form {
-    Form {
+const fn in_order(form: CommandSpec) -> CommandSpec {
+    CommandSpec {
         in_order: true,
         ..form
     }
 }
 
-/// Commands that runc has, whatever their options.
-const REFUSED: &[Form] = &[
+/// runc commands that are rejected, whatever their options.
+const REFUSED: &[CommandSpec] = &[
     form(
         "checkpoint",
         "ID",
@@ -358,7 +358,7 @@ const REFUSED: &[Form] = &[
 ];
 
 /// All commands, in the order of the help.
-const FORMS: &[Form] = &[
+const FORMS: &[CommandSpec] = &[
     form(
         "spec",
         "",
@@ -625,23 +625,23 @@ const FORMS: &[Form] = &[
 ];
 
 impl Args {
-    /// Reads the arguments of `program`.
-    pub fn read(program: &str, words: &[OsString]) -> Result<Self, Stop> {
+    /// Parses the arguments of `program`.
+    pub fn read(program: &str, words: &[OsString]) -> Result<Self, EarlyExit> {
         let given = MAIN.read(program, words).map_err(|stop| match stop {
-            Stop::Help(text) => Stop::Help(text + &commands()),
+            EarlyExit::Help(text) => EarlyExit::Help(text + &commands()),
             wrong => wrong,
         })?;
         if given.has("version") {
-            return Err(Stop::Version);
+            return Err(EarlyExit::Version);
         }
         if given.operands.is_empty() {
-            // What there is.
-            return Err(Stop::Help(MAIN.help(program) + &commands()));
+            // List the available commands.
+            return Err(EarlyExit::Help(MAIN.help(program) + &commands()));
         }
         let name = given.operand(0)?;
         if matches!(name.as_str(), "help" | "h") {
             return Err(match given.operands.get(1) {
-                None => Stop::Help(MAIN.help(program) + &commands()),
+                None => EarlyExit::Help(MAIN.help(program) + &commands()),
                 Some(topic) => help(program, &topic.to_string_lossy()),
             });
         }
@@ -656,17 +656,17 @@ impl Args {
         })
     }
 
-    /// systemd is to make the cgroups.
+    /// Whether systemd manages the cgroups.
     pub fn by_systemd(&self) -> bool {
         self.systemd_cgroup || self.cgroup_manager == "systemd"
     }
 }
 
-/// What `help TOPIC` prints.
-fn help(program: &str, topic: &str) -> Stop {
+/// Returns the output of `help TOPIC`.
+fn help(program: &str, topic: &str) -> EarlyExit {
     match REFUSED.iter().chain(FORMS).find(|form| form.name == topic) {
-        Some(form) => Stop::Help(form.help(program)),
-        None => Stop::Unknown(format!("No help topic for '{topic}'")),
+        Some(form) => EarlyExit::Help(form.help(program)),
+        None => EarlyExit::Unknown(format!("No help topic for '{topic}'")),
     }
 }
 
@@ -678,11 +678,11 @@ fn commands() -> String {
 }
 
 impl Command {
-    fn read(program: &str, name: &str, words: &[OsString]) -> Result<Self, Stop> {
+    fn read(program: &str, name: &str, words: &[OsString]) -> Result<Self, EarlyExit> {
         if let Some(refused) = REFUSED.iter().find(|form| form.name == name) {
             let help = words.iter().any(|word| word == "-h" || word == "--help");
             return if help {
-                Err(Stop::Help(refused.help(program)))
+                Err(EarlyExit::Help(refused.help(program)))
             } else {
                 Ok(Command::Unsupported)
             };
@@ -690,7 +690,7 @@ impl Command {
         let form = FORMS
             .iter()
             .find(|form| form.name == name)
-            .ok_or_else(|| Stop::Unknown(format!("No help topic for '{name}'")))?;
+            .ok_or_else(|| EarlyExit::Unknown(format!("No help topic for '{name}'")))?;
         let given = form.read(program, words)?;
         let id = || given.operand(0);
         Ok(match name {

@@ -1,4 +1,4 @@
-//! config.json: read, and refused where it can't be carried out as it says.
+//! Loads and validates `config.json`.
 
 use std::{
     fs, io,
@@ -18,8 +18,8 @@ use crate::{
     lsm,
 };
 
-/// Reads and checks a configuration; tells what of it is not taken as it is.
-pub(super) fn load(path: &Path, told: &mut Vec<String>) -> io::Result<Box<Spec>> {
+/// Reads and validates a configuration. Adds a warning to `warnings` for each part that is not taken literally.
+pub(super) fn load(path: &Path, warnings: &mut Vec<String>) -> io::Result<Box<Spec>> {
     let text = match fs::read(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
             return Err(io::Error::new(
@@ -29,8 +29,8 @@ pub(super) fn load(path: &Path, told: &mut Vec<String>) -> io::Result<Box<Spec>>
         }
         done => done.context(|| format!("read {path:?}"))?,
     };
-    let mut spec = parse(&text, told).context(|| format!("read {path:?}"))?;
-    // As with runc an empty path says nothing.
+    let mut spec = parse(&text, warnings).context(|| format!("read {path:?}"))?;
+    // As in runc, an empty path means unset.
     let namespaces = spec
         .linux_mut()
         .as_mut()
@@ -51,13 +51,13 @@ pub fn read_config(path: &Path) -> io::Result<Box<Spec>> {
     parse(&fs::read(path)?, &mut Vec::new())
 }
 
-fn parse(text: &[u8], told: &mut Vec<String>) -> io::Result<Box<Spec>> {
-    let mut value = spelling::parse(text, told)?;
+fn parse(text: &[u8], warnings: &mut Vec<String>) -> io::Result<Box<Spec>> {
+    let mut value = spelling::parse(text, warnings)?;
     // The rest is input that runc accepts and our types do not.
     if let Some(process) = value.get_mut("process") {
-        relax_process(process, told);
+        relax_process(process, warnings);
     }
-    // No number is no limit, since version 1.3.
+    // Since version 1.3, a missing number means no limit.
     if let Some(resources) = value
         .pointer_mut("/linux/resources")
         .and_then(Value::as_object_mut)
@@ -92,7 +92,7 @@ pub(super) fn resolve_zero_pids(resources: &mut LinuxResources, oci_version: &st
     }
 }
 
-/// Refuses words that our types do not know, as runc does.
+/// Rejects values that our types do not know, as runc does.
 fn memory_policy(policy: &serde_json::Map<String, Value>) -> io::Result<()> {
     let Some(mode) = policy.get("mode") else {
         return Err(invalid(
@@ -112,16 +112,16 @@ fn memory_policy(policy: &serde_json::Map<String, Value>) -> io::Result<()> {
 }
 
 /// Reads the process of `exec --process`.
-pub(super) fn read_process(path: &Path, told: &mut Vec<String>) -> io::Result<Process> {
+pub(super) fn read_process(path: &Path, warnings: &mut Vec<String>) -> io::Result<Process> {
     let text = fs::read(path).context(|| format!("read {path:?}"))?;
-    let mut value = spelling::parse(&text, told).context(|| format!("read {path:?}"))?;
-    relax_process(&mut value, told);
+    let mut value = spelling::parse(&text, warnings).context(|| format!("read {path:?}"))?;
+    relax_process(&mut value, warnings);
     spelling::typed(value, &text).context(|| format!("read {path:?}"))
 }
 
-/// Gives a process what is missing (user 0, no directory), takes numbers for arguments, leaves out unknown capabilities, and
-/// spells the scheduler's flags as our types do.
-fn relax_process(process: &mut Value, told: &mut Vec<String>) {
+/// Normalizes a process: fills in defaults (user 0, no directory), accepts numbers as arguments, drops unknown capabilities, and
+/// spells the scheduler flags as our types do.
+fn relax_process(process: &mut Value, warnings: &mut Vec<String>) {
     let Some(process) = process.as_object_mut() else {
         return;
     };
@@ -143,7 +143,7 @@ fn relax_process(process: &mut Value, told: &mut Vec<String>) {
         }
     }
     if let Some(sets) = process.get_mut("capabilities") {
-        drop_unknown(sets, told);
+        drop_unknown(sets, warnings);
     }
     let flags = process
         .get_mut("scheduler")
@@ -159,7 +159,7 @@ fn relax_process(process: &mut Value, told: &mut Vec<String>) {
 }
 
 /// Leaves out capabilities that this runtime does not know, as runc does: a newer engine may ask for a newer kernel's.
-pub(super) fn drop_unknown(sets: &mut Value, told: &mut Vec<String>) {
+pub(super) fn drop_unknown(sets: &mut Value, warnings: &mut Vec<String>) {
     let mut unknown: Vec<String> = Vec::new();
     for names in sets
         .as_object_mut()
@@ -177,13 +177,13 @@ pub(super) fn drop_unknown(sets: &mut Value, told: &mut Vec<String>) {
         });
     }
     if !unknown.is_empty() {
-        told.push(format!(
+        warnings.push(format!(
             "ignoring unknown or unavailable capabilities: {unknown:?}"
         ));
     }
 }
 
-/// What the specification forbids, and what this runtime or this machine can't do: never ignored.
+/// Rejects what the specification forbids and what this runtime or host cannot do, rather than ignoring it.
 pub(super) fn check(spec: &Spec) -> io::Result<()> {
     version(spec.version())?;
     if spec.root().is_none() {
@@ -213,7 +213,7 @@ pub(super) fn check(spec: &Spec) -> io::Result<()> {
     sysctl::check(spec)
 }
 
-/// A property whose value is not supported. Source: config.md, "Valid values".
+/// Builds the error for an unsupported property value. Source: config.md, "Valid values".
 fn unsupported(name: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::Unsupported,
@@ -398,7 +398,7 @@ fn namespaces(spec: &Spec, linux: &Linux) -> io::Result<()> {
     }
 }
 
-/// Checks that the user of a process is one of the container's, when that has a new user namespace.
+/// Checks that the user of a process is mapped, if the container has a new user namespace.
 pub(super) fn user(process: &Process, linux: &Linux) -> io::Result<()> {
     if !container::has_new_namespace(linux, LinuxNamespaceType::User) {
         return Ok(());
@@ -439,8 +439,8 @@ fn linux(linux: &Linux) -> io::Result<()> {
     {
         return Err(unsupported("linux.personality.flags"));
     }
-    // The specification wants absolute ones (config-linux.md, "Masked Paths" and "Readonly Paths"). As with runc others count
-    // from the root, as long as it is plain what they mean.
+    // The specification requires absolute paths (config-linux.md, "Masked Paths" and "Readonly Paths"). As in runc, relative ones
+    // start at the root, provided that they are unambiguous.
     for (name, paths) in [
         ("maskedPaths", linux.masked_paths()),
         ("readonlyPaths", linux.readonly_paths()),
@@ -592,7 +592,7 @@ mod tests {
                 v["hostname"] = "x".into();
                 v["linux"]["namespaces"].as_array_mut().unwrap().remove(1);
             }),
-            // Nothing is listed, so all namespaces are ours.
+            // No namespace is listed, so all are shared with the runtime.
             ("UTS", |v| {
                 v["hostname"] = "x".into();
                 v.as_object_mut().unwrap().remove("linux");
@@ -662,7 +662,7 @@ mod tests {
             refused(|v| {
                 v["somethingNew"] = json!({"a": 1});
                 v["linux"]["somethingNew"] = 1.into();
-                // Of Windows, and of our types only.
+                // A Windows field, and one that exists only in our types.
                 v["process"]["user"]["username"] = "somebody".into();
                 v["uidMappings"] = json!([{"containerID": 0, "hostID": 0, "size": 1}]);
             }),
@@ -679,10 +679,10 @@ mod tests {
         value["process"]["scheduler"] =
             json!({"policy": "SCHED_OTHER", "flags": ["SCHED_FLAG_RESET_ON_FORK"]});
         value["linux"]["resources"] = json!({"pids": {"limit": null}});
-        let mut told = Vec::new();
-        let spec = parse(&serde_json::to_vec(&value).unwrap(), &mut told).unwrap();
-        assert_eq!(told.len(), 1);
-        assert!(told[0].contains("CAP_OF_TOMORROW"), "{told:?}");
+        let mut warnings = Vec::new();
+        let spec = parse(&serde_json::to_vec(&value).unwrap(), &mut warnings).unwrap();
+        assert_eq!(warnings.len(), 1);
+        assert!(warnings[0].contains("CAP_OF_TOMORROW"), "{warnings:?}");
         let process = spec.process().as_ref().unwrap();
         assert_eq!(process.user().uid(), 0);
         assert_eq!(process.args().as_deref().unwrap(), ["sleep", "5"]);
@@ -738,7 +738,7 @@ mod tests {
         })
     }
 
-    /// Every place in a document.
+    /// Collects the path of every value in a document.
     fn places(value: &Value, at: String, found: &mut Vec<String>) {
         match value {
             Value::Object(map) => map.iter().for_each(|(key, inner)| {
@@ -758,7 +758,7 @@ mod tests {
         found.push(at);
     }
 
-    /// Reads a configuration as far as that does nothing to this machine, whether it is refused in between or not.
+    /// Runs every loading step that has no side effects on the host, even if an earlier step rejects the configuration.
     fn load_bytes(bytes: &[u8]) {
         let Ok(spec) = parse(bytes, &mut Vec::new()) else {
             return;
@@ -774,7 +774,7 @@ mod tests {
         let _ = Cgroup::of("id", &spec, "name", true);
     }
 
-    /// A configuration in which every property is there that a mistake could be in.
+    /// A configuration with every property that could hold a mistake.
     fn everything() -> Value {
         json!({
             "ociVersion": "1.3.0", "hostname": "h", "domainname": "d", "annotations": {"a": "b"},

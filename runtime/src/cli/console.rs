@@ -1,4 +1,4 @@
-//! Handing a terminal over, and using our own.
+//! Passes terminals to a console socket, and controls our own terminal.
 
 use std::{io, os::fd::OwnedFd, path::Path};
 
@@ -10,20 +10,20 @@ use skiff_sys::process::Child;
 
 use crate::error::Context;
 
-/// Sends the controlling end of a terminal to who listens at `socket`, with a name as runc does.
+/// Sends a terminal's master to the listener at `socket`, with a name as runc does.
 pub(super) fn send(socket: &Path, console: &OwnedFd) -> io::Result<()> {
     crate::container::send_descriptor(socket, b"/dev/ptmx", console)
         .context(|| format!("send the terminal to the console socket {socket:?}"))
 }
 
-/// Sends a process to who listens at `socket`, with a name as runc does.
+/// Sends a process's pidfd to the listener at `socket`, with a name as runc does.
 pub(super) fn send_pidfd(socket: &Path, child: &Child) -> io::Result<()> {
     crate::container::send_descriptor(socket, b"pidfd", &child.pidfd)
         .context(|| format!("send the process to the pidfd socket {socket:?}"))
 }
 
-/// Checks that we are at a terminal, for a process in the foreground that is to have one: nobody else could type into it. As with runc any of
-/// the standard streams will do, or the controlling terminal.
+/// Checks that we have a terminal. A foreground process with a terminal would otherwise get no input. As in runc, any standard stream
+/// or the controlling terminal will do.
 pub(super) fn check_own() -> io::Result<()> {
     if skiff_sys::file::standard_streams()
         .into_iter()
@@ -36,29 +36,29 @@ pub(super) fn check_own() -> io::Result<()> {
     opened.map(drop).context(|| "open /dev/tty".into())
 }
 
-/// Our own terminal with raw input; as it was when this is dropped.
+/// Keeps our own terminal in raw input mode, and restores it on drop.
 #[derive(Debug)]
-pub(super) struct Raw {
+pub(super) struct RawModeGuard {
     before: Option<Termios>,
 }
 
-impl Raw {
-    /// Does nothing when stdin is no terminal.
+impl RawModeGuard {
+    /// Does nothing if stdin is not a terminal.
     pub fn new() -> Self {
         let stdin = io::stdin();
         let Ok(before) = termios::tcgetattr(&stdin) else {
-            return Raw { before: None };
+            return RawModeGuard { before: None };
         };
         let mut raw = before.clone();
         raw.make_raw();
-        // The container's terminal leaves newlines to ours.
+        // The container's terminal leaves newline translation to ours.
         raw.output_modes = before.output_modes;
         let _ = termios::tcsetattr(&stdin, OptionalActions::Flush, &raw);
-        Raw { before: Some(before) }
+        RawModeGuard { before: Some(before) }
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
         if let Some(before) = &self.before {
             let _ = termios::tcsetattr(io::stdin(), OptionalActions::Flush, before);
@@ -66,7 +66,7 @@ impl Drop for Raw {
     }
 }
 
-/// Makes a terminal as large as ours.
+/// Copies our terminal's size to `console`.
 pub(super) fn copy_size(console: &OwnedFd) {
     if let Ok(size) = termios::tcgetwinsize(io::stdin()) {
         let _ = termios::tcsetwinsize(console, size);

@@ -1,4 +1,4 @@
-//! create and run.
+//! The `create` and `run` commands.
 
 use std::{
     fs, io,
@@ -15,12 +15,12 @@ use super::{
     args::{Args, Create, Run},
     config, console, foreground, lifecycle,
     readiness::Readiness,
-    shared_mounts::Shared,
-    store::{self, Entry, Saved, Store},
+    shared_mounts::SharedMounts,
+    store::{self, Entry, SavedState, Store},
 };
 use crate::{
     cgroup::Cgroup,
-    container::{Join, Plan, Stdio, UNEXECUTED, create as creation, exec, keyring},
+    container::{EXEC_ERROR_PREFIX, Join, Plan, Stdio, create as creation, exec, keyring},
     error::{Context, invalid},
     rootfs::mounts,
     seccomp::Filter,
@@ -33,21 +33,21 @@ const UNTRACKED: &str = "the container has no cgroup and no private pid namespac
                      init process; add a pid namespace to config.json, or run in a delegated cgroup";
 
 /// A container that waits for its start.
-struct Made {
+struct CreatedContainer {
     entry: Entry,
-    saved: Saved,
+    saved: SavedState,
     spec: Arc<Spec>,
     child: Child,
-    /// Where it waits, unless it does at a gate for others.
+    /// The socket on which it waits, unless it listens at a gate for other commands.
     gate: Option<OwnedFd>,
-    /// It has been let go already, and its signals are watched.
+    /// It has already been told to start, and its signals are being forwarded.
     started: bool,
     watch: Option<foreground::Watch>,
     console: Option<OwnedFd>,
 }
 
 pub(super) fn create(store: &Store, args: &Create, all: &Args) -> io::Result<i32> {
-    let made = make(store, args, all, Way::Create)?;
+    let made = make(store, args, all, StartMode::Create)?;
     drop(made.console);
     Ok(0)
 }
@@ -58,9 +58,13 @@ pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
             "cannot use console socket if runc will not detach or allocate tty",
         ));
     }
-    let way = if args.detach { Way::RunDetached } else { Way::Run };
-    let mut made = make(store, &args.create, all, way)?;
-    // Signals from here on are the container's.
+    let start_mode = if args.detach {
+        StartMode::RunDetached
+    } else {
+        StartMode::Run
+    };
+    let mut made = make(store, &args.create, all, start_mode)?;
+    // From here on, signals are forwarded to the container.
     let watch = match made.watch.take() {
         None if !args.detach => Some(foreground::Watch::new()?),
         watch => watch,
@@ -70,9 +74,9 @@ pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
     let relay = match lifecycle::begin(&made.entry, &made.saved, &made.spec, gate, made.started) {
         Ok(relay) => relay,
         Err(e) => {
-            creation::put_down(&made.child);
+            creation::kill_and_reap(&made.child);
             let _ = lifecycle::clear(&made.entry, &made.saved, Some(&made.spec));
-            if e.to_string().starts_with(UNEXECUTED) {
+            if e.to_string().starts_with(EXEC_ERROR_PREFIX) {
                 return Err(e);
             }
             return Err(e).context(|| "unable to start container process".into());
@@ -91,27 +95,27 @@ pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
     if !args.keep {
         match lifecycle::clear(&made.entry, &made.saved, Some(&made.spec)) {
             Ok(()) => super::step(all, || "deleted the container".into()),
-            // Callers want to know how the process has ended, which this does not change. As with runc.
-            Err(e) => super::tell(all, "warning", &super::words(&e.to_string())),
+            // As in runc, this failure does not replace the process's exit code, which callers need.
+            Err(e) => super::log_message(all, "warning", &super::words(&e.to_string())),
         }
     }
     code
 }
 
-/// When a container is started, and by whom its terminal is served.
+/// Selects when a container starts and where its terminal goes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum StartMode {
     /// Later, by another command; its terminal goes to the console socket.
     Create,
     /// At once; its terminal goes to the console socket.
     RunDetached,
-    /// At once, and this process stays.
+    /// At once, with this process in the foreground.
     Run,
 }
 
-fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> {
-    let detached = way != Way::Run;
-    let started_later = way == Way::Create;
+fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::Result<CreatedContainer> {
+    let detached = start_mode != StartMode::Run;
+    let started_later = start_mode == StartMode::Create;
     let keep = keep_descriptors(args.preserve_fds)?;
     let bundle = straight_directory(&args.bundle)
         .map_or_else(|| args.bundle.canonicalize(), Ok)
@@ -121,23 +125,23 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
     // Before any error, which they may explain.
     super::warn(all, &warnings);
     let mut spec = spec?;
-    let mut told = Vec::new();
+    let mut notes = Vec::new();
     super::step(all, || format!("loaded {:?}", bundle.join(&args.config)));
     check_terminal(&spec, args, detached)?;
     if keep.listening > 0 {
-        keep.tell(&mut spec);
+        keep.announce(&mut spec);
     }
     let cgroup = match Cgroup::of(&args.id, &spec, &store.cgroup_name(&args.id), all.by_systemd()) {
         _ if all.cgroup_manager == "disabled" => None,
         Err(e) if e.kind() == io::ErrorKind::Unsupported => {
-            check_dispensable(&spec).map_err(|refused| invalid(format!("{refused} ({e})")))?;
-            told.push(e.to_string());
+            check_cgroup_not_required(&spec).map_err(|refused| invalid(format!("{refused} ({e})")))?;
+            notes.push(e.to_string());
             None
         }
         done => Some(done?),
     };
-    if cgroup.is_none() && !lifecycle::own_pids(&spec) {
-        super::tell(all, "warning", UNTRACKED);
+    if cgroup.is_none() && !lifecycle::has_own_pid_namespace(&spec) {
+        super::log_message(all, "warning", UNTRACKED);
     }
     let keyring = keyring::unique_name(&args.id)?;
     let entry = store.make(&args.id)?;
@@ -153,7 +157,7 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
         return Err(e);
     }
     let spec = Arc::<Spec>::from(spec);
-    let making = Making {
+    let request = CreateRequest {
         entry: &entry,
         bundle: &bundle,
         cgroup,
@@ -162,8 +166,8 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
         all,
         preserve_fds: keep.count,
         started_later,
-        // Nothing is to be done before its start then.
-        at_once: way == Way::Run
+        // In that case nothing has to happen before the start.
+        at_once: start_mode == StartMode::Run
             // Steps would be logged after the container's own output.
             && !all.debug
             && spec.hooks().is_none()
@@ -172,10 +176,10 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
             && Readiness::wanted(entry.dir()).is_none(),
     };
     let mut watch = None;
-    let made = making.make(&spec, &mut told, &mut watch);
-    super::notes(all, &told);
+    let made = request.make(&spec, &mut notes, &mut watch);
+    super::notes(all, &notes);
     match made {
-        Ok((saved, created)) => Ok(Made {
+        Ok((saved, created)) => Ok(CreatedContainer {
             entry,
             saved,
             spec,
@@ -186,7 +190,7 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
             console: created.console,
         }),
         Err(e) => {
-            if let Some(cgroup) = &making.cgroup {
+            if let Some(cgroup) = &request.cgroup {
                 let _ = cgroup.remove(|| ());
             }
             let _ = entry.remove();
@@ -196,9 +200,9 @@ fn make(store: &Store, args: &Create, all: &Args, way: Way) -> io::Result<Made> 
     }
 }
 
-/// Says of a mount that can't be made who has told so, as runc does.
-fn told_by_init(error: io::Error) -> io::Error {
-    if error.to_string().starts_with(mounts::FAILED) {
+/// Attributes a mount error to the container's init, as runc does.
+fn attribute_to_init(error: io::Error) -> io::Error {
+    if error.to_string().starts_with(mounts::MOUNT_ERROR_PREFIX) {
         Err::<(), _>(error)
             .context(|| "error during container init".into())
             .unwrap_err()
@@ -228,17 +232,17 @@ fn check_terminal(spec: &Spec, args: &Create, detached: bool) -> io::Result<()> 
     Ok(())
 }
 
-/// Descriptors from 3 on that the process keeps.
+/// File descriptors from 3 up that the process inherits.
 #[derive(Clone, Copy)]
-struct Keep {
+struct InheritedFds {
     count: u32,
-    /// How many of them were given to us by socket activation.
+    /// The number of them that came from socket activation.
     listening: u32,
 }
 
-impl Keep {
-    /// Tells the process which descriptors listen, as sd_listen_fds(3) has it.
-    fn tell(self, spec: &mut Spec) {
+impl InheritedFds {
+    /// Announces the listening sockets to the process, as sd_listen_fds(3) expects.
+    fn announce(self, spec: &mut Spec) {
         if let Some(mut process) = spec.process().clone() {
             let mut env = process.env().clone().unwrap_or_default();
             env.push(format!("LISTEN_FDS={}", self.listening));
@@ -249,20 +253,20 @@ impl Keep {
     }
 }
 
-fn keep_descriptors(preserve: u32) -> io::Result<Keep> {
+fn keep_descriptors(preserve: u32) -> io::Result<InheritedFds> {
     let number = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
     let listening = match (number("LISTEN_PID"), number("LISTEN_FDS")) {
-        // For somebody else.
+        // They are meant for another process.
         (Some(pid), _) if pid != std::process::id() => 0,
         (_, count) => count.unwrap_or(0),
     };
-    let count = open_among(listening.saturating_add(preserve))?;
-    Ok(Keep { count, listening })
+    let count = clamp_to_open_fds(listening.saturating_add(preserve))?;
+    Ok(InheritedFds { count, listening })
 }
 
-/// How many of so many descriptors from 3 on there are, up to the last that is open: nobody has as many as may be asked for. As
-/// with crun it is no mistake to ask for more. Call before anything is opened.
-pub(super) fn open_among(count: u32) -> io::Result<u32> {
+/// Clamps `count` inherited file descriptors, from 3 up, to the last open one, because the request may far exceed what any
+/// process has. As in crun, asking for more is not an error. Call it before opening anything.
+pub(super) fn clamp_to_open_fds(count: u32) -> io::Result<u32> {
     if count == 0 {
         return Ok(0);
     }
@@ -271,8 +275,8 @@ pub(super) fn open_among(count: u32) -> io::Result<u32> {
     Ok(count.min(numbers.max().unwrap_or(0).saturating_sub(2)))
 }
 
-/// What a container is made from.
-struct Making<'a> {
+/// The inputs for creating a container.
+struct CreateRequest<'a> {
     entry: &'a Entry,
     bundle: &'a Path,
     cgroup: Option<Cgroup>,
@@ -282,19 +286,19 @@ struct Making<'a> {
     preserve_fds: u32,
     /// Another command starts it, not this one.
     started_later: bool,
-    /// It starts by itself when it is ready, without waiting for a word.
+    /// It starts as soon as it is ready, without waiting for a start message.
     at_once: bool,
 }
 
-impl Making<'_> {
-    /// Makes it. Each step that leaves something is taken when it is written down where that will be found.
-    /// With one that starts by itself comes what watches its signals, which may be sent before it is found.
+impl CreateRequest<'_> {
+    /// Creates the container. Each step that leaves something behind is recorded before it is taken. A container that starts by
+    /// itself comes with its signal watcher, because signals may arrive before its state is published.
     fn make(
         &self,
         spec: &Arc<Spec>,
-        told: &mut Vec<String>,
+        notes: &mut Vec<String>,
         watch: &mut Option<foreground::Watch>,
-    ) -> io::Result<(Saved, creation::Created)> {
+    ) -> io::Result<(SavedState, creation::Created)> {
         let linux = crate::container::linux(spec);
         let rootfs = self.rootfs(spec)?;
         let (new, join) = namespaces(&linux)?;
@@ -333,34 +337,34 @@ impl Making<'_> {
                 None
             },
         };
-        lead_inside(&mut plan.spec, &rootfs);
-        let shared = Shared::of(spec, &rootfs)?;
+        strip_rootfs_prefix(&mut plan.spec, &rootfs);
+        let shared = SharedMounts::of(spec, &rootfs)?;
         if let Some(shared) = &shared {
             self.entry.save_shared(shared)?;
         }
         let at_once = self.at_once && shared.is_none();
         if at_once {
-            // Signals from here on are the container's.
+            // From here on, signals are forwarded to the container.
             *watch = Some(foreground::Watch::new()?);
         }
         let mut draft = None;
         let created = creation::create(plan, |child| {
             super::step(self.all, || format!("forked init process {}", child.pid));
-            // Nobody may find it before it is ready, but what is known by now can be written down. If that fails it may be
-            // because the new process has failed, which is told next.
+            // The state must not be published before the container is ready, but it can be drafted already. A failure here may
+            // mean that the new process has failed, which is reported next.
             if shared.is_none() {
                 draft = self.draft(&rootfs, None, child).ok();
             }
             at_once && draft.is_some()
         })
-        .map_err(told_by_init)
+        .map_err(attribute_to_init)
         .context(|| "unable to start container process".into())
         .inspect_err(|_| {
-            let _ = shared.as_ref().map(Shared::undo);
+            let _ = shared.as_ref().map(SharedMounts::undo);
         });
         let mut created = created?;
         super::step(self.all, || "init process is ready to start".into());
-        told.append(&mut created.notes);
+        notes.append(&mut created.notes);
         let finished = draft
             .map_or_else(|| self.draft(&rootfs, shared.as_ref(), &created.child), Ok)
             .and_then(|(saved, draft)| draft.publish().map(|()| saved))
@@ -371,8 +375,8 @@ impl Making<'_> {
                 Ok((saved, created))
             }
             Err(e) => {
-                creation::put_down(&created.child);
-                let _ = shared.as_ref().map(Shared::undo);
+                creation::kill_and_reap(&created.child);
+                let _ = shared.as_ref().map(SharedMounts::undo);
                 Err(e)
             }
         }
@@ -393,9 +397,14 @@ impl Making<'_> {
         Ok(path)
     }
 
-    /// The container's state.
-    fn draft(&self, rootfs: &Path, shared: Option<&Shared>, child: &Child) -> io::Result<(Saved, Draft)> {
-        let saved = Saved {
+    /// Writes the container's state without publishing it.
+    fn draft(
+        &self,
+        rootfs: &Path,
+        shared: Option<&SharedMounts>,
+        child: &Child,
+    ) -> io::Result<(SavedState, Draft)> {
+        let saved = SavedState {
             version: store::VERSION,
             oci_version: crate::OCI_VERSION.to_owned(),
             id: self.entry.id.clone(),
@@ -406,14 +415,14 @@ impl Making<'_> {
             created: jiff::Timestamp::now().to_string(),
             owner: rustix::process::geteuid().as_raw(),
             cgroup: self.cgroup.clone(),
-            shared_mount: shared.map_or(Ok(None), Shared::made)?,
+            shared_mount: shared.map_or(Ok(None), SharedMounts::made)?,
             keyring: Some(self.keyring.clone()),
         };
         let draft = self.entry.draft(&saved)?;
         Ok((saved, draft))
     }
 
-    /// Lets those know of it who are to.
+    /// Announces the new container wherever the caller requested.
     fn finish(&self, created: &creation::Created) -> io::Result<()> {
         if self.started_later {
             creation::keep(created)?;
@@ -425,14 +434,14 @@ impl Making<'_> {
             console::send_pidfd(socket, &created.child)?;
         }
         if let Some(path) = &self.args.pid_file {
-            crate::state::tell_pid(path, created.child.pid)?;
+            crate::state::write_pid_file(path, created.child.pid)?;
         }
         Ok(())
     }
 }
 
-/// Takes the root file system's own path from the destinations that begin with it, as runc does.
-fn lead_inside(spec: &mut Arc<Spec>, rootfs: &Path) {
+/// Strips the rootfs path from mount destinations that start with it, as runc does.
+fn strip_rootfs_prefix(spec: &mut Arc<Spec>, rootfs: &Path) {
     let below = |mount: &Mount| mount.destination().strip_prefix(rootfs).map(PathBuf::from).ok();
     if rootfs == Path::new("/") || !spec.mounts().iter().flatten().any(|m| below(m).is_some()) {
         return;
@@ -446,7 +455,7 @@ fn lead_inside(spec: &mut Arc<Spec>, rootfs: &Path) {
     Arc::make_mut(spec).set_mounts(Some(mounts));
 }
 
-/// Streams as the process asks for them. A terminal is `relayed` to our own streams, or sent to a console socket.
+/// Returns the stdio setup for a process. A terminal is `relayed` to our own streams, or sent to a console socket.
 pub(super) fn stdio(process: Option<&Process>, relayed: bool) -> Stdio {
     let Some(process) = process.filter(|p| p.terminal().unwrap_or(false)) else {
         return Stdio::Inherit;
@@ -460,7 +469,7 @@ pub(super) fn stdio(process: Option<&Process>, relayed: bool) -> Stdio {
     }
 }
 
-/// The resources of a container, whose device rules begin with "none", as with runc.
+/// Returns a container's resources. As in runc, the device rules start by denying everything.
 fn resources(linux: &Linux) -> LinuxResources {
     let mut resources = linux.resources().clone().unwrap_or_default();
     let mut none = LinuxDeviceCgroup::default();
@@ -471,9 +480,9 @@ fn resources(linux: &Linux) -> LinuxResources {
     resources
 }
 
-/// Without cgroups there is a container only when it asks for none, neither by its place nor by limits, in the words of runc.
-/// Rules for devices ask for nothing that an ordinary user's container would not be refused anyway.
-fn check_dispensable(spec: &Spec) -> io::Result<()> {
+/// Without cgroups, accepts only a container that requests neither a cgroup path nor limits; the errors are runc's. Device
+/// rules do not count, because a rootless container is denied those devices anyway.
+fn check_cgroup_not_required(spec: &Spec) -> io::Result<()> {
     let linux = spec.linux().as_ref();
     let resources = linux.and_then(|l| l.resources().as_ref());
     let path = linux.and_then(|l| l.cgroups_path().as_ref());
@@ -501,7 +510,8 @@ fn asks_for_limits(resources: &LinuxResources) -> bool {
         || is_set(resources.unified())
 }
 
-/// A container's cgroup is its own: removing the container ends what is in it. Nor may it keep its processes from running.
+/// Checks that the cgroup is unused, because removing the container kills everything in it, and that it would let processes
+/// run.
 fn check_vacant(cgroup: &Cgroup) -> io::Result<()> {
     let others = cgroup.pids().len();
     if others > 0 {
@@ -532,9 +542,9 @@ fn namespaces(linux: &Linux) -> io::Result<(u64, Vec<Join>)> {
                     fd: open_namespace(kind, path)?,
                 });
             }
-            // The process makes these two itself: their content depends on where it is then.
+            // The process unshares these two itself, because their content depends on where it is by then.
             None if matches!(kind, LinuxNamespaceType::Cgroup | LinuxNamespaceType::Time) => (),
-            // The numbers of the enum are the kernel's flags.
+            // The enum's discriminants are the kernel's flags.
             None => new |= kind as u64,
         }
     }
@@ -563,7 +573,7 @@ fn open_namespace(kind: LinuxNamespaceType, path: &Path) -> io::Result<OwnedFd> 
     let magic = rustix::fs::fstatfs(&fd)?.f_type;
     let name = name.unwrap_or_default();
     let name = name.to_string_lossy();
-    // A bind mount of a namespace has a path of its own and no such name.
+    // A bind-mounted namespace shows its own path instead of such a name.
     let other = name.contains(":[") && !name.starts_with(&format!("{wanted}:["));
     if magic != NSFS_MAGIC || other {
         return Err(invalid(format!("{path:?} is not a {kind} namespace")));

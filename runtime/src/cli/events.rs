@@ -1,4 +1,4 @@
-//! events: what a container uses, and OOM kills, as lines of JSON.
+//! The `events` command: resource usage and OOM kills as JSON lines.
 
 use std::{
     io::{self, Write},
@@ -73,7 +73,7 @@ pub(super) fn events(store: &Store, args: &args::Events) -> io::Result<i32> {
 }
 
 fn print(kind: &str, id: &str, data: Option<Value>) -> io::Result<()> {
-    /// In runc's order.
+    /// An event, with its fields in runc's order.
     #[derive(Serialize)]
     struct Event<'a> {
         r#type: &'a str,
@@ -91,7 +91,7 @@ fn print(kind: &str, id: &str, data: Option<Value>) -> io::Result<()> {
     out.flush()
 }
 
-/// A duration as Go writes it: `5s`, `1m30s`, `500ms`.
+/// Parses a Go duration: `5s`, `1m30s`, `500ms`.
 fn interval(text: &str) -> Option<Duration> {
     let mut rest = text;
     let mut total = 0.0;

@@ -1,4 +1,4 @@
-//! exec.
+//! The `exec` command.
 
 use std::io;
 
@@ -7,14 +7,14 @@ use oci_spec::runtime::{Process, User};
 use super::{
     args::{self, Args},
     config, console,
-    create::{open_among, stdio},
+    create::{clamp_to_open_fds, stdio},
     foreground::Watch,
     store::Store,
 };
 use crate::{
     container::{
         self, Agent,
-        create::put_down,
+        create::kill_and_reap,
         exec::{self, Request},
         hooks,
         schedule::Domain,
@@ -24,12 +24,12 @@ use crate::{
 };
 
 pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i32> {
-    let preserve_fds = open_among(args.preserve_fds)?;
+    let preserve_fds = clamp_to_open_fds(args.preserve_fds)?;
     let (entry, saved) = store.get(&args.id)?;
     let mut namespaces = Vec::new();
     match entry.status(&saved) {
         "created" if !rustix::process::geteuid().is_root() => {
-            namespaces = container::namespaces(entry.knock()?)?;
+            namespaces = container::namespaces(entry.connect_gate()?)?;
         }
         "created" | "running" => (),
         "paused" if args.ignore_paused => (),
@@ -42,9 +42,9 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         status => return Err(invalid(format!("cannot exec in a container that is {status}"))),
     }
     let spec = entry.spec()?;
-    let mut told = Vec::new();
-    let process = process(args, spec.process().as_ref(), &mut told);
-    super::warn(all, &told);
+    let mut warnings = Vec::new();
+    let process = process(args, spec.process().as_ref(), &mut warnings);
+    super::warn(all, &warnings);
     let process = process?;
     config::process(Some(&process))?;
     config::user(&process, &container::linux(&spec))?;
@@ -101,8 +101,8 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
     super::notes(all, &running.notes);
     let pid = running.child.pid;
     if let Err(e) = announce(args, &running) {
-        // Nobody would know of it.
-        put_down(&running.child);
+        // The caller would never learn of the process.
+        kill_and_reap(&running.child);
         return Err(e);
     }
     let Some(watch) = watch else {
@@ -114,10 +114,10 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
     Ok(code)
 }
 
-/// Tells who has asked for it of the new process.
+/// Announces the new process wherever the caller requested.
 fn announce(args: &args::Exec, running: &exec::Running) -> io::Result<()> {
     if let Some(path) = &args.pid_file {
-        crate::state::tell_pid(path, running.child.pid)?;
+        crate::state::write_pid_file(path, running.child.pid)?;
     }
     if let Some(socket) = &args.pidfd_socket {
         console::send_pidfd(socket, &running.child)?;
@@ -128,11 +128,11 @@ fn announce(args: &args::Exec, running: &exec::Running) -> io::Result<()> {
     Ok(())
 }
 
-/// The process to run: from a file, or the container's own with other arguments. Options change either.
-fn process(args: &args::Exec, own: Option<&Process>, told: &mut Vec<String>) -> io::Result<Process> {
+/// Returns the process to run: from a file, or the container's own with new arguments. Options override either.
+fn process(args: &args::Exec, own: Option<&Process>, warnings: &mut Vec<String>) -> io::Result<Process> {
     let mut process = match &args.process {
         Some(path) => {
-            let mut process = config::read_process(path, told)?;
+            let mut process = config::read_process(path, warnings)?;
             if let Some(own) = own {
                 inherit(&mut process, own);
             }
@@ -157,7 +157,7 @@ fn process(args: &args::Exec, own: Option<&Process>, told: &mut Vec<String>) -> 
     }
     let mut env = process.env().clone().unwrap_or_default();
     for pair in &args.env {
-        // A variable named twice has the value it had first.
+        // If a variable is set twice, the first value wins.
         let name = pair.split_once('=').map_or(pair.as_str(), |(name, _)| name);
         env.retain(|old| old.split_once('=').is_none_or(|(old, _)| old != name));
         env.push(pair.clone());
@@ -188,7 +188,7 @@ fn process(args: &args::Exec, own: Option<&Process>, told: &mut Vec<String>) -> 
             None => serde_json::json!({}),
         };
         let mut sets = vec!["bounding", "effective", "permitted"];
-        // An ambient capability must be inheritable, and --cap makes none so.
+        // An ambient capability must be inheritable, and --cap does not make it so.
         if capabilities["inheritable"]
             .as_array()
             .is_some_and(|names| !names.is_empty())
@@ -201,13 +201,13 @@ fn process(args: &args::Exec, own: Option<&Process>, told: &mut Vec<String>) -> 
             names.extend(args.cap.iter().cloned());
             capabilities[set] = names.into();
         }
-        config::drop_unknown(&mut capabilities, told);
+        config::drop_unknown(&mut capabilities, warnings);
         process.set_capabilities(serde_json::from_value(capabilities).context(|| "read --cap".into())?);
     }
     Ok(process)
 }
 
-/// Gives a process what its description does not mention and the container's first has, as runc does.
+/// Fills unset fields of a process from the container's first process, as runc does.
 fn inherit(process: &mut Process, own: &Process) {
     if process.capabilities().is_none() {
         process.set_capabilities(own.capabilities().clone());

@@ -1,13 +1,13 @@
-//! features: what this runtime can do. Source: OCI runtime-spec, features.md.
+//! The `features` command. Source: OCI runtime-spec, features.md.
 
 use std::io;
 
 use serde_json::{Value, json};
 
-/// The lines that callers of runc read.
+/// Prints the version, with the lines that callers of runc parse.
 pub(super) fn version(name: &str) -> io::Result<i32> {
     let own = env!("CARGO_PKG_VERSION");
-    // Where runc names the commit it was built from: callers look for the line.
+    // runc prints its commit here, and callers look for the line.
     let mut text = format!(
         "{name} version {own}\ncommit: v{own}\nspec: {}\n",
         crate::OCI_VERSION
@@ -15,8 +15,8 @@ pub(super) fn version(name: &str) -> io::Result<i32> {
     if let Some(version) = libseccomp() {
         text.push_str(&format!("libseccomp: {version}\n"));
     }
-    // As crun lists what its callers may want to know.
-    super::say(&(text + "+SYSTEMD +SELINUX +APPARMOR +CAP +SECCOMP +EBPF"))
+    // The feature list, in crun's format.
+    super::print_line(&(text + "+SYSTEMD +SELINUX +APPARMOR +CAP +SECCOMP +EBPF"))
 }
 
 fn libseccomp() -> Option<String> {
@@ -25,14 +25,14 @@ fn libseccomp() -> Option<String> {
 }
 
 pub(super) fn features() -> io::Result<i32> {
-    super::say(&serde_json::to_string_pretty(&all())?)
+    super::print_line(&serde_json::to_string_pretty(&all())?)
 }
 
 pub(super) fn all() -> Value {
     let mut capabilities: Vec<_> = caps::all().into_iter().collect();
     capabilities.sort_unstable_by_key(|c| c.index());
     let capabilities: Vec<String> = capabilities.iter().map(ToString::to_string).collect();
-    // The last one is taken with an agent only: callers who use every supported flag do so without.
+    // The last flag is valid only with an agent, and callers that pass every supported flag have none.
     let flags = [
         "SECCOMP_FILTER_FLAG_LOG",
         "SECCOMP_FILTER_FLAG_SPEC_ALLOW",
@@ -47,7 +47,7 @@ pub(super) fn all() -> Value {
         "linux": {
             "namespaces": ["cgroup", "ipc", "mount", "network", "pid", "time", "user", "uts"],
             "capabilities": capabilities,
-            // What is compiled in, not what this host has: as the specification says.
+            // The specification asks for what is compiled in, not for what this host supports.
             "cgroup": {"v1": true, "v2": true, "systemd": true, "systemdUser": true, "rdma": true},
             "seccomp": {
                 "enabled": true,

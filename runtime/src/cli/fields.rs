@@ -1,4 +1,4 @@
-//! That docs/internals/oci.md has a row for every field of the specification, as our types have them, and names tests that exist.
+//! Checks that docs/internals/oci.md has a row for every field of the specification's types, and names only tests that exist.
 
 use std::{
     cell::RefCell,
@@ -14,7 +14,7 @@ use serde::{
     forward_to_deserialize_any,
 };
 
-/// The paths of all fields of a type: it is asked to read something that has each of them.
+/// Returns the paths of all fields of a type, by deserializing a value that has each of them.
 fn fields<T: for<'a> Deserialize<'a>>(prefix: &str) -> BTreeSet<String> {
     let found = RefCell::default();
     let reader = Reader {
@@ -25,7 +25,7 @@ fn fields<T: for<'a> Deserialize<'a>>(prefix: &str) -> BTreeSet<String> {
     found.into_inner()
 }
 
-/// Gives every type one value, and writes down the fields it asks for.
+/// A deserializer that gives every type one value and records the requested fields.
 struct Reader<'a> {
     path: String,
     found: &'a RefCell<BTreeSet<String>>,
@@ -39,7 +39,7 @@ impl Reader<'_> {
         }
     }
 
-    /// A text that is a name, a path, a capability; or a list of processors.
+    /// Returns a string that is valid as a name, a path or a capability, or else a CPU list.
     fn text(&self) -> &'static str {
         if self.path.contains("CPUAffinity") {
             "0"
@@ -62,7 +62,7 @@ impl<'de> Deserializer<'de> for Reader<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        visitor.visit_map(Each {
+        visitor.visit_map(StructFields {
             reader: self,
             fields,
             value: None,
@@ -82,11 +82,11 @@ impl<'de> Deserializer<'de> for Reader<'_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Once(Some(self.below("[]"))))
+        visitor.visit_seq(SingleElement(Some(self.below("[]"))))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_map(Once(Some(self.below(".*"))))
+        visitor.visit_map(SingleElement(Some(self.below(".*"))))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -132,13 +132,13 @@ impl<'de> Deserializer<'de> for Reader<'_> {
 }
 
 /// The fields of a struct.
-struct Each<'a> {
+struct StructFields<'a> {
     reader: Reader<'a>,
     fields: &'static [&'static str],
     value: Option<Reader<'a>>,
 }
 
-impl<'de> MapAccess<'de> for Each<'_> {
+impl<'de> MapAccess<'de> for StructFields<'_> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
@@ -159,9 +159,9 @@ impl<'de> MapAccess<'de> for Each<'_> {
 }
 
 /// One element of a list or a map.
-struct Once<'a>(Option<Reader<'a>>);
+struct SingleElement<'a>(Option<Reader<'a>>);
 
-impl<'de> SeqAccess<'de> for Once<'_> {
+impl<'de> SeqAccess<'de> for SingleElement<'_> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -169,7 +169,7 @@ impl<'de> SeqAccess<'de> for Once<'_> {
     }
 }
 
-impl<'de> MapAccess<'de> for Once<'_> {
+impl<'de> MapAccess<'de> for SingleElement<'_> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
@@ -182,7 +182,7 @@ impl<'de> MapAccess<'de> for Once<'_> {
     }
 }
 
-/// The rows of the page's part on fields: what the first cell and the last name in code.
+/// Returns the code spans in the first and the last cell of each row of the page's field tables.
 fn rows() -> Vec<[BTreeSet<String>; 2]> {
     let text = fs::read_to_string(repository().join("docs/internals/oci.md")).unwrap();
     let part = text.split("\n## ").find(|part| part.starts_with("Every field"));
@@ -204,7 +204,7 @@ fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// All that is written in the sources below a folder.
+/// Concatenates the source files below a folder.
 fn sources(folder: &Path) -> String {
     let mut text = String::new();
     for entry in fs::read_dir(folder).unwrap().flatten() {
@@ -223,7 +223,7 @@ fn every_field_has_a_row_in_the_documentation() {
     let mut all = fields::<Spec>("");
     all.append(&mut fields::<State>("state"));
     all.append(&mut fields::<Features>("features"));
-    // What is for other platforms is refused as a whole.
+    // Sections for other platforms are rejected as a whole.
     let elsewhere = ["vm", "zos", "solaris", "windows"];
     all.retain(|path| {
         let first = path.split('.').next().unwrap_or_default();

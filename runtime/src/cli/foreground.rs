@@ -1,4 +1,4 @@
-//! Waiting for a process in the foreground: signals are passed on, a terminal is relayed, its exit code becomes ours.
+//! Waiting for a process in the foreground: signals are forwarded, a terminal is relayed, its exit code becomes ours.
 
 use std::{
     io,
@@ -17,22 +17,22 @@ use rustix::{
 use skiff_sys::process::{Child, pidfd_signal};
 
 use super::{
-    console::{self, Raw},
+    console::{self, RawModeGuard},
     readiness::Relay,
 };
 use crate::error::Context;
 
-/// From its making on signals are kept for the process to come.
+/// Queues signals for the future process from the moment it is created.
 #[derive(Debug)]
 pub(super) struct Watch {
     signals: SignalFd,
 }
 
 impl Watch {
-    /// Blocks all signals that a process can pass on.
+    /// Blocks all signals that a process can forward.
     pub fn new() -> io::Result<Self> {
         let mut mask = SigSet::all();
-        // Our own mistakes.
+        // These report our own faults.
         for own in [
             Signal::SIGSEGV,
             Signal::SIGBUS,
@@ -49,10 +49,9 @@ impl Watch {
         })
     }
 
-    /// Waits for `child`, telling of its readiness by `relay`; returns its exit code, 128 and the signal when it was
-    /// killed.
+    /// Waits for `child` and forwards its readiness through `relay`. Returns its exit code, or 128 plus the signal that killed it.
     pub fn wait(&self, child: &Child, console: Option<OwnedFd>, mut relay: Option<Relay>) -> io::Result<i32> {
-        let raw = console.as_ref().map(|_| Raw::new());
+        let raw = console.as_ref().map(|_| RawModeGuard::new());
         let screen = console
             .as_ref()
             .map(|console| {
@@ -80,7 +79,7 @@ impl Watch {
         console: Option<&OwnedFd>,
         readiness: &mut Option<Relay>,
     ) -> io::Result<WaitStatus> {
-        // It may have ended before anybody watched.
+        // It may have exited before the watch was set up.
         if let Some(status) = reap(child) {
             return Ok(status);
         }
@@ -117,7 +116,7 @@ impl Watch {
                     }
                 }
                 libc::SIGWINCH if console.is_some() => console.iter().for_each(|c| console::copy_size(c)),
-                // Sent by the kernel for our own terminal's sake.
+                // The kernel sends these for our own terminal.
                 libc::SIGTTIN | libc::SIGTTOU | libc::SIGTSTP | libc::SIGURG => (),
                 signal => {
                     let _ = pidfd_signal(child.pidfd.as_fd(), signal);
@@ -128,7 +127,7 @@ impl Watch {
     }
 }
 
-/// Reaps children that have ended, up to `child`, whose end it returns: nobody waits for others after that.
+/// Reaps exited children up to `child`, and returns its status. No other child is waited for after that.
 fn reap(child: &Child) -> Option<WaitStatus> {
     while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
         if pid.as_raw_nonzero().get() as u32 == child.pid {
@@ -138,8 +137,8 @@ fn reap(child: &Child) -> Option<WaitStatus> {
     None
 }
 
-/// Copies what is typed to the terminal, and what that shows to stdout. Each direction has a thread, since both may have to wait, and
-/// one for the other. Returns the thread of the second, which ends when `child` has and the terminal has nothing more.
+/// Copies stdin to the terminal, and the terminal's output to stdout. Each direction has a thread, because either may block, possibly
+/// on the other. Returns the output thread, which ends once `child` has exited and the terminal is drained.
 fn connect(console: &OwnedFd, child: &Child) -> io::Result<JoinHandle<()>> {
     let (keys, screen) = (console.try_clone()?, console.try_clone()?);
     let child = child.pidfd.try_clone()?;
@@ -156,16 +155,16 @@ fn connect(console: &OwnedFd, child: &Child) -> io::Result<JoinHandle<()>> {
     })
 }
 
-/// Copies what there is, and waits for it; false at the end of either.
+/// Copies one chunk, blocking until there is one. Returns false once either side is closed.
 fn copy(from: impl AsFd, to: impl AsFd) -> bool {
     let wait = |fd, flags| poll(&mut [PollFd::from_borrowed_fd(fd, flags)], None);
     let mut buffer = [0; 8192];
     let n = loop {
         match rustix::io::read(&from, &mut buffer) {
             Err(rustix::io::Errno::INTR) => (),
-            // Others may have made it so.
+            // Another process may have made it non-blocking.
             Err(rustix::io::Errno::AGAIN) => drop(wait(from.as_fd(), PollFlags::IN)),
-            // The latter: a terminal whose other end is closed.
+            // An error means a terminal whose other end is closed.
             Ok(0) | Err(_) => return false,
             Ok(n) => break n,
         }

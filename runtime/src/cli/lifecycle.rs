@@ -1,4 +1,4 @@
-//! start, kill, delete.
+//! The `start`, `kill` and `delete` commands.
 
 use std::{
     io,
@@ -15,8 +15,8 @@ use skiff_sys::process::pidfd_signal;
 use super::{
     args::{Delete, Kill},
     readiness::{Readiness, Relay},
-    shared_mounts::take_down,
-    store::{Entry, Saved, Store},
+    shared_mounts::unmount,
+    store::{Entry, SavedState, Store},
 };
 use crate::{
     cgroup::Cgroup,
@@ -24,11 +24,11 @@ use crate::{
     error::{Context, invalid},
 };
 
-/// How long a killed process usually takes to end.
-const PROMPT: Duration = Duration::from_millis(200);
+/// Typical upper bound for a killed process to exit.
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How long it may take in the end.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Hard limit for a killed process to exit.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn start(store: &Store, id: &str) -> io::Result<i32> {
     let (entry, saved) = store.get(id)?;
@@ -42,7 +42,7 @@ pub(super) fn start(store: &Store, id: &str) -> io::Result<i32> {
     Ok(0)
 }
 
-/// Why a container is not started that does not wait for it.
+/// Builds the error for starting a container that is not in the `created` state.
 fn unstartable(status: &str) -> io::Error {
     match status {
         "stopped" => invalid("cannot start a container that has stopped"),
@@ -51,11 +51,11 @@ fn unstartable(status: &str) -> io::Error {
     }
 }
 
-/// Lets a created container run, which waits at `gate` or, without one, at its own, unless it has been `let_go` already. With
-/// a service manager to tell of its readiness, who waits for that gets a relay.
+/// Starts a created container, which waits at `gate` or else at its own gate, unless `let_go` says that it was already told to
+/// start. If a service manager expects readiness, returns a relay for the caller to wait on.
 pub(super) fn begin(
     entry: &Entry,
-    saved: &Saved,
+    saved: &SavedState,
     spec: &Spec,
     gate: Option<OwnedFd>,
     let_go: bool,
@@ -68,7 +68,7 @@ pub(super) fn begin(
     let open_gate = || {
         entry.open_gate().map_err(|e| match entry.status(saved) {
             "created" => e,
-            // Somebody else was faster.
+            // A concurrent command got there first.
             status => unstartable(status),
         })
     };
@@ -86,7 +86,7 @@ pub(super) fn begin(
     if let Some(all) = spec.hooks()
         && let Err(e) = hooks::run("poststart", all.poststart(), &state("running"))
     {
-        // As with runc: the container does not go on without what the hook was to do.
+        // As in runc, the container must not keep running after a failed hook.
         let _ = send(saved, libc::SIGKILL);
         return Err(e);
     }
@@ -98,7 +98,7 @@ pub(super) fn kill(store: &Store, args: &Kill) -> io::Result<i32> {
     let (entry, saved) = store.get(&args.id)?;
     let status = entry.status(&saved);
     // Without a PID namespace of its own, processes may outlive the first one.
-    let all = args.all || (signal == libc::SIGKILL && !own_pids(&entry.spec()?));
+    let all = args.all || (signal == libc::SIGKILL && !has_own_pid_namespace(&entry.spec()?));
     if all && let Some(cgroup) = &saved.cgroup {
         if cgroup.signal(signal) == 0 && status == "stopped" && !args.all {
             return Err(super::not_running());
@@ -119,29 +119,29 @@ pub(super) fn kill(store: &Store, args: &Kill) -> io::Result<i32> {
     Ok(0)
 }
 
-pub(super) fn own_pids(spec: &Spec) -> bool {
+pub(super) fn has_own_pid_namespace(spec: &Spec) -> bool {
     container::has_new_namespace(&container::linux(spec), LinuxNamespaceType::Pid)
 }
 
-/// A frozen process of cgroup v1 ends only when it is thawed.
+/// Thaws the cgroup if necessary: on v1, a frozen process exits only once it is thawed.
 fn wake(cgroup: &Cgroup, signal: i32) {
     if signal == libc::SIGKILL && cgroup.frozen() {
         let _ = cgroup.freeze(false);
     }
 }
 
-/// A container's first process; `NotFound` when it has ended.
-fn open(saved: &Saved) -> io::Result<OwnedFd> {
+/// Opens a pidfd of the container's first process; `NotFound` if it has exited.
+fn open(saved: &SavedState) -> io::Result<OwnedFd> {
     exec::open(saved.pid, saved.start_time)
 }
 
-fn send(saved: &Saved, signal: i32) -> io::Result<OwnedFd> {
+fn send(saved: &SavedState, signal: i32) -> io::Result<OwnedFd> {
     let fd = open(saved)?;
     pidfd_signal(fd.as_fd(), signal).context(|| format!("send signal {signal}"))?;
     Ok(fd)
 }
 
-/// `TERM`, `SIGTERM`, `15`.
+/// Parses a signal: `TERM`, `SIGTERM` or `15`.
 pub(super) fn parse_signal(text: &str) -> io::Result<i32> {
     if let Ok(number) = text.parse::<i32>()
         && (0..=64).contains(&number)
@@ -170,7 +170,7 @@ pub(super) fn parse_signal(text: &str) -> io::Result<i32> {
 pub(super) fn delete(store: &Store, args: &Delete, by_systemd: bool) -> io::Result<i32> {
     if !args.regex {
         match store.get(&args.id) {
-            // Never created, or its state is lost: what is left of it goes.
+            // It was never created, or its state is lost: remove the leftovers.
             Err(e) if args.force && e.kind() != io::ErrorKind::Unsupported => {
                 recover(store, &args.id, by_systemd)?
             }
@@ -197,10 +197,13 @@ fn id_pattern(text: &str) -> io::Result<Regex> {
     Regex::new(text).map_err(|_| invalid(format!("{text:?} is not a regular expression")))
 }
 
-fn delete_one(entry: &Entry, saved: &Saved, force: bool) -> io::Result<()> {
+fn delete_one(entry: &Entry, saved: &SavedState, force: bool) -> io::Result<()> {
     let mut status = entry.status(saved);
-    // One that was killed, or has nothing left to do, may still be on its way out.
-    if status == "running" && !force && open(saved).map_or(Ok(true), |fd| ended_within(&fd, PROMPT))? {
+    // A process that was killed or has finished may still be exiting.
+    if status == "running"
+        && !force
+        && open(saved).map_or(Ok(true), |fd| ended_within(&fd, SETTLE_TIMEOUT))?
+    {
         status = "stopped";
     }
     if matches!(status, "running" | "paused") && !force {
@@ -219,42 +222,42 @@ fn delete_one(entry: &Entry, saved: &Saved, force: bool) -> io::Result<()> {
     }
     match entry.spec() {
         Ok(spec) => clear(entry, saved, Some(&spec)),
-        // Torn: the hooks are not known any more.
+        // The configuration is torn, so the hooks are unknown.
         Err(_) if force => clear(entry, saved, None),
         Err(e) => Err(e),
     }
 }
 
 /// Waits for a killed process to end.
-fn end(saved: &Saved, pidfd: &OwnedFd) -> io::Result<()> {
-    if ended_within(pidfd, PROMPT)? {
+fn end(saved: &SavedState, pidfd: &OwnedFd) -> io::Result<()> {
+    if ended_within(pidfd, SETTLE_TIMEOUT)? {
         return Ok(());
     }
-    // Moved into a frozen cgroup (v1), where even killed processes stay: in its own, which is not frozen, it goes on.
+    // It may have been moved into a frozen v1 cgroup, where even killed processes stay. Move it back to its own, unfrozen one.
     if let Some(cgroup) = &saved.cgroup {
         cgroup.attach(saved.pid)?;
     }
-    if ended_within(pidfd, PATIENCE)? {
+    if ended_within(pidfd, KILL_TIMEOUT)? {
         return Ok(());
     }
     let text = format!("process {} did not exit after SIGKILL", saved.pid);
     Err(io::Error::new(io::ErrorKind::TimedOut, text))
 }
 
-/// The process behind a pidfd ends within `limit`.
+/// Whether the process behind a pidfd exits within `limit`.
 fn ended_within(pidfd: &OwnedFd, limit: Duration) -> io::Result<bool> {
     let timeout = Timespec {
         tv_sec: limit.as_secs() as i64,
         tv_nsec: limit.subsec_nanos().into(),
     };
-    // It becomes readable then.
+    // A pidfd becomes readable on exit.
     let ready = poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&timeout));
     Ok(ready.context(|| "wait for the container".into())? > 0)
 }
 
-/// Removes what a creation that was cut short, or one whose state file is damaged, has left: the configuration is
-/// written before anything else is made, and names the cgroup; `shared.json` tells of mounts that everybody sees. A state that
-/// was written and not published may be that of a process which runs.
+/// Cleans up after an interrupted creation or a damaged state file. The configuration is written before anything else is
+/// created and names the cgroup; `shared.json` records mounts in the shared namespace. An unpublished state may describe a
+/// running process.
 fn recover(store: &Store, id: &str, by_systemd: bool) -> io::Result<()> {
     let entry = store.entry(id)?;
     if let Some(saved) = entry.unpublished()? {
@@ -273,21 +276,21 @@ fn recover(store: &Store, id: &str, by_systemd: bool) -> io::Result<()> {
     entry.remove()
 }
 
-/// Removes a container whose process has ended, and no other that has its id by now.
-pub(super) fn clear(entry: &Entry, saved: &Saved, spec: Option<&Spec>) -> io::Result<()> {
+/// Removes a container whose process has exited, but not a newer one that reuses its id.
+pub(super) fn clear(entry: &Entry, saved: &SavedState, spec: Option<&Spec>) -> io::Result<()> {
     let Some(_held) = entry.hold(saved)? else {
         return Ok(());
     };
     if let Some(cgroup) = &saved.cgroup {
         // All processes of its PID namespace have ended with the first.
-        let removed = if spec.is_some_and(own_pids) {
+        let removed = if spec.is_some_and(has_own_pid_namespace) {
             cgroup.remove_ended()
         } else {
             cgroup.remove(|| ())
         };
         removed.context(|| "unable to remove container's cgroup".into())?;
     }
-    take_down(&saved.rootfs, saved.shared_mount)?;
+    unmount(&saved.rootfs, saved.shared_mount)?;
     entry.remove()?;
     if let Some(spec) = spec {
         poststop(&saved.id, &saved.bundle, spec);
@@ -295,7 +298,7 @@ pub(super) fn clear(entry: &Entry, saved: &Saved, spec: Option<&Spec>) -> io::Re
     Ok(())
 }
 
-/// Runs the poststop hooks, each of them. Source: runtime-spec, "Lifecycle": a failure is told and changes nothing.
+/// Runs the poststop hooks, all of them. Source: runtime-spec, "Lifecycle": a failure is logged and changes nothing.
 pub(super) fn poststop(id: &str, bundle: &Path, spec: &Spec) {
     let Some(all) = spec.hooks() else { return };
     let state = hooks::state(id, "stopped", None, bundle, spec.annotations());
@@ -313,7 +316,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let entry = Store::new(Some(dir.path())).unwrap().make("a").unwrap();
         let pid = std::process::id();
-        // Created when it was looked at, and without a gate now.
+        // Its status was `created` when it was read, but its gate is gone.
         let saved = serde_json::json!({
             "ociVersion": "1.2.0", "id": "a", "pid": pid, "startTime": exec::start_time(pid).unwrap(), "bundle": "/", "rootfs": "/",
             "created": "", "owner": 0,

@@ -1,7 +1,7 @@
 //! `skiff oci`: the command line of runc.
 //!
-//! `create` leaves a process that waits at a socket in the container's state directory (`--root/<id>/start.sock`); `start`
-//! connects to it, and learns over the same connection why the program could not be executed.
+//! `create` leaves a process that waits at its *gate*, a socket in the container's state directory (`--root/<id>/start.sock`);
+//! `start` connects to it, and learns over the same connection why the program could not be executed.
 
 mod args;
 mod config;
@@ -31,23 +31,23 @@ use std::{ffi::OsString, io, io::Write, path::Path};
 pub use self::config::read_config;
 use self::{
     args::{Args, Command},
-    options::Stop,
+    options::EarlyExit,
 };
 use crate::container::exec::not_running;
 
-/// Runs `skiff oci ARGS` (`args` without the program and without `oci`) and returns the exit code.
-/// Must be called before any thread is started, and may start the program anew: with the same arguments it must come here again.
+/// Runs `skiff oci ARGS` (`args` excludes the program and `oci`) and returns the exit code. Call it before starting any thread.
+/// It may re-execute the program, which must reach this call again given the same arguments.
 pub fn main(args: &[OsString]) -> i32 {
     let name = name();
     let args = match Args::read(&name, args) {
         Ok(args) => args,
-        Err(Stop::Help(text)) => return say(&text).unwrap_or(1),
-        Err(Stop::Version) => return features::version(&name).unwrap_or(1),
-        Err(Stop::Wrong(text)) => {
+        Err(EarlyExit::Help(text)) => return print_line(&text).unwrap_or(1),
+        Err(EarlyExit::Version) => return features::version(&name).unwrap_or(1),
+        Err(EarlyExit::Usage(text)) => {
             eprintln!("{text}");
             return 1;
         }
-        Err(Stop::Unknown(text)) => {
+        Err(EarlyExit::Unknown(text)) => {
             eprintln!("{text}");
             return 3;
         }
@@ -66,7 +66,7 @@ pub fn main(args: &[OsString]) -> i32 {
     }
 }
 
-/// What we are called: `runc` or `skiff-oci` by a link of that name.
+/// Returns the program name for messages: `runc` or `skiff-oci` when invoked through a link of that name.
 fn name() -> String {
     let program = std::env::args_os().next().unwrap_or_default();
     match Path::new(&program).file_name().and_then(|name| name.to_str()) {
@@ -75,7 +75,7 @@ fn name() -> String {
     }
 }
 
-/// A program of this name is the runtime and nothing else, for engines that want the path of one.
+/// Whether a program of this name acts only as the runtime, for engines that need the path of one.
 pub fn is_runtime_name(name: &str) -> bool {
     matches!(name, "skiff-oci" | "runc" | "crun")
 }
@@ -90,7 +90,7 @@ fn run(args: &Args) -> io::Result<i32> {
         args.command,
         Command::Create(_) | Command::Run(_) | Command::Exec(_)
     ) {
-        own_file::put_out_of_reach()?;
+        own_file::reexec_read_only()?;
     }
     let store = store::Store::new(args.root.as_deref())?;
     match &args.command {
@@ -116,8 +116,8 @@ fn run(args: &Args) -> io::Result<i32> {
     }
 }
 
-/// Prints what was asked for, and a line's end. Somebody who has read enough of it is no error.
-fn say(text: &str) -> io::Result<i32> {
+/// Prints `text` and a newline to stdout. A closed pipe is not an error.
+fn print_line(text: &str) -> io::Result<i32> {
     let mut out = io::stdout().lock();
     match writeln!(out, "{text}").and_then(|()| out.flush()) {
         Err(e) if e.kind() != io::ErrorKind::BrokenPipe => Err(e),
@@ -125,13 +125,13 @@ fn say(text: &str) -> io::Result<i32> {
     }
 }
 
-/// Tells an error where runc tells it: on stderr, and in the log file, which is where callers look.
+/// Reports an error where runc does: on stderr, and in the log file, which callers read.
 fn report(args: &Args, error: &io::Error) {
     let text = words(&error.to_string());
     let text = match args.command {
         Command::Create(_) => format!("{} create failed: {text}", name()),
-        // The program itself, which was found and can't be executed: the whole message of runc.
-        Command::Run(_) if text.starts_with(crate::container::UNEXECUTED) => text,
+        // The program was found but cannot be executed; runc prints this without a prefix.
+        Command::Run(_) if text.starts_with(crate::container::EXEC_ERROR_PREFIX) => text,
         Command::Run(_) => format!("{} run failed: {text}", name()),
         Command::Exec(_) => format!("exec failed: {text}"),
         _ => text,
@@ -144,7 +144,7 @@ fn report(args: &Args, error: &io::Error) {
     }
 }
 
-/// The kernel's errors as runc writes them, by which engines know them: `no such file or directory` instead of
+/// Rewrites errno texts in runc's spelling, which engines match on: `no such file or directory` instead of
 /// `No such file or directory (os error 2)`.
 fn words(text: &str) -> String {
     let mut rest = text;
@@ -172,12 +172,12 @@ fn words(text: &str) -> String {
     plain + rest
 }
 
-/// Tells what was done differently than the configuration asks: in the log file, or on stderr to who has none and asks with
-/// `--debug`. Callers take other words on stderr for an error, but for one that runc says there too.
+/// Logs deviations from the configuration: to the log file or, without one, to stderr with `--debug`. Callers treat other output
+/// on stderr as an error, except for one note that runc prints there too.
 fn notes(args: &Args, notes: &[String]) {
     for note in notes {
-        if args.log.is_some() || args.debug || note.starts_with(crate::container::UNRAISED) {
-            tell(args, "warning", &words(note));
+        if args.log.is_some() || args.debug || note.starts_with(crate::container::AMBIENT_NOTE_PREFIX) {
+            log_message(args, "warning", &words(note));
         }
     }
 }
@@ -185,18 +185,18 @@ fn notes(args: &Args, notes: &[String]) {
 /// Logs warnings about the user's input, which are shown with or without `--debug`.
 fn warn(args: &Args, warnings: &[String]) {
     for warning in warnings {
-        tell(args, "warning", warning);
+        log_message(args, "warning", warning);
     }
 }
 
 /// Logs a step with `--debug`.
 fn step(args: &Args, text: impl FnOnce() -> String) {
     if args.debug {
-        tell(args, "debug", &text());
+        log_message(args, "debug", &text());
     }
 }
 
-fn tell(args: &Args, level: &str, text: &str) {
+fn log_message(args: &Args, level: &str, text: &str) {
     match &args.log {
         Some(log) => message(Some(log), &args.log_format, level, text),
         None => eprintln!("{}", line(&args.log_format, level, text)),

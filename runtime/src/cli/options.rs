@@ -1,7 +1,7 @@
-//! Reading a command line as runc's library does: options with one dash or two, their values behind `=` or in the next word.
+//! Parses a command line as runc's library does: options with one or two dashes, and values after `=` or in the next word.
 //!
-//! Written out here because every call pays for it: a library that first builds a picture of all commands took a fifth of a
-//! millisecond and a sixth of the memory of a container's start.
+//! Hand-written because every invocation pays for it: a library that first builds a model of all commands took 0.2 ms and a
+//! sixth of the memory of a container start.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -11,48 +11,48 @@ use std::{
     str::FromStr,
 };
 
-/// An option: its name, its letter (or ""), what its value is called ("" for one that takes none), and what it is for.
-pub(super) type Choice = (&'static str, &'static str, &'static str, &'static str);
+/// An option: its name, its letter (or ""), its value's name ("" for a flag), and its help text.
+pub(super) type OptionSpec = (&'static str, &'static str, &'static str, &'static str);
 
-/// A command's form.
+/// The syntax of a command.
 #[derive(Debug)]
-pub(super) struct Form {
+pub(super) struct CommandSpec {
     pub name: &'static str,
-    /// What follows its options, for people.
+    /// The operands, as the help shows them.
     pub operands: &'static str,
-    /// What it does.
+    /// The description for the help.
     pub about: &'static str,
-    pub options: &'static [Choice],
-    /// How many operands there may be.
+    pub options: &'static [OptionSpec],
+    /// The minimum and maximum number of operands.
     pub count: (usize, usize),
-    /// With the first operand its options end, since what follows may be somebody else's.
+    /// Options end at the first operand, because the rest may belong to another program.
     pub in_order: bool,
 }
 
-/// Why there is nothing to do.
+/// The reason why parsing yields no command to run.
 #[derive(Debug)]
-pub(super) enum Stop {
-    /// Help was asked for: this is it.
+pub(super) enum EarlyExit {
+    /// Help was requested; holds the text.
     Help(String),
-    /// A mistake, in the words of runc.
-    Wrong(String),
+    /// A usage error, in runc's wording.
+    Usage(String),
     /// There is no such command.
     Unknown(String),
     /// The version was asked for.
     Version,
 }
 
-/// What was given to a command.
+/// The parsed options and operands of a command.
 #[derive(Debug)]
-pub(super) struct Given {
+pub(super) struct ParsedArgs {
     options: Vec<(&'static str, OsString)>,
     pub operands: Vec<OsString>,
 }
 
-impl Form {
-    /// Reads `words` up to their end, or to the first operand if options end there; the rest are operands.
-    pub fn read(&self, program: &str, words: &[OsString]) -> Result<Given, Stop> {
-        let mut given = Given {
+impl CommandSpec {
+    /// Parses `words` up to their end, or to the first operand if options end there; the rest are operands.
+    pub fn read(&self, program: &str, words: &[OsString]) -> Result<ParsedArgs, EarlyExit> {
+        let mut given = ParsedArgs {
             options: Vec::new(),
             operands: Vec::new(),
         };
@@ -81,7 +81,7 @@ impl Form {
             } else {
                 format!("a maximum of {most}")
             };
-            return Err(Stop::Wrong(format!(
+            return Err(EarlyExit::Usage(format!(
                 "{program}: {:?} requires {how} argument(s)",
                 self.name
             )));
@@ -93,9 +93,9 @@ impl Form {
         &self,
         word: &OsStr,
         words: &mut impl Iterator<Item = &'a OsString>,
-        given: &mut Given,
+        given: &mut ParsedArgs,
         program: &str,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), EarlyExit> {
         let bytes = word.as_bytes();
         let bare = bytes.strip_prefix(b"--").unwrap_or(&bytes[1..]);
         let equals = bare.iter().position(|b| *b == b'=');
@@ -104,15 +104,15 @@ impl Form {
             None => (bare, None),
         };
         if matches!(name, b"help" | b"h") {
-            return Err(Stop::Help(self.help(program)));
+            return Err(EarlyExit::Help(self.help(program)));
         }
         if let Some(choice) = self.choice(name) {
             return given.take(choice, value.map(OsStr::from_bytes), words);
         }
-        // Letters that stand together; the last may have its value right behind.
+        // Bundled short options; the last may have its value attached.
         let unknown = || {
             let name = String::from_utf8_lossy(name);
-            Stop::Wrong(format!("flag provided but not defined: -{name}"))
+            EarlyExit::Usage(format!("flag provided but not defined: -{name}"))
         };
         if bytes.starts_with(b"--") {
             return Err(unknown());
@@ -129,13 +129,13 @@ impl Form {
         Ok(())
     }
 
-    fn choice(&self, name: &[u8]) -> Option<&'static Choice> {
+    fn choice(&self, name: &[u8]) -> Option<&'static OptionSpec> {
         self.options.iter().find(|(long, short, ..)| {
             name == long.as_bytes() || (!short.is_empty() && name == short.as_bytes())
         })
     }
 
-    /// In the layout that runc's has.
+    /// Formats the help in runc's layout.
     pub fn help(&self, program: &str) -> String {
         let name = format!("{program} {}", self.name);
         let name = name.trim_end();
@@ -166,18 +166,18 @@ impl Form {
     }
 }
 
-impl Given {
+impl ParsedArgs {
     fn take<'a>(
         &mut self,
-        choice: &'static Choice,
+        choice: &'static OptionSpec,
         value: Option<&OsStr>,
         words: &mut impl Iterator<Item = &'a OsString>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), EarlyExit> {
         let (long, _, kind, _) = choice;
         let value = if kind.is_empty() {
             match value.map(OsStr::as_bytes) {
                 None | Some(b"true" | b"1" | b"t") => OsString::new(),
-                // As if it were not there.
+                // A false flag counts as absent.
                 Some(b"false" | b"0" | b"f") => return Ok(()),
                 Some(other) => return Err(wrong(long, &String::from_utf8_lossy(other), "not true or false")),
             }
@@ -185,13 +185,13 @@ impl Given {
             value
                 .map(OsStr::to_owned)
                 .or_else(|| words.next().cloned())
-                .ok_or_else(|| Stop::Wrong(format!("flag needs an argument: -{long}")))?
+                .ok_or_else(|| EarlyExit::Usage(format!("flag needs an argument: -{long}")))?
         };
         self.options.push((*long, value));
         Ok(())
     }
 
-    /// An option was there.
+    /// Whether an option was given.
     pub fn has(&self, name: &str) -> bool {
         self.options.iter().any(|(long, _)| *long == name)
     }
@@ -204,17 +204,17 @@ impl Given {
             .map(|(_, value)| value)
     }
 
-    /// The value of an option, the last one of several.
+    /// Returns the value of an option; the last occurrence wins.
     pub fn path(&self, name: &str) -> Option<PathBuf> {
         self.last(name).map(PathBuf::from)
     }
 
-    pub fn text(&self, name: &str) -> Result<Option<String>, Stop> {
+    pub fn text(&self, name: &str) -> Result<Option<String>, EarlyExit> {
         self.last(name).map(|value| utf8(name, value)).transpose()
     }
 
-    /// One of `words`, the first of them unless asked otherwise.
-    pub fn word(&self, name: &str, words: &[&str]) -> Result<String, Stop> {
+    /// Returns the value of an option that must be one of `words`; the first is the default.
+    pub fn word(&self, name: &str, words: &[&str]) -> Result<String, EarlyExit> {
         match self.text(name)? {
             None => Ok(words[0].to_owned()),
             Some(word) if words.contains(&word.as_str()) => Ok(word),
@@ -222,56 +222,56 @@ impl Given {
         }
     }
 
-    pub fn number<T: FromStr<Err: std::fmt::Display>>(&self, name: &str) -> Result<Option<T>, Stop> {
+    pub fn number<T: FromStr<Err: std::fmt::Display>>(&self, name: &str) -> Result<Option<T>, EarlyExit> {
         self.text(name)?.map(|text| parse(name, &text)).transpose()
     }
 
-    /// All values of an option that may come again.
-    pub fn all(&self, name: &str) -> Result<Vec<String>, Stop> {
+    /// Returns all values of a repeatable option.
+    pub fn all(&self, name: &str) -> Result<Vec<String>, EarlyExit> {
         let values = self.options.iter().filter(|(long, _)| *long == name);
         values.map(|(_, value)| utf8(name, value)).collect()
     }
 
-    pub fn numbers<T: FromStr<Err: std::fmt::Display>>(&self, name: &str) -> Result<Vec<T>, Stop> {
+    pub fn numbers<T: FromStr<Err: std::fmt::Display>>(&self, name: &str) -> Result<Vec<T>, EarlyExit> {
         self.all(name)?.iter().map(|text| parse(name, text)).collect()
     }
 
-    /// The operand at a place where there is one.
-    pub fn operand(&self, at: usize) -> Result<String, Stop> {
+    /// Returns the operand at index `at`, which must exist.
+    pub fn operand(&self, at: usize) -> Result<String, EarlyExit> {
         utf8("", &self.operands[at])
     }
 
-    /// The operands from a place on.
-    pub fn operands_from(&self, at: usize) -> Result<Vec<String>, Stop> {
+    /// Returns the operands from index `at` on.
+    pub fn operands_from(&self, at: usize) -> Result<Vec<String>, EarlyExit> {
         self.operands[at..].iter().map(|word| utf8("", word)).collect()
     }
 }
 
-fn utf8(name: &str, value: &OsStr) -> Result<String, Stop> {
+fn utf8(name: &str, value: &OsStr) -> Result<String, EarlyExit> {
     match value.to_str() {
         Some(text) => Ok(text.to_owned()),
         None => Err(wrong(name, &value.to_string_lossy(), "not UTF-8")),
     }
 }
 
-fn parse<T: FromStr<Err: std::fmt::Display>>(name: &str, text: &str) -> Result<T, Stop> {
+fn parse<T: FromStr<Err: std::fmt::Display>>(name: &str, text: &str) -> Result<T, EarlyExit> {
     text.trim()
         .parse()
         .map_err(|e: T::Err| wrong(name, text, &e.to_string()))
 }
 
-fn wrong(name: &str, value: &str, why: &str) -> Stop {
+fn wrong(name: &str, value: &str, why: &str) -> EarlyExit {
     if name.is_empty() {
-        return Stop::Wrong(format!("invalid argument {value:?}: {why}"));
+        return EarlyExit::Usage(format!("invalid argument {value:?}: {why}"));
     }
-    Stop::Wrong(format!("invalid value {value:?} for flag -{name}: {why}"))
+    EarlyExit::Usage(format!("invalid value {value:?} for flag -{name}: {why}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FORM: Form = Form {
+    const FORM: CommandSpec = CommandSpec {
         name: "make",
         operands: "ID [WORD...]",
         about: "Makes it.",
@@ -285,11 +285,11 @@ mod tests {
         in_order: true,
     };
 
-    fn read(words: &[&str]) -> Result<Given, String> {
+    fn read(words: &[&str]) -> Result<ParsedArgs, String> {
         let words: Vec<OsString> = words.iter().map(OsString::from).collect();
         FORM.read("x", &words).map_err(|stop| match stop {
-            Stop::Help(text) | Stop::Wrong(text) | Stop::Unknown(text) => text,
-            Stop::Version => String::new(),
+            EarlyExit::Help(text) | EarlyExit::Usage(text) | EarlyExit::Unknown(text) => text,
+            EarlyExit::Version => String::new(),
         })
     }
 

@@ -28,15 +28,15 @@ use crate::{
     rootfs::{self, read_only_mount},
 };
 
-const OWN: &str = "/proc/self/exe";
+const OWN_BINARY: &str = "/proc/self/exe";
 
 /// Re-executes the binary read-only, with the same arguments. Returns if that has happened already, or if none of our containers
 /// could write the binary anyway. Call it first, while the process has one thread.
-pub(super) fn put_out_of_reach() -> io::Result<()> {
-    if !is_within_reach()? {
+pub(super) fn reexec_read_only() -> io::Result<()> {
+    if !is_exposed()? {
         return Ok(());
     }
-    let program = read_only_mount(Path::new(OWN))
+    let program = read_only_mount(Path::new(OWN_BINARY))
         .or_else(|_| rootless_mount())
         .or_else(|_| sealed_copy())
         .context(|| "create a read-only copy of the runtime binary".into())?;
@@ -46,46 +46,46 @@ pub(super) fn put_out_of_reach() -> io::Result<()> {
     Err(command.exec()).context(|| "re-execute the read-only copy of the runtime binary".into())
 }
 
-/// A container of ours could write the program file.
-fn is_within_reach() -> io::Result<bool> {
-    if is_out_of_reach()? {
-        // The kernel has named this process after the number of a descriptor.
+/// Whether one of our containers could write the binary.
+fn is_exposed() -> io::Result<bool> {
+    if is_protected()? {
+        // The kernel has named this process after a file descriptor number.
         let _ = rustix::thread::set_name(c"skiff-oci");
         return Ok(false);
     }
-    is_ours_to_write()
+    is_writable()
 }
 
-/// What this process runs from is one of the two below. It is told by the file itself, which nobody who starts us can pretend.
-fn is_out_of_reach() -> io::Result<bool> {
-    let place = rustix::fs::readlink(OWN, Vec::new()).context(|| format!("read {OWN}"))?;
+/// Whether this process runs from a read-only mount or a sealed memfd. It inspects the file itself, which a caller cannot fake.
+fn is_protected() -> io::Result<bool> {
+    let place = rustix::fs::readlink(OWN_BINARY, Vec::new()).context(|| format!("read {OWN_BINARY}"))?;
     Ok(match place.to_bytes() {
-        // A file that is the root of all that is mounted with it.
-        b"/" => rustix::fs::statvfs(OWN)?
+        // The file is the root of a detached mount.
+        b"/" => rustix::fs::statvfs(OWN_BINARY)?
             .f_flag
             .contains(StatVfsMountFlags::RDONLY),
         place if place.starts_with(b"/memfd:") => {
-            rustix::fs::fcntl_get_seals(File::open(OWN)?).is_ok_and(|seals| seals.contains(SEALS))
+            rustix::fs::fcntl_get_seals(File::open(OWN_BINARY)?).is_ok_and(|seals| seals.contains(SEALS))
         }
         _ => false,
     })
 }
 
-/// The containers of an ordinary user can write what he can, those of root everything.
-fn is_ours_to_write() -> io::Result<bool> {
-    let may_write = || rustix::fs::accessat(CWD, OWN, Access::WRITE_OK, AtFlags::EACCESS).is_ok();
-    let is_owner = rustix::fs::stat(OWN)?.st_uid == rustix::process::geteuid().as_raw();
+/// Whether our containers have write permission: rootless ones can write what their user can, and root's can write anything.
+fn is_writable() -> io::Result<bool> {
+    let may_write = || rustix::fs::accessat(CWD, OWN_BINARY, Access::WRITE_OK, AtFlags::EACCESS).is_ok();
+    let is_owner = rustix::fs::stat(OWN_BINARY)?.st_uid == rustix::process::geteuid().as_raw();
     Ok(is_owner || may_write())
 }
 
 fn rootless_mount() -> io::Result<OwnedFd> {
     // The helper cannot clone the mount behind `/proc/self/exe`, which is in our mount namespace, so it goes by path.
-    let path = std::fs::read_link(OWN)?;
-    let mount = rootfs::prepared::elsewhere(|| {
+    let path = std::fs::read_link(OWN_BINARY)?;
+    let mount = rootfs::prepared::mount_in_helper(|| {
         nix::sched::unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)?;
         read_only_mount(&path)
     })?;
-    let (own, mounted) = (rustix::fs::stat(OWN)?, rustix::fs::fstat(&mount)?);
+    let (own, mounted) = (rustix::fs::stat(OWN_BINARY)?, rustix::fs::fstat(&mount)?);
     if (own.st_dev, own.st_ino) != (mounted.st_dev, mounted.st_ino) {
         return Err(io::Error::other(format!("{path:?} has been replaced")));
     }
@@ -102,7 +102,7 @@ fn sealed_copy() -> io::Result<OwnedFd> {
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
     // Before Linux 6.3 there was no such flag, and no need for it.
     let mut copy = File::from(make(flags | MemfdFlags::EXEC).or_else(|_| make(flags))?);
-    io::copy(&mut File::open(OWN)?, &mut copy)?;
+    io::copy(&mut File::open(OWN_BINARY)?, &mut copy)?;
     rustix::fs::fcntl_add_seals(&copy, SEALS)?;
     Ok(copy.into())
 }
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn the_fallback_copy_is_complete_and_immutable() {
         let mut copy = File::from(sealed_copy().unwrap());
-        let length = std::fs::metadata(OWN).unwrap().len();
+        let length = std::fs::metadata(OWN_BINARY).unwrap().len();
         assert_eq!(copy.metadata().unwrap().len(), length);
         assert_eq!(rustix::io::pwrite(&copy, b"x", 0), Err(rustix::io::Errno::PERM));
         assert!(copy.write_all(b"x").is_err());

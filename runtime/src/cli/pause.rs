@@ -1,8 +1,8 @@
-//! pause and resume.
+//! The `pause` and `resume` commands.
 
 use std::io;
 
-use super::store::{Entry, Saved, Store};
+use super::store::{Entry, SavedState, Store};
 use crate::{cgroup::Cgroup, error::Context};
 
 pub(super) fn pause(store: &Store, id: &str) -> io::Result<i32> {
@@ -17,7 +17,7 @@ pub(super) fn pause(store: &Store, id: &str) -> io::Result<i32> {
 }
 
 pub(super) fn resume(store: &Store, id: &str) -> io::Result<i32> {
-    let (entry, saved): (Entry, Saved) = store.get(id)?;
+    let (entry, saved): (Entry, SavedState) = store.get(id)?;
     if entry.status(&saved) != "paused" {
         return Err(io::Error::other("container not paused"));
     }
@@ -25,8 +25,8 @@ pub(super) fn resume(store: &Store, id: &str) -> io::Result<i32> {
     Ok(0)
 }
 
-/// A container's cgroup, for what can't be done without one.
-pub(super) fn cgroup(saved: &Saved) -> io::Result<&Cgroup> {
+/// Returns a container's cgroup, for commands that require one.
+pub(super) fn cgroup(saved: &SavedState) -> io::Result<&Cgroup> {
     saved.cgroup.as_ref().ok_or_else(|| {
         let reason = crate::cgroups_available().reason.unwrap_or_default();
         io::Error::new(

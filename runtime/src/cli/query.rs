@@ -1,4 +1,4 @@
-//! state, list, ps.
+//! The `state`, `list` and `ps` commands.
 
 use std::{collections::BTreeMap, fs, io, path::PathBuf, process::Command};
 
@@ -6,11 +6,11 @@ use serde::Serialize;
 
 use super::{
     args::List,
-    store::{Entry, Saved, Store},
+    store::{Entry, SavedState, Store},
 };
 use crate::container::passwd;
 
-/// What is told of a container, in runc's order.
+/// The reported state of a container, with its fields in runc's order.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Description {
@@ -26,7 +26,7 @@ struct Description {
     owner: String,
 }
 
-fn describe(entry: &Entry, saved: &Saved) -> io::Result<Description> {
+fn describe(entry: &Entry, saved: &SavedState) -> io::Result<Description> {
     let status = entry.status(saved);
     let annotations = entry.spec()?.annotations().clone();
     Ok(Description {
@@ -48,7 +48,7 @@ fn owner(uid: u32) -> String {
 
 pub(super) fn state(store: &Store, id: &str) -> io::Result<i32> {
     let (entry, saved) = store.get(id)?;
-    super::say(&serde_json::to_string_pretty(&describe(&entry, &saved)?)?)
+    super::print_line(&serde_json::to_string_pretty(&describe(&entry, &saved)?)?)
 }
 
 pub(super) fn list(store: &Store, args: &List) -> io::Result<i32> {
@@ -58,17 +58,17 @@ pub(super) fn list(store: &Store, args: &List) -> io::Result<i32> {
         return if ids.is_empty() {
             Ok(0)
         } else {
-            super::say(&ids.join("\n"))
+            super::print_line(&ids.join("\n"))
         };
     }
-    // One that can't be described may be on its way out.
-    let describe = |(entry, saved): &(Entry, Saved)| {
+    // A container that cannot be described may be in the middle of its deletion.
+    let describe = |(entry, saved): &(Entry, SavedState)| {
         let told = |e: &io::Error| eprintln!("load container {}: {e}", entry.id);
         describe(entry, saved).inspect_err(told).ok()
     };
     let all: Vec<_> = all.iter().filter_map(describe).collect();
     if args.format == "json" {
-        return super::say(&serde_json::to_string(&all)?);
+        return super::print_line(&serde_json::to_string(&all)?);
     }
     let columns = ["ID", "PID", "STATUS", "BUNDLE", "CREATED", "OWNER"];
     let mut rows = vec![columns.map(str::to_owned)];
@@ -77,7 +77,7 @@ pub(super) fn list(store: &Store, args: &List) -> io::Result<i32> {
         let bundle = one.bundle.to_string_lossy().into_owned();
         [one.id, pid, status, bundle, one.created, one.owner]
     }));
-    // At least 12 wide, 3 apart.
+    // Columns are at least 12 wide and 3 apart.
     let widths: Vec<usize> = (0..columns.len())
         .map(|c| (rows.iter().map(|r| r[c].len()).max().unwrap_or(0) + 3).max(12))
         .collect();
@@ -89,17 +89,17 @@ pub(super) fn list(store: &Store, args: &List) -> io::Result<i32> {
             line.trim_end().to_owned()
         })
         .collect();
-    super::say(&lines.join("\n"))
+    super::print_line(&lines.join("\n"))
 }
 
-/// The processes that share the container's PID namespace or cgroup.
+/// Lists the processes that share the container's PID namespace or cgroup.
 pub(super) fn ps(store: &Store, id: &str, format: &str, rest: &[String]) -> io::Result<i32> {
     let (entry, saved) = store.get(id)?;
     let mut pids = Vec::new();
     if let Some(cgroup) = &saved.cgroup {
         pids = cgroup.pids();
     } else if entry.status(&saved) != "stopped" {
-        // Until its start nobody may look into it.
+        // The process is non-dumpable until it starts, so this may fail.
         let namespace = fs::read_link(format!("/proc/{}/ns/pid", saved.pid)).ok();
         for process in fs::read_dir("/proc")?.flatten() {
             if let Ok(pid) = process.file_name().to_string_lossy().parse::<u32>()
@@ -112,7 +112,7 @@ pub(super) fn ps(store: &Store, id: &str, format: &str, rest: &[String]) -> io::
     }
     pids.sort_unstable();
     if format == "json" {
-        return super::say(&serde_json::to_string(&pids)?);
+        return super::print_line(&serde_json::to_string(&pids)?);
     }
     let default = ["-ef".to_owned()];
     let rest = if rest.is_empty() { &default[..] } else { rest };
@@ -136,10 +136,10 @@ pub(super) fn ps(store: &Store, id: &str, format: &str, rest: &[String]) -> io::
         pid.is_some_and(|pid: u32| pids.contains(&pid))
     });
     let shown: Vec<&str> = std::iter::once(titles).chain(ours).collect();
-    super::say(&shown.join("\n"))
+    super::print_line(&shown.join("\n"))
 }
 
-/// A host need not have the program.
+/// Lists processes on a host that lacks `ps`.
 fn without_ps(pids: &[u32]) -> io::Result<i32> {
     let mut shown = format!("{:>7} CMD", "PID");
     for pid in pids {
@@ -148,5 +148,5 @@ fn without_ps(pids: &[u32]) -> io::Result<i32> {
             .replace('\0', " ");
         shown.push_str(&format!("\n{pid:>7} {}", command.trim_end()));
     }
-    super::say(&shown)
+    super::print_line(&shown)
 }

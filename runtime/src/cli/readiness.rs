@@ -1,7 +1,7 @@
-//! Readiness of a service in a container, told to the service manager that started us. Source: sd_notify(3).
+//! Forwards the readiness of a service in a container to the service manager that started us. Source: sd_notify(3).
 //!
-//! With `NOTIFY_SOCKET` in our environment the container gets a socket of ours at the same place, in a directory of its
-//! own that is bound there: the manager's would accept messages from its own services only. What arrives is passed on.
+//! With `NOTIFY_SOCKET` in our environment, the container gets a proxy socket at the same path, in a bind-mounted
+//! directory of its own, because the manager accepts messages only from its own services. We forward what arrives.
 
 use std::{
     fs, io,
@@ -41,7 +41,7 @@ pub(super) struct Relay {
 }
 
 impl Readiness {
-    /// What our environment asks for; `None` without a manager. `state` is the container's state directory.
+    /// Reads `NOTIFY_SOCKET`; `None` without a manager. `state` is the container's state directory.
     pub fn wanted(state: &Path) -> Option<Self> {
         let manager = PathBuf::from(std::env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty())?);
         Some(Readiness {
@@ -50,11 +50,11 @@ impl Readiness {
         })
     }
 
-    /// Makes the directory and shows it to the container.
+    /// Creates the directory and mounts it into the container.
     pub fn prepare(&self, spec: &mut Spec) -> io::Result<()> {
         fs::create_dir(&self.dir).context(|| format!("create {:?}", self.dir))?;
         fs::set_permissions(&self.dir, fs::Permissions::from_mode(0o755))?;
-        // An abstract name has no place in a file system.
+        // An abstract socket name has no path.
         let place = if self.manager.is_absolute() {
             self.manager.clone()
         } else {
@@ -84,10 +84,10 @@ impl Readiness {
         Ok(())
     }
 
-    /// Listens for what the container's process `pid` has to say. Before it starts.
+    /// Listens for notifications from the container's process `pid`. Call it before the process starts.
     ///
     /// # Errors
-    /// The socket's; `NotFound` when the container was made without a manager.
+    /// Socket errors; `NotFound` if the container was created without a manager.
     pub fn listen(self, pid: u32) -> io::Result<Relay> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = rustix::fs::open(&self.dir, flags, Mode::empty())?;
@@ -95,7 +95,7 @@ impl Readiness {
         let socket = datagram()?;
         rustix::net::bind(&socket, &SocketAddrUnix::new(&path)?)
             .context(|| "bind the notify socket".into())?;
-        // The service may run as anybody.
+        // The service may run as any user.
         rustix::fs::chmod(&path, Mode::from_raw_mode(0o777))?;
         Ok(Relay {
             socket,
@@ -111,8 +111,7 @@ impl Relay {
         self.socket.as_fd()
     }
 
-    /// Reads one message and, when it says that the service is ready, tells the manager: true then, and nothing more will
-    /// come.
+    /// Reads one message. If it reports readiness, notifies the manager and returns true; nothing more is expected then.
     pub fn pass_on(&self) -> io::Result<bool> {
         let mut buffer = [0; 4096];
         let length = rustix::io::read(&self.socket, &mut buffer)?;
@@ -134,7 +133,7 @@ impl Relay {
         Ok(true)
     }
 
-    /// Reads what has come until now, from a process that has ended.
+    /// Drains the messages of a process that has exited.
     pub fn pass_on_rest(&self) -> io::Result<()> {
         let now = Timespec::default();
         while poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&now))? > 0 {

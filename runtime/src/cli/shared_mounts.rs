@@ -1,6 +1,6 @@
-//! The mounts of a container that has no mount namespace of its own: everybody in its creator's sees them, and they go with
-//! the container. All of them lie below one, the root file system bound on itself. What was there before is written down
-//! before anything is mounted: so `delete --force` finds the mounts of a container whose creation was cut short.
+//! The mounts of a container without its own mount namespace. They are visible throughout the creator's namespace and are
+//! removed with the container. All lie below one mount: the rootfs, bound onto itself. The prior state is recorded before
+//! anything is mounted, so that `delete --force` finds the mounts of an interrupted creation.
 
 use std::{
     io,
@@ -17,15 +17,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Context;
 
-/// What there was before the container.
+/// The mount state before the container was created.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Shared {
+pub(super) struct SharedMounts {
     rootfs: PathBuf,
     /// The id of the mount that the root file system lay on.
     before: u64,
 }
 
-impl Shared {
+impl SharedMounts {
     /// `None` for a container with a mount namespace.
     pub fn of(spec: &Spec, rootfs: &Path) -> io::Result<Option<Self>> {
         let namespaces = spec.linux().as_ref().and_then(|l| l.namespaces().as_ref());
@@ -36,7 +36,7 @@ impl Shared {
         if own {
             return Ok(None);
         }
-        Ok(Some(Shared {
+        Ok(Some(SharedMounts {
             rootfs: rootfs.to_owned(),
             before: mount_at(rootfs)?,
         }))
@@ -48,14 +48,14 @@ impl Shared {
         Ok((now != self.before).then_some(now))
     }
 
-    /// Takes down what the container has mounted, if it came to that.
+    /// Unmounts whatever the container has mounted so far.
     pub fn undo(&self) -> io::Result<()> {
-        take_down(&self.rootfs, self.made()?)
+        unmount(&self.rootfs, self.made()?)
     }
 }
 
-/// Takes a mount down with all below it, if it is still that which is on top at `rootfs`.
-pub(super) fn take_down(rootfs: &Path, mount: Option<u64>) -> io::Result<()> {
+/// Unmounts `mount` recursively, if it is still the topmost mount at `rootfs`.
+pub(super) fn unmount(rootfs: &Path, mount: Option<u64>) -> io::Result<()> {
     match mount {
         Some(mount) if mount_at(rootfs).is_ok_and(|now| now == mount) => {
             rustix::mount::unmount(rootfs, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
@@ -65,7 +65,7 @@ pub(super) fn take_down(rootfs: &Path, mount: Option<u64>) -> io::Result<()> {
     }
 }
 
-/// The mount that is on top at a path. Source: statx(2), Linux 5.8.
+/// Returns the id of the topmost mount at a path. Source: statx(2), Linux 5.8.
 fn mount_at(path: &Path) -> io::Result<u64> {
     let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::MNT_ID)
         .context(|| format!("inspect the mount of {path:?}"))?;

@@ -1,4 +1,4 @@
-//! spec: a configuration to start from.
+//! The `spec` command, which writes an example configuration.
 
 use std::{fs, io};
 
@@ -21,7 +21,7 @@ pub(super) fn write(args: &args::Spec) -> io::Result<i32> {
     Ok(0)
 }
 
-/// The same each time: sets of capabilities have no order of their own.
+/// Serializes deterministically, although capability sets are unordered.
 fn text(spec: &Spec) -> io::Result<String> {
     let mut spec = serde_json::to_value(spec)?;
     let sets = spec
@@ -72,7 +72,7 @@ fn example(rootless: bool) -> io::Result<Spec> {
         && let Some(linux) = spec.linux_mut()
         && let Some(namespaces) = linux.namespaces_mut()
     {
-        // As runc's example, to which its users add one.
+        // Omitted as in runc's example, to which users add it themselves.
         namespaces.retain(|namespace| namespace.typ() != LinuxNamespaceType::Cgroup);
     }
     Ok(spec)
@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn the_example_is_the_same_each_time_and_denies_devices() {
         let first = text(&example(false).unwrap()).unwrap();
-        // Each set is made with other random numbers.
+        // Each set has its own random hash seed.
         for _ in 0..20 {
             assert_eq!(text(&example(false).unwrap()).unwrap(), first);
         }

@@ -14,7 +14,7 @@ use oci_spec::runtime::Spec;
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
-use super::shared_mounts::Shared;
+use super::shared_mounts::SharedMounts;
 use crate::{
     cgroup::Cgroup,
     container::exec::alive,
@@ -26,14 +26,14 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Store {
     root: PathBuf,
-    /// Not where containers are kept unless said otherwise.
-    elsewhere: bool,
+    /// Whether `root` differs from the default.
+    is_custom_root: bool,
 }
 
-/// What is known of a container.
+/// The persisted state of a container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Saved {
+pub(super) struct SavedState {
     /// Format of the file. 0.1.0 wrote none.
     #[serde(default = "first_version")]
     pub version: u32,
@@ -48,7 +48,7 @@ pub(super) struct Saved {
     pub created: String,
     pub owner: u32,
     pub cgroup: Option<Cgroup>,
-    /// The mount below which all of its mounts lie, when it has no mount namespace of its own.
+    /// The parent of all its mounts, if it has no mount namespace of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_mount: Option<u64>,
     /// Name of the session keyring that `exec` joins. 0.1.0 wrote none.
@@ -63,7 +63,7 @@ fn first_version() -> u32 {
     1
 }
 
-impl Saved {
+impl SavedState {
     /// Parses the file at `path`. `Unsupported` means an unknown version, whose container must be left alone; `InvalidData` means corrupt.
     fn parse(text: &[u8], path: &Path) -> io::Result<Self> {
         #[derive(Deserialize)]
@@ -102,13 +102,13 @@ pub(super) struct Entry {
 }
 
 impl Store {
-    /// The default is private to the user.
+    /// Opens the store at `root`. The default is private to the user.
     pub fn new(root: Option<&Path>) -> io::Result<Self> {
-        let elsewhere = root.is_some();
+        let is_custom_root = root.is_some();
         let root = match root {
             Some(root) => root.to_owned(),
             None => match std::env::var_os("XDG_RUNTIME_DIR") {
-                // Engines of an ordinary user call us as root of a user namespace of theirs.
+                // Rootless engines run us as root of their user namespace.
                 Some(dir)
                     if !rustix::process::geteuid().is_root() || !skiff_sys::idmap::in_first_namespace() =>
                 {
@@ -120,14 +120,14 @@ impl Store {
         };
         Ok(Store {
             root: std::path::absolute(root)?,
-            elsewhere,
+            is_custom_root,
         })
     }
 
-    /// Name of the cgroup of a container that asks for none: containers of one id in two places have two. It ends as the name of
-    /// a scope of systemd's, so that one pattern finds a container's cgroup whoever has made it.
+    /// Returns the default cgroup name of a container; equal ids in different stores get different names. It ends like a systemd scope
+    /// name, so that one pattern finds a container's cgroup with either cgroup driver.
     pub fn cgroup_name(&self, id: &str) -> String {
-        if !self.elsewhere {
+        if !self.is_custom_root {
             return format!("skiff-{id}.scope");
         }
         // FNV-1a: short, and the same in every version.
@@ -142,7 +142,7 @@ impl Store {
         format!("skiff-{hash:08x}-{id}.scope")
     }
 
-    /// Makes the directory of a new container.
+    /// Creates the directory of a new container.
     pub fn make(&self, id: &str) -> io::Result<Entry> {
         let entry = self.entry(id)?;
         let mut builder = fs::DirBuilder::new();
@@ -151,7 +151,7 @@ impl Store {
             .recursive(true)
             .create(&self.root)
             .context(|| format!("create {:?}", self.root))?;
-        // Below /tmp somebody else may have made it first.
+        // Under /tmp another user may have created it first.
         let owner = rustix::fs::lstat(&self.root)?.st_uid;
         if owner != rustix::process::geteuid().as_raw() {
             return Err(io::Error::new(
@@ -167,7 +167,7 @@ impl Store {
         }
     }
 
-    /// The place of a container, whether it exists or not.
+    /// Returns the entry for `id`, whether or not the container exists.
     pub fn entry(&self, id: &str) -> io::Result<Entry> {
         let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '+' | '-' | '.');
         if id.is_empty() || matches!(id, "." | "..") || !id.chars().all(fits) {
@@ -179,8 +179,8 @@ impl Store {
         })
     }
 
-    /// A container that exists.
-    pub fn get(&self, id: &str) -> io::Result<(Entry, Saved)> {
+    /// Loads an existing container.
+    pub fn get(&self, id: &str) -> io::Result<(Entry, SavedState)> {
         let entry = self.entry(id)?;
         let path = entry.dir.join("state.json");
         let text = match fs::read(&path) {
@@ -189,14 +189,14 @@ impl Store {
             }
             done => done.context(|| format!("read {path:?}"))?,
         };
-        Ok((entry, Saved::parse(&text, &path)?))
+        Ok((entry, SavedState::parse(&text, &path)?))
     }
 
-    /// All containers, by id. Where they are kept by default there need not have been any yet.
-    /// A corrupt or newer state file is reported on stderr, as with runc.
-    pub fn all(&self) -> io::Result<Vec<(Entry, Saved)>> {
+    /// Lists all containers by id. The default root need not exist yet. A corrupt or newer state file is reported on stderr, as in
+    /// runc.
+    pub fn all(&self) -> io::Result<Vec<(Entry, SavedState)>> {
         let entries = match fs::read_dir(&self.root) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound && !self.elsewhere => return Ok(Vec::new()),
+            Err(e) if e.kind() == io::ErrorKind::NotFound && !self.is_custom_root => return Ok(Vec::new()),
             done => done.context(|| format!("read {:?}", self.root))?,
         };
         let mut all = Vec::new();
@@ -217,38 +217,38 @@ impl Store {
 }
 
 impl Entry {
-    /// Writes the configuration of a container that is to be made. Nobody looks for it yet, and half of it, should the writer be killed, is as
-    /// good as none: nothing else has been made.
+    /// Writes the configuration of a new container, not atomically: it has no readers yet, and if the writer is killed, a partial file
+    /// is harmless because nothing else has been created.
     pub fn save_first_config(&self, spec: &Spec) -> io::Result<()> {
         let path = self.dir.join("config.json");
         crate::state::write(&path, &serde_json::to_vec(spec)?).context(|| format!("write {path:?}"))
     }
 
-    /// Writes the configuration anew.
+    /// Replaces the configuration.
     pub fn save_config(&self, spec: &Spec) -> io::Result<()> {
         crate::state::replace(&self.dir.join("config.json"), &serde_json::to_vec(spec)?)
     }
 
-    /// Writes the state, with which the container exists once it is published. It speaks of a process that a power failure
-    /// ends: of a file that is empty after one, `delete --force` needs no more than its name.
-    pub fn draft(&self, saved: &Saved) -> io::Result<Draft> {
+    /// Drafts the state; the container exists once it is published. A power failure ends the process that it describes, and if the
+    /// file is empty afterwards, `delete --force` needs only its name.
+    pub fn draft(&self, saved: &SavedState) -> io::Result<Draft> {
         Draft::write(&self.dir.join("state.json"), &serde_json::to_vec(saved)?)
     }
 
-    /// Writes what there was before a container that mounts where everybody sees it.
-    pub fn save_shared(&self, shared: &Shared) -> io::Result<()> {
+    /// Records the prior mount state for a container without its own mount namespace.
+    pub fn save_shared(&self, shared: &SharedMounts) -> io::Result<()> {
         crate::state::replace(&self.shared_path(), &serde_json::to_vec(shared)?)
     }
 
-    /// What there was before such a container.
-    pub fn shared(&self) -> Option<Shared> {
+    /// Reads the record of [`Entry::save_shared`].
+    pub fn shared(&self) -> Option<SharedMounts> {
         serde_json::from_slice(&fs::read(self.shared_path()).ok()?).ok()
     }
 
-    /// A state that was written and not published, whose writer was killed in between.
-    pub fn unpublished(&self) -> io::Result<Option<Saved>> {
+    /// Returns a state whose writer was killed before publishing it.
+    pub fn unpublished(&self) -> io::Result<Option<SavedState>> {
         for path in Draft::left_for(&self.dir.join("state.json")) {
-            match fs::read(&path).and_then(|text| Saved::parse(&text, &path)) {
+            match fs::read(&path).and_then(|text| SavedState::parse(&text, &path)) {
                 Ok(saved) => return Ok(Some(saved)),
                 Err(e) if e.kind() == io::ErrorKind::Unsupported => return Err(e),
                 // Torn: its process has not been started.
@@ -258,9 +258,9 @@ impl Entry {
         Ok(None)
     }
 
-    /// Keeps others from removing the container `saved`, while the descriptor is open, and so from making another one of this id;
-    /// `None` when that has happened already.
-    pub fn hold(&self, saved: &Saved) -> io::Result<Option<OwnedFd>> {
+    /// Locks the container `saved` while the file descriptor is open, so that others can neither remove it nor reuse its id. `None` if
+    /// that has already happened.
+    pub fn hold(&self, saved: &SavedState) -> io::Result<Option<OwnedFd>> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = match rustix::fs::open(&self.dir, flags, Mode::empty()) {
             Err(rustix::io::Errno::NOENT) => return Ok(None),
@@ -268,9 +268,9 @@ impl Entry {
         };
         rustix::io::retry_on_intr(|| rustix::fs::flock(&dir, FlockOperation::LockExclusive))
             .context(|| format!("lock {:?}", self.dir))?;
-        // In the directory that is locked, which may be no longer the one of that name.
+        // Read from the locked directory, which may no longer be the one at that path.
         let text = skiff_sys::file::read_at(&dir, "state.json").unwrap_or_default();
-        let found = serde_json::from_str::<Saved>(&text)
+        let found = serde_json::from_str::<SavedState>(&text)
             .ok()
             .or_else(|| self.unpublished().ok()?);
         let is_it = found.is_some_and(|found| (found.pid, found.start_time) == (saved.pid, saved.start_time));
@@ -284,24 +284,24 @@ impl Entry {
             .context(|| format!("read {path:?}"))
     }
 
-    /// Removes everything that is kept.
+    /// Removes the container's state directory.
     pub fn remove(&self) -> io::Result<()> {
         // First, so that the container no longer exists even if the rest cannot be removed.
         let _ = fs::remove_file(self.dir.join("state.json"));
         skiff_sys::tree::remove(&self.dir)
     }
 
-    /// Where compiled filters of all containers are kept, under a name that no container can have.
+    /// Returns the seccomp filter cache that all containers share. Its name is not a valid container id.
     pub fn filters(&self) -> PathBuf {
         self.dir.with_file_name("@seccomp")
     }
 
-    /// Where it is written down which device filters the kernel has.
+    /// Returns the cache file of loaded device filters.
     pub fn device_filters(&self) -> PathBuf {
         self.dir.with_file_name("@device-filters")
     }
 
-    /// Where everything is kept.
+    /// Returns the container's state directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -314,7 +314,7 @@ impl Entry {
         self.dir.join("start.sock")
     }
 
-    /// An address short enough for a socket: a link to the directory while that is open.
+    /// Returns a socket address that fits `sun_path`, through a link that is valid while the returned directory is open.
     fn gate_address(&self) -> io::Result<(OwnedFd, rustix::net::SocketAddrUnix)> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir =
@@ -323,7 +323,7 @@ impl Entry {
         Ok((dir, rustix::net::SocketAddrUnix::new(path)?))
     }
 
-    /// Where the new process is to wait.
+    /// Creates the socket on which the new process waits for its start.
     pub fn make_gate(&self) -> io::Result<OwnedFd> {
         let (_dir, address) = self.gate_address()?;
         let socket = socket()?;
@@ -333,22 +333,22 @@ impl Entry {
     }
 
     /// Connects to the waiting process.
-    pub fn knock(&self) -> io::Result<OwnedFd> {
+    pub fn connect_gate(&self) -> io::Result<OwnedFd> {
         let (_dir, address) = self.gate_address()?;
         let socket = socket()?;
         rustix::net::connect(&socket, &address).context(|| format!("connect to {:?}", self.gate_path()))?;
         Ok(socket)
     }
 
-    /// The same, to start it. After that nobody else can.
+    /// Connects to the waiting process in order to start it. No other caller can connect afterwards.
     pub fn open_gate(&self) -> io::Result<OwnedFd> {
-        let socket = self.knock()?;
+        let socket = self.connect_gate()?;
         fs::remove_file(self.gate_path()).context(|| format!("remove {:?}", self.gate_path()))?;
         Ok(socket)
     }
 
-    /// In the words of the runtime-spec.
-    pub fn status(&self, saved: &Saved) -> &'static str {
+    /// Returns the status as the runtime-spec names it.
+    pub fn status(&self, saved: &SavedState) -> &'static str {
         if !alive(saved.pid, saved.start_time) {
             "stopped"
         } else if saved.cgroup.as_ref().is_some_and(Cgroup::frozen) {
@@ -418,7 +418,7 @@ mod tests {
         let mut state = json(&golden("cgroup-v2-host-mounts/example/state.json"));
         state["cgroup"]["unit"] = json!({"slice": "system.slice", "name": "a.scope", "system": true,
             "asked": [["A", {"Flag": true}], ["B", {"Number": 1}], ["C", {"Signed": -1}], ["D", {"Text": "d"}], ["E", {"Texts": ["e"]}]]});
-        let saved = Saved::parse(state.to_string().as_bytes(), Path::new("state.json")).unwrap();
+        let saved = SavedState::parse(state.to_string().as_bytes(), Path::new("state.json")).unwrap();
         assert_eq!(json!(saved)["cgroup"], state["cgroup"]);
     }
 

@@ -6,7 +6,7 @@ use oci_spec::runtime::{LinuxNamespaceType, Spec};
 
 use crate::error::invalid;
 
-/// Of the IPC namespace, beside `fs.mqueue.*`. Source: ipc_namespaces(7).
+/// Sysctls of the IPC namespace, besides `fs.mqueue.*`. Source: ipc_namespaces(7).
 const IPC: &[&str] = &[
     "kernel.msgmax",
     "kernel.msgmnb",
@@ -18,7 +18,7 @@ const IPC: &[&str] = &[
     "kernel.shm_rmid_forced",
 ];
 
-/// Refuses what would change the host, in runc's words.
+/// Rejects sysctls that would change the host, in runc's wording.
 pub(super) fn check(spec: &Spec) -> io::Result<()> {
     let Some(linux) = spec.linux() else { return Ok(()) };
     let listed = |kind| {
@@ -29,7 +29,7 @@ pub(super) fn check(spec: &Spec) -> io::Result<()> {
             .find(|namespace| namespace.typ() == kind)
     };
     for key in linux.sysctl().iter().flat_map(|map| map.keys()) {
-        // Dots and slashes stand for each other, whichever comes first being the separator.
+        // Dots and slashes are interchangeable; whichever comes first is the separator.
         let name = match key.find(['.', '/']) {
             Some(at) if key.as_bytes()[at] == b'/' => key.replace('/', "."),
             _ => key.clone(),
@@ -64,7 +64,7 @@ pub(super) fn check(spec: &Spec) -> io::Result<()> {
     Ok(())
 }
 
-/// A path that leads to the network namespace this process is in.
+/// Whether `path` refers to this process's network namespace.
 fn is_ours(path: &Path) -> bool {
     match (rustix::fs::stat(path), rustix::fs::stat("/proc/self/ns/net")) {
         (Ok(theirs), Ok(ours)) => (theirs.st_dev, theirs.st_ino) == (ours.st_dev, ours.st_ino),

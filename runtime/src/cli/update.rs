@@ -1,4 +1,4 @@
-//! update: other limits for a container that exists.
+//! The `update` command, which changes the limits of an existing container.
 
 use std::{
     fs,
@@ -41,7 +41,7 @@ pub(super) fn update(store: &Store, args: &args::Update, all: &Args) -> io::Resu
     super::warn(all, &warnings);
     let mut change = compact(change);
     if let Some(change) = change.as_object_mut() {
-        // As with runc, device rules stay as they are: while they were written anew nothing would be allowed.
+        // As in runc, device rules are left unchanged: all access would be denied while they were being rewritten.
         change.remove("devices");
     }
     let mut resources: LinuxResources =
@@ -50,7 +50,7 @@ pub(super) fn update(store: &Store, args: &args::Update, all: &Args) -> io::Resu
     config::resolve_zero_pids(&mut resources, spec.version());
     let notes = pause::cgroup(&saved)?.apply(&resources, false)?;
     super::notes(all, &notes);
-    // What holds from now on, for a later look at the configuration.
+    // Persist the new limits for later readers of the configuration.
     let mut spec = serde_json::to_value(spec)?;
     merge(&mut spec["linux"]["resources"], change);
     entry.save_config(&serde_json::from_value(spec).context(|| "change the configuration".into())?)?;
@@ -76,7 +76,7 @@ fn from_flags(args: &args::Update) -> io::Result<Value> {
     }))
 }
 
-/// What is not given stays as it is: neither null nor an empty object says anything.
+/// Removes nulls and empty objects, so that unspecified limits stay unchanged.
 fn compact(value: Value) -> Value {
     let Value::Object(map) = value else { return value };
     let says = |v: &Value| !v.is_null() && !v.as_object().is_some_and(Map::is_empty);
@@ -99,7 +99,7 @@ fn merge(into: &mut Value, change: Value) {
     }
 }
 
-/// `512m`, `1.5g`, `1073741824`, `-1`; units are powers of 1024.
+/// Parses `512m`, `1.5g`, `1073741824`, `-1`; units are powers of 1024.
 fn bytes(text: &str) -> io::Result<i64> {
     let lower = text.trim().to_lowercase();
     if lower == "-1" {

@@ -1,4 +1,4 @@
-//! The creator's side of a new container.
+//! Container creation on the side of the creator: the supervisor or `skiff oci create`.
 
 use std::{
     io,
@@ -16,13 +16,13 @@ use super::{
     Agent, FromChild, Plan, ToChild,
     fork::{fork_after, make_child},
     hooks, init,
-    net_devices::Given,
+    net_devices::MovedDevices,
     network,
 };
 use crate::{cgroup::Cgroup, error::Context, rootfs, wire};
 
 /// How long a new process may take to become ready (a bind mount's file server may not answer).
-const PATIENCE: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A process that waits for its start.
 #[derive(Debug)]
@@ -31,60 +31,60 @@ pub(crate) struct Created {
     pub child: Child,
     /// Its gate, for [`super::start`]; of no use when the plan had a gate of its own.
     pub gate: OwnedFd,
-    /// Controlling end of its terminal.
+    /// The master of its terminal.
     pub console: Option<OwnedFd>,
-    /// What was done differently than asked.
+    /// Notes on deviations from the configuration.
     pub notes: Vec<String>,
-    /// It has been let go already: [`super::started`] waits for it.
+    /// It has already been told to start; [`super::started`] waits for the exec.
     pub started: bool,
 }
 
-/// Creates a container up to the exec of its process. While that makes its mounts, `meanwhile` is called, and says whether the
-/// process is to go on when it is ready, without waiting for a word.
+/// Creates a container up to the exec of its process. Calls `meanwhile` while the process sets up its mounts; it returns whether
+/// the process should start as soon as it is ready, without a start message.
 ///
 /// # Errors
-/// What failed, in the creator or in the new process; nothing of it is left then but the cgroup.
+/// Any failure in the creator or the new process. Only the cgroup is left behind.
 pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> io::Result<Created> {
     plan.prepared_mounts = rootfs::prepared::mounts(&plan.spec, &plan.bundle, &plan.rootfs)?;
-    // The many directories of v1 are made while the child makes its mounts.
-    let birthplace = match &plan.cgroup {
-        Some(cgroup) if cgroup.is_birthplace() => {
+    // The many directories of v1 are created while the child sets up its mounts.
+    let clone_target = match &plan.cgroup {
+        Some(cgroup) if cgroup.is_clone_target() => {
             cgroup.make()?;
-            cgroup.birthplace()?
+            cgroup.clone_target()?
         }
         _ => None,
     };
     let (ours, theirs) = wire::pair()?;
-    let home = network::Home::of(&plan);
+    let home = network::OriginalNetns::of(&plan);
     if home.is_some() {
         plan.new &= !(libc::CLONE_NEWNET as u64);
     }
-    let mut born = birthplace.is_some();
-    let mut forked = make(&plan, birthplace.as_ref().map(AsFd::as_fd));
+    let mut born = clone_target.is_some();
+    let mut forked = make(&plan, clone_target.as_ref().map(AsFd::as_fd));
     if forked.is_err() && born {
-        // Not every kernel or cgroup allows being born there.
+        // Not every kernel or cgroup supports CLONE_INTO_CGROUP.
         born = false;
         forked = make(&plan, None);
     }
     if let Ok(Forked::Child) = forked {
         drop(ours);
-        let birth = init::Birth {
+        let clone_info = init::CloneInfo {
             in_cgroup: born,
             awaits_network: home.is_some(),
         };
-        init::run(&plan, birth, theirs);
+        init::run(&plan, clone_info, theirs);
     }
     let Forked::Parent(child) = forked? else {
         unreachable!("the child does not return")
     };
     drop(theirs);
     let mut given = None;
-    let prepared = prepare(&plan, &child, &ours, born, home, &mut given).and_then(|told| {
+    let prepared = prepare(&plan, &child, &ours, born, home, &mut given).and_then(|deviations| {
         let started = meanwhile(&child);
         if started {
-            tell(&ours, &ToChild::Start, &[])?;
+            send_to_child(&ours, &ToChild::Start, &[])?;
         }
-        let (console, notes) = ready(&plan, &child, &ours, told)?;
+        let (console, notes) = ready(&plan, &child, &ours, deviations)?;
         Ok((console, notes, started))
     });
     match prepared {
@@ -96,21 +96,21 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
             notes,
         }),
         Err(e) => {
-            // While there is a namespace to take them from.
-            given.iter_mut().for_each(Given::take_back);
-            put_down(&child);
+            // Do this while their namespace still exists.
+            given.iter_mut().for_each(MovedDevices::take_back);
+            kill_and_reap(&child);
             Err(e)
         }
     }
 }
 
-/// Tells a process with a gate of its own that it need not end with its creator any more: somebody else can find it.
+/// Tells a process with its own gate that it may outlive its creator, because other commands can find it.
 pub(crate) fn keep(created: &Created) -> io::Result<()> {
     wire::send(&created.gate, &ToChild::Kept, &[])
 }
 
 /// Kills and reaps a child that is not wanted any more.
-pub(crate) fn put_down(child: &Child) {
+pub(crate) fn kill_and_reap(child: &Child) {
     let _ = skiff_sys::process::pidfd_signal(child.pidfd.as_fd(), libc::SIGKILL);
     let _ = rustix::process::waitid(
         rustix::process::WaitId::PidFd(child.pidfd.as_fd()),
@@ -118,8 +118,9 @@ pub(crate) fn put_down(child: &Child) {
     );
 }
 
-/// The child in its namespaces. Those it joins at birth: a user namespace, which is to own the new ones, and a PID
-/// namespace, which only a child can be in. Before a user namespace come those that it may have no right over.
+/// Clones the child into its namespaces. Two kinds are joined before the clone: a user namespace, which must own the new ones,
+/// and a PID namespace, which only a child can enter. Namespaces over which the user namespace may have no privilege are joined
+/// before it.
 fn make(plan: &Plan, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     let find = |kind| plan.join.iter().find(|j| j.kind == kind);
     let early = [find(LinuxNamespaceType::User), find(LinuxNamespaceType::Pid)];
@@ -140,7 +141,7 @@ fn make(plan: &Plan, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     }
     let enter = || {
         for join in others() {
-            // An ordinary user has the right only within the user namespace: the child tries again there.
+            // An unprivileged user may join only from inside the user namespace, where the child retries.
             let _ = rustix::thread::move_into_link_name_space(join.fd.as_fd(), None);
         }
         for join in early.iter().flatten() {
@@ -152,35 +153,39 @@ fn make(plan: &Plan, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     fork_after(plan.spec.process().as_ref(), enter, plan.new, cgroup)
 }
 
-/// Gives the child what only the creator can make; returns what was done differently than asked.
+/// Does the setup that only the creator can do. Returns notes on deviations from the configuration.
 fn prepare(
     plan: &Plan,
     child: &Child,
     socket: &OwnedFd,
-    born_in_cgroup: bool,
-    home: Option<network::Home>,
-    given: &mut Option<Given>,
+    cloned_into_cgroup: bool,
+    home: Option<network::OriginalNetns>,
+    given: &mut Option<MovedDevices>,
 ) -> io::Result<Vec<String>> {
-    rustix::net::sockopt::set_socket_timeout(socket, rustix::net::sockopt::Timeout::Recv, Some(PATIENCE))?;
+    rustix::net::sockopt::set_socket_timeout(
+        socket,
+        rustix::net::sockopt::Timeout::Recv,
+        Some(READY_TIMEOUT),
+    )?;
     if plan.new & libc::CLONE_NEWUSER as u64 != 0 {
         let linux = plan.spec.linux().as_ref();
         let uids = ranges(linux.and_then(|l| l.uid_mappings().as_deref()));
         let gids = ranges(linux.and_then(|l| l.gid_mappings().as_deref()));
         write_id_maps(child.pid, &uids, &gids)
             .context(|| "write the id maps of the user namespace".into())?;
-        tell(socket, &ToChild::Mapped, &[])?;
+        send_to_child(socket, &ToChild::Mapped, &[])?;
     }
     if let Some(home) = home {
-        tell(socket, &ToChild::Network, &[home.make(born_in_cgroup)?])?;
+        send_to_child(socket, &ToChild::Network, &[home.make(cloned_into_cgroup)?])?;
     }
     if let Some(devices) = plan.spec.linux().as_ref().and_then(|l| l.net_devices().as_ref())
         && !devices.is_empty()
     {
-        *given = Some(Given::give(devices, network_namespace(plan, child)?)?);
+        *given = Some(MovedDevices::give(devices, network_namespace(plan, child)?)?);
     }
-    let (doors, told) = match &plan.cgroup {
+    let (tasks_files, deviations) = match &plan.cgroup {
         Some(cgroup) => {
-            let settled = settle(cgroup, plan, child, socket, born_in_cgroup)?;
+            let settled = place_in_cgroup(cgroup, plan, child, socket, cloned_into_cgroup)?;
             if let Some(owner) = cgroup_owner(plan, child)? {
                 cgroup.delegate(owner)?;
             }
@@ -188,12 +193,12 @@ fn prepare(
         }
         None => Default::default(),
     };
-    tell(socket, &ToChild::Go, &doors)?;
-    Ok(told)
+    send_to_child(socket, &ToChild::Go, &tasks_files)?;
+    Ok(deviations)
 }
 
-/// The user (of ours) who is to own the container's cgroup: its own, when it has a user namespace and a cgroup namespace and may
-/// write where its cgroup is mounted. As with runc.
+/// Returns the UID, in our namespace, that should own the container's cgroup. As in runc, that is the container's user if it has
+/// user and cgroup namespaces and a writable cgroup mount.
 fn cgroup_owner(plan: &Plan, child: &Child) -> io::Result<Option<u32>> {
     let writable = |mount: &Mount| {
         let options = mount.options().iter().flatten();
@@ -228,13 +233,12 @@ fn cgroup_owner(plan: &Plan, child: &Child) -> io::Result<Option<u32>> {
     Ok(owner)
 }
 
-/// Answers the child until it is ready; returns the controlling end of its terminal, and with `told` what was done
-/// differently than asked.
+/// Serves the child's requests until it is ready. Returns its terminal's master, and notes on deviations from the configuration.
 fn ready(
     plan: &Plan,
     child: &Child,
     socket: &OwnedFd,
-    mut told: Vec<String>,
+    mut deviations: Vec<String>,
 ) -> io::Result<(Option<OwnedFd>, Vec<String>)> {
     let mut console = None;
     loop {
@@ -244,13 +248,13 @@ fn ready(
             }
             io::ErrorKind::WouldBlock => io::Error::new(
                 io::ErrorKind::TimedOut,
-                format!("the container was not ready in {PATIENCE:?}"),
+                format!("the container was not ready in {READY_TIMEOUT:?}"),
             ),
             _ => e,
         })?;
         match message {
             FromChild::NeedHooks => {
-                // All is mounted, and hooks may take as long as they like.
+                // All mounts are done, and hooks may take arbitrarily long.
                 rustix::net::sockopt::set_socket_timeout(socket, rustix::net::sockopt::Timeout::Recv, None)?;
                 if let Some(all) = plan.spec.hooks() {
                     let state = creating(plan, child);
@@ -269,51 +273,51 @@ fn ready(
             }
             FromChild::Console => console = fds.into_iter().next(),
             FromChild::Ready(mut notes) => {
-                notes.append(&mut told);
+                notes.append(&mut deviations);
                 return Ok((console, notes));
             }
             FromChild::Failed(failure) => return Err(failure.into()),
             FromChild::Listener => match (Agent::of(&plan.spec, || creating(plan, child)), fds.first()) {
-                (Some(agent), Some(listener)) => agent.tell(child.pid, listener)?,
+                (Some(agent), Some(listener)) => agent.send_listener(child.pid, listener)?,
                 _ => return Err(io::Error::other("there is no seccomp agent")),
             },
         }
     }
 }
 
-/// Makes the cgroup ready and moves the child in, unless it was born there or is to move itself: then the files it takes
-/// for that are returned, with what was done differently than asked.
-fn settle(
+/// Prepares the cgroup and moves the child in, unless it was cloned into it or moves itself. Returns the files that it needs to
+/// move itself, and notes on deviations from the configuration.
+fn place_in_cgroup(
     cgroup: &Cgroup,
     plan: &Plan,
     child: &Child,
     socket: &OwnedFd,
     born: bool,
 ) -> io::Result<(Vec<OwnedFd>, Vec<String>)> {
-    if !cgroup.is_birthplace() {
+    if !cgroup.is_clone_target() {
         cgroup.make()?;
     }
-    let mut told = Vec::new();
+    let mut deviations = Vec::new();
     if !cgroup.needs_process() {
-        told = limit(cgroup, plan)?;
+        deviations = limit(cgroup, plan)?;
     }
-    let doors = cgroup.doors()?;
-    if doors.is_empty()
+    let tasks_files = cgroup.tasks_files()?;
+    if tasks_files.is_empty()
         && !born
         && let Err(e) = cgroup.attach(child.pid)
     {
         return Err(reason(socket).unwrap_or(e));
     }
     if cgroup.needs_process() {
-        told = limit(cgroup, plan)?;
+        deviations = limit(cgroup, plan)?;
     }
-    Ok((doors, told))
+    Ok((tasks_files, deviations))
 }
 
-/// Sets the limits of a container; returns what was done differently than asked.
+/// Sets the limits of a container. Returns notes on deviations from the configuration.
 fn limit(cgroup: &Cgroup, plan: &Plan) -> io::Result<Vec<String>> {
     match &plan.resources {
-        Some(resources) => cgroup.apply_known(resources, false, plan.device_filters.as_deref()),
+        Some(resources) => cgroup.apply_with_filter_cache(resources, false, plan.device_filters.as_deref()),
         None => Ok(Vec::new()),
     }
 }
@@ -330,7 +334,7 @@ fn network_namespace(plan: &Plan, child: &Child) -> io::Result<OwnedFd> {
     }
 }
 
-/// Why the child has failed, if that is why it could not be moved: it makes its mounts meanwhile, and may be gone.
+/// Returns the child's own error, if that is why it could not be moved: it sets up its mounts concurrently and may have exited.
 fn reason(socket: &OwnedFd) -> Option<io::Error> {
     let soon = rustix::event::Timespec {
         tv_sec: 0,
@@ -351,8 +355,8 @@ fn creating(plan: &Plan, child: &Child) -> serde_json::Value {
     hooks::state(&plan.id, "creating", Some(child.pid), &plan.bundle, annotations)
 }
 
-/// Sends a message to the child. One that has failed and gone has left its reason in the socket, which is read next.
-fn tell(socket: &OwnedFd, message: &ToChild, fds: &[OwnedFd]) -> io::Result<()> {
+/// Sends a message to the child. A child that has failed and exited has left its error in the socket, which is read next.
+fn send_to_child(socket: &OwnedFd, message: &ToChild, fds: &[OwnedFd]) -> io::Result<()> {
     let fds: Vec<_> = fds.iter().map(AsFd::as_fd).collect();
     match wire::send(socket, message, &fds) {
         Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -360,7 +364,7 @@ fn tell(socket: &OwnedFd, message: &ToChild, fds: &[OwnedFd]) -> io::Result<()> 
     }
 }
 
-/// Mappings as the kernel takes them.
+/// Converts OCI id mappings to the kernel's ranges.
 pub(crate) fn ranges(mappings: Option<&[LinuxIdMapping]>) -> Vec<IdRange> {
     mappings
         .unwrap_or_default()

@@ -1,4 +1,4 @@
-//! A further process in a running container.
+//! Runs an additional process in a running container.
 
 use std::{
     fs, io,
@@ -15,10 +15,10 @@ use skiff_sys::process::{Child, Forked, clone3};
 
 use super::{
     Agent, FromChild, Stdio, ToChild,
-    create::put_down,
+    create::kill_and_reap,
     fork::fork_after,
     init, keyring, process,
-    schedule::{self, When},
+    schedule::{self, AffinityPhase},
 };
 use crate::{
     cgroup::{self, Cgroup},
@@ -27,22 +27,22 @@ use crate::{
     wire,
 };
 
-/// What to run, and where.
+/// An exec request.
 #[derive(Debug)]
 pub(crate) struct Request {
     /// Process id of the container's first process.
     pub target: u32,
-    /// When that began, in clock ticks since boot.
+    /// Its start time in clock ticks since boot.
     pub target_started: u64,
-    /// Its namespaces, where it has shown them because we may not look into it.
+    /// Its namespaces, if it has sent them because it is non-dumpable.
     pub namespaces: Vec<OwnedFd>,
-    /// What to run.
+    /// The process to run.
     pub process: Process,
     /// The container's cgroup.
     pub cgroup: Option<Cgroup>,
-    /// This cgroup and no other, where it takes no more processes (v2) not even that of the first process.
+    /// Use exactly this cgroup, with no fallback to the first process's if it accepts no more processes (v2).
     pub exact_cgroup: bool,
-    /// What all processes of the container have in common.
+    /// Settings that all processes of the container share.
     pub domain: schedule::Domain,
     /// The container's system call filter.
     pub seccomp: Option<Filter>,
@@ -52,11 +52,11 @@ pub(crate) struct Request {
     pub die_with_parent: bool,
     /// Name of its session keyring; `None`: it keeps ours.
     pub keyring: Option<String>,
-    /// How many descriptors of ours, from 3 on, it keeps.
+    /// Number of our file descriptors, from 3 up, that it inherits.
     pub preserve_fds: u32,
-    /// It keeps our additional groups.
+    /// It keeps our supplementary groups.
     pub keep_groups: bool,
-    /// Who decides on its system calls, when the filter asks somebody.
+    /// The seccomp agent, if the filter notifies one.
     pub agent: Option<Agent>,
 }
 
@@ -65,9 +65,9 @@ pub(crate) struct Request {
 pub(crate) struct Running {
     /// The process, a child of the caller.
     pub child: Child,
-    /// Controlling end of its terminal.
+    /// The master of its terminal.
     pub console: Option<OwnedFd>,
-    /// What was done differently than asked.
+    /// Notes on deviations from the configuration.
     pub notes: Vec<String>,
 }
 
@@ -84,7 +84,7 @@ pub(super) const NAMESPACES: [(&str, Ns); 8] = [
 ];
 
 impl Request {
-    /// The target's namespace of a kind that it has shown us, and its name.
+    /// Returns the namespace of this kind that the target has sent, and its name.
     fn shown(&self, kind: &str) -> Option<(&OwnedFd, PathBuf)> {
         self.namespaces.iter().find_map(|fd| {
             let name = fs::read_link(format!("/proc/self/fd/{}", fd.as_raw_fd())).ok()?;
@@ -106,7 +106,7 @@ impl Request {
             return rustix::thread::move_into_thread_name_spaces(target.as_fd(), flags);
         }
         let wanted = NAMESPACES.iter().filter(|(_, flag)| flags.contains(*flag));
-        // Found before `/proc` is another one.
+        // Look them up before `/proc` changes.
         let wanted: Vec<_> = wanted.filter_map(|(kind, _)| self.shown(kind)).collect();
         wanted
             .iter()
@@ -114,7 +114,7 @@ impl Request {
     }
 }
 
-/// The namespaces in which the target differs from us (to join our own again may need a right we lack).
+/// Returns the namespaces in which the target differs from us. Rejoining our own may need a privilege that we lack.
 fn foreign(request: &Request) -> io::Result<Vec<(&'static str, Ns)>> {
     let mut foreign = Vec::new();
     for (kind, flag) in NAMESPACES {
@@ -134,20 +134,26 @@ fn foreign(request: &Request) -> io::Result<Vec<(&'static str, Ns)>> {
 /// Runs a process in a container's namespaces and cgroup. Returns when it has been executed.
 ///
 /// # Errors
-/// What failed; the process is gone then. `NotFound` for a program that does not exist, with runc's text.
+/// Any failure, after which the process is gone. `NotFound` for a program that does not exist, with runc's text.
 pub(crate) fn exec(request: Request) -> io::Result<Running> {
     let foreign = foreign(&request)?;
-    // In this order: so they are those of that process. By its descriptor no other one's are joined.
+    // The order matters: opening the pidfd afterwards proves that they belong to the target, and joining by pidfd
+    // cannot reach another process.
     let target = open(request.target, request.target_started)?;
     let (ours, theirs) = wire::pair()?;
-    // One that is not there is told by the attempt to move.
-    let birthplace = request
+    // A missing cgroup is reported by the attempt to move the process.
+    let clone_target = request
         .cgroup
         .as_ref()
-        .and_then(|cgroup| cgroup.birthplace().ok().flatten());
-    let mut born = birthplace.is_some();
+        .and_then(|cgroup| cgroup.clone_target().ok().flatten());
+    let mut born = clone_target.is_some();
 
-    let mut forked = fork(&request, &target, birthplace.as_ref().map(AsFd::as_fd), &foreign);
+    let mut forked = fork(
+        &request,
+        &target,
+        clone_target.as_ref().map(AsFd::as_fd),
+        &foreign,
+    );
     if forked.is_err() && born {
         born = false;
         forked = fork(&request, &target, None, &foreign);
@@ -167,7 +173,7 @@ pub(crate) fn exec(request: Request) -> io::Result<Running> {
             notes,
         }),
         Err(e) => {
-            put_down(&child);
+            kill_and_reap(&child);
             Err(e)
         }
     }
@@ -177,41 +183,41 @@ pub(crate) fn exec(request: Request) -> io::Result<Running> {
 fn fork(
     request: &Request,
     target: &OwnedFd,
-    birthplace: Option<BorrowedFd<'_>>,
+    clone_target: Option<BorrowedFd<'_>>,
     foreign: &[(&'static str, Ns)],
 ) -> io::Result<Forked> {
     let differs = |kind: &str| foreign.iter().any(|(k, _)| *k == kind);
     if !differs("pid") {
-        return clone3(0, birthplace).context(|| "clone3".into());
+        return clone3(0, clone_target).context(|| "clone3".into());
     }
     let enter = || {
         let mut joined = request.join(target, Ns::PROCESS_ID);
         if joined == Err(rustix::io::Errno::PERM) && differs("user") {
-            // We have no right over the container's namespaces but within its user namespace: an ordinary user.
+            // An unprivileged user has rights over the container's namespaces only inside its user namespace.
             joined = request.join(target, Ns::USER | Ns::PROCESS_ID);
         }
         joined.context(|| format!("join the PID namespace of process {}", request.target))
     };
-    fork_after(Some(&request.process), enter, 0, birthplace)
+    fork_after(Some(&request.process), enter, 0, clone_target)
 }
 
 fn prepare(
     request: &Request,
     child: &Child,
     socket: &OwnedFd,
-    born_in_cgroup: bool,
+    cloned_into_cgroup: bool,
 ) -> io::Result<(Option<OwnedFd>, Vec<String>)> {
     let affinity = request.process.exec_cpu_affinity().as_ref();
-    schedule::affinity(affinity, When::Initial, child.pid)?;
-    let mut doors = Vec::new();
+    schedule::affinity(affinity, AffinityPhase::Initial, child.pid)?;
+    let mut tasks_files = Vec::new();
     if let Some(cgroup) = &request.cgroup
-        && !born_in_cgroup
+        && !cloned_into_cgroup
     {
-        // Where they can't be opened the attempt to move says why in known words.
-        doors = cgroup.doors().unwrap_or_default();
-        if doors.is_empty() {
+        // If they cannot be opened, the attempt to move the process reports the familiar error.
+        tasks_files = cgroup.tasks_files().unwrap_or_default();
+        if tasks_files.is_empty() {
             match cgroup.attach(child.pid) {
-                // One that holds cgroups instead of processes now, or that was removed.
+                // The cgroup has become an inner one, or was removed.
                 Err(e)
                     if matches!(crate::error::errno(&e), Some(libc::EBUSY | libc::ENOENT))
                         && !request.exact_cgroup =>
@@ -222,7 +228,7 @@ fn prepare(
             }
         }
     }
-    let files: Vec<_> = doors.iter().map(AsFd::as_fd).collect();
+    let files: Vec<_> = tasks_files.iter().map(AsFd::as_fd).collect();
     wire::send(socket, &ToChild::Go, &files)?;
     let mut console = None;
     loop {
@@ -257,16 +263,20 @@ fn become_process(
     foreign: &[(&'static str, Ns)],
     socket: &OwnedFd,
 ) -> io::Result<std::convert::Infallible> {
-    let (ToChild::Go, doors) = wire::receive::<ToChild>(socket)? else {
+    let (ToChild::Go, tasks_files) = wire::receive::<ToChild>(socket)? else {
         return Err(io::Error::other("unexpected message"));
     };
-    cgroup::enter(&doors)?;
-    drop(doors);
+    cgroup::enter(&tasks_files)?;
+    drop(tasks_files);
     if request.process.exec_cpu_affinity().is_none() {
         schedule::all_processors()?;
     }
-    // A cpuset that was entered has changed it.
-    schedule::affinity(request.process.exec_cpu_affinity().as_ref(), When::Final, 0)?;
+    // Entering a cpuset has changed the affinity.
+    schedule::affinity(
+        request.process.exec_cpu_affinity().as_ref(),
+        AffinityPhase::Final,
+        0,
+    )?;
     let mut notes = Vec::new();
     process::early(&request.process, &mut notes)?;
     let own_user = fs::read_link("/proc/self/ns/user").ok();
@@ -279,14 +289,14 @@ fn become_process(
         }
         flags |= *flag;
     }
-    // Without a mount namespace of its own a container has its root by chroot, which nothing else leads to.
+    // A container without its own mount namespace is in a chroot, which joining namespaces does not enter.
     let root = if flags.contains(Ns::MOUNT) {
         None
     } else {
         let path = format!("/proc/{}/root", request.target);
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = rustix::fs::open(&path, flags, Mode::empty()).context(|| format!("open {path}"))?;
-        // Not that of another process which has the id by now.
+        // Make sure that the PID has not been reused.
         if !alive(request.target, request.target_started) {
             return Err(not_running());
         }
@@ -323,7 +333,7 @@ fn become_process(
     process::streams(&request.stdio, console.as_ref(), uid, true)?;
     drop(console);
     request.domain.enter()?;
-    let setting = process::Setting {
+    let setting = process::PrepareOptions {
         seccomp: request.seccomp.as_ref(),
         die_with_parent: request.die_with_parent,
         preserve_fds: request.preserve_fds,
@@ -342,7 +352,7 @@ fn become_process(
     }
 }
 
-/// Start time of a process in clock ticks since boot: with the id it names the process for good.
+/// Returns the start time of a process in clock ticks since boot. With the PID, it identifies the process uniquely.
 pub(crate) fn start_time(pid: u32) -> io::Result<u64> {
     let life = skiff_sys::process::life(pid).context(|| format!("inspect process {pid}"))?;
     Ok(life.started)
@@ -352,16 +362,16 @@ pub(crate) fn not_running() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "container not running")
 }
 
-/// Opens a container's first process, and no other that has its id by now.
+/// Opens a pidfd of a container's first process, guarding against PID reuse.
 pub(crate) fn open(pid: u32, started: u64) -> io::Result<OwnedFd> {
     let id = rustix::process::Pid::from_raw(pid as i32).ok_or_else(not_running)?;
     let fd = rustix::process::pidfd_open(id, rustix::process::PidfdFlags::empty())
         .context(|| "container not running".into())?;
-    // Looked at once the descriptor holds the number.
+    // Check after the pidfd is open.
     alive(pid, started).then_some(fd).ok_or_else(not_running)
 }
 
-/// That process is there and not a zombie.
+/// Whether that process exists and is not a zombie.
 pub(crate) fn alive(pid: u32, started: u64) -> bool {
     skiff_sys::process::alive_since(pid) == Some(started)
 }

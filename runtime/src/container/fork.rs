@@ -1,5 +1,4 @@
-//! Making children that nobody may look into: in another PID namespace, which a process itself can never enter, or in a new
-//! user namespace.
+//! Forks non-dumpable children: into another PID namespace, which a process can never enter itself, or into a new user namespace.
 
 use std::{
     io,
@@ -16,27 +15,27 @@ use skiff_sys::{
     process::{Child, Forked, clone3, clone3_sibling, exit, fork},
 };
 
-use super::{create::put_down, process};
+use super::{create::kill_and_reap, process};
 use crate::{
     error::{Context, Failure},
     wire,
 };
 
-/// Until its exec nobody may open this process's files, memory or program through `/proc`, not even who is its user or has all
-/// rights in its user namespace: only who may trace every process of the host. Its own files in `/proc` are the host's root's then.
-/// Source: proc(5), "/proc/pid"; ptrace(2), "Ptrace access mode checking".
+/// Makes this process non-dumpable until its exec. Only a process that may trace every process on the host can then open its files,
+/// memory or binary through `/proc`; the same user, or full capabilities in its user namespace, is not enough. Its own `/proc` files
+/// then belong to the host's root. Source: proc(5), "/proc/pid"; ptrace(2), "Ptrace access mode checking".
 pub(super) fn hide() -> io::Result<()> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable).context(|| "make the process non-dumpable".into())
 }
 
-/// The id maps of a new user namespace can be written though its process is hidden.
+/// Whether the id maps of a new user namespace can be written while its process is non-dumpable.
 fn may_hide(namespaces: u64) -> bool {
     namespaces & libc::CLONE_NEWUSER as u64 == 0
         || (rustix::process::geteuid().is_root() && in_first_namespace())
 }
 
-/// clone3. Who makes a user namespace has all rights in it, and so has every process of the same user, in a container too: a child
-/// there is hidden from its birth on. Where it can't be, it hides itself when it has its id maps.
+/// Calls clone3. The creator of a user namespace has all capabilities in it, as does every process of the same user, even in a
+/// container. So a child there is non-dumpable from the start or, where that is impossible, as soon as it has its id maps.
 pub(crate) fn make_child(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     let hides = namespaces & libc::CLONE_NEWUSER as u64 != 0
         && may_hide(namespaces)
@@ -51,8 +50,8 @@ pub(crate) fn make_child(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> io:
     forked
 }
 
-/// Makes a user namespace with these maps of users and groups, and `others` that it owns. A process in them does `work` and waits; when
-/// the caller has got what it wants to keep of them by `take`, it ends.
+/// Creates a user namespace with these UID and GID maps, and the namespaces `others` that it owns. A process inside runs `work` and
+/// waits; it exits once the caller has collected what it needs with `take`.
 pub(crate) fn user_namespace<T>(
     (uids, gids): (&[IdRange], &[IdRange]),
     others: u64,
@@ -79,13 +78,13 @@ pub(crate) fn user_namespace<T>(
         take(namespace, &child)
     };
     let taken = prepare();
-    put_down(&child);
+    kill_and_reap(&child);
     taken
 }
 
-/// Makes a child after `enter`, which may change namespaces: it runs in a helper that makes the child as its sibling and
-/// ends. (To enter and come back would need privilege over our own namespace, which an ordinary user lacks.) Others may see the
-/// child from its birth on, so it is hidden, and begins with the score of `becomes`, which it could not set any more.
+/// Clones a child after `enter`, which may change namespaces. `enter` runs in a helper that clones the child as its sibling and exits,
+/// because entering and returning would need privilege over our own namespace, which an ordinary user lacks. The child is visible to
+/// others at once, so it starts non-dumpable and with the OOM score of `becomes`, which it could not set later.
 pub(crate) fn fork_after(
     becomes: Option<&Process>,
     enter: impl FnOnce() -> io::Result<()>,
@@ -97,7 +96,7 @@ pub(crate) fn fork_after(
         drop(ours);
         let make = || {
             if may_hide(namespaces) {
-                // If that fails the child says so.
+                // If this fails, the child reports it.
                 let _ = becomes.map_or(Ok(()), process::oom_score);
                 hide()?;
             }

@@ -1,4 +1,4 @@
-//! Hooks: programs of the user's choice that run at fixed points of a container's life.
+//! OCI hooks: user-supplied programs that run at fixed points of a container's lifecycle.
 
 use std::{
     collections::HashMap,
@@ -42,7 +42,7 @@ pub(crate) fn state(
     state
 }
 
-/// Hooks that run in the container: without an environment of their own they have the container's, as with runc.
+/// Prepares hooks that run in the container. As in runc, those without an environment get the container's.
 pub(crate) fn inside(hooks: &Option<Vec<Hook>>, environment: &[String]) -> Option<Vec<Hook>> {
     let mut hooks = hooks.clone();
     for hook in hooks.iter_mut().flatten().filter(|hook| hook.env().is_none()) {
@@ -59,13 +59,13 @@ pub(crate) fn run(kind: &str, hooks: &Option<Vec<Hook>>, state: &Value) -> io::R
     }
 }
 
-/// Runs the hooks of one kind in order, as far as the result is looked at: each that fails gives an error.
+/// Runs the hooks of one kind lazily and in order, yielding an error for each that fails.
 pub(crate) fn failures<'a>(
     kind: &'a str,
     hooks: &'a Option<Vec<Hook>>,
     state: &'a Value,
 ) -> impl Iterator<Item = io::Error> + 'a {
-    // Those that run on the host start where relative paths of the configuration do; the others where the container is.
+    // Host hooks start in the bundle directory; the others start in the container's root.
     let inside = matches!(kind, "createContainer" | "startContainer");
     let bundle = state["bundle"].as_str().map(Path::new);
     let dir = bundle.filter(|dir| !inside && dir.is_dir());
@@ -88,12 +88,13 @@ fn one(hook: &Hook, dir: Option<&Path>, state: &Value) -> io::Result<()> {
     if let Some((first, rest)) = hook.args().as_ref().and_then(|args| args.split_first()) {
         command.arg0(first).args(rest);
     }
-    // Without a word about it a hook on the host has the environment of the runtime, as with runc and crun.
+    // A host hook without `env` inherits the runtime's environment, as in runc and crun.
     if let Some(env) = hook.env() {
         command.env_clear();
         command.envs(env.iter().filter_map(|pair| pair.split_once('=')));
     }
-    // A file and no pipe: what a hook leaves running may keep it. A system call filter may forbid to make one.
+    // A file rather than a pipe, which a process that the hook leaves running may hold open. A seccomp filter may
+    // forbid creating it.
     let said = rustix::fs::memfd_create("hook", rustix::fs::MemfdFlags::CLOEXEC)
         .ok()
         .map(File::from);
@@ -128,22 +129,22 @@ fn one(hook: &Hook, dir: Option<&Path>, state: &Value) -> io::Result<()> {
     if status.success() {
         return Ok(());
     }
-    let last_words = said
-        .map(last_words)
+    let output_tail = said
+        .map(output_tail)
         .transpose()
         .ok()
         .flatten()
         .unwrap_or_default();
-    Err(io::Error::other(how_it_ended(status) + &last_words))
+    Err(io::Error::other(describe_exit(status) + &output_tail))
 }
 
-/// The end of what a hook has said, on both streams.
-fn last_words(mut said: File) -> io::Result<String> {
-    const MOST: u64 = 2000;
+/// Returns the tail of a hook's stdout and stderr.
+fn output_tail(mut said: File) -> io::Result<String> {
+    const MAX_TAIL_BYTES: u64 = 2000;
     let length = said.metadata()?.len();
-    said.seek(SeekFrom::Start(length.saturating_sub(MOST)))?;
+    said.seek(SeekFrom::Start(length.saturating_sub(MAX_TAIL_BYTES)))?;
     let mut text = Vec::new();
-    said.take(MOST).read_to_end(&mut text)?;
+    said.take(MAX_TAIL_BYTES).read_to_end(&mut text)?;
     let text = String::from_utf8_lossy(&text);
     Ok(match text.trim() {
         "" => String::new(),
@@ -151,8 +152,8 @@ fn last_words(mut said: File) -> io::Result<String> {
     })
 }
 
-/// In the words that people know from runc.
-fn how_it_ended(status: ExitStatus) -> String {
+/// Describes an exit status in runc's wording.
+fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
         (None, Some(libc::SIGSYS)) => "signal: bad system call".to_owned(),
@@ -161,7 +162,7 @@ fn how_it_ended(status: ExitStatus) -> String {
     }
 }
 
-/// Writes to who may read nothing for ever, until `end`.
+/// Writes to a hook that may never read, giving up at `end`.
 fn give(mut to: ChildStdin, mut text: &[u8], end: Option<Instant>) -> io::Result<()> {
     rustix::io::ioctl_fionbio(&to, true)?;
     while !text.is_empty() {
@@ -208,7 +209,7 @@ mod tests {
         let state = state("a", "creating", None, Path::new("/"), &annotations);
         let failed = run("prestart", &hooks, &state).unwrap_err().to_string();
         assert!(failed.ends_with("still running after 1 s"), "{failed}");
-        // One that reads has all of it.
+        // A hook that reads gets all of it.
         let hook =
             json!({"path": "/bin/sh", "args": ["sh", "-c", "test $(wc -c) -gt 1048576"], "timeout": 20});
         run(

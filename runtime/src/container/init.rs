@@ -1,4 +1,4 @@
-//! The container's first process, from its birth to the exec.
+//! The container's first process, from the clone to the exec.
 
 use std::{
     fs,
@@ -22,27 +22,27 @@ use crate::{
     wire,
 };
 
-/// How the new process came to be.
+/// The conditions under which the new process was cloned.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Birth {
-    /// In its cgroup.
+pub(super) struct CloneInfo {
+    /// It was cloned into its cgroup.
     pub in_cgroup: bool,
-    /// The creator makes the network namespace meanwhile, and sends it.
+    /// The creator creates the network namespace meanwhile, and sends it.
     pub awaits_network: bool,
 }
 
 /// Runs in the new process and never returns.
-pub(super) fn run(plan: &Plan, birth: Birth, socket: OwnedFd) -> ! {
-    let guarded = std::panic::AssertUnwindSafe(|| set_up(plan, birth, &socket));
+pub(super) fn run(plan: &Plan, clone_info: CloneInfo, socket: OwnedFd) -> ! {
+    let guarded = std::panic::AssertUnwindSafe(|| set_up(plan, clone_info, &socket));
     let error = match std::panic::catch_unwind(guarded) {
         Err(_) => io::Error::other("the container's init process panicked during setup"),
         Ok(Err(e)) => e,
         Ok(Ok(program)) => {
-            // From here on the one to tell is who starts us.
+            // From here on, errors go to the process that starts us.
             let starter = match &plan.gate {
                 None => socket,
                 Some(gate) => {
-                    // Not before somebody who comes later can find us: until then we end with the creator.
+                    // Wait until later commands can find us; until then we exit with the creator.
                     if !matches!(wire::receive::<ToChild>(&socket), Ok((ToChild::Kept, _))) {
                         skiff_sys::process::exit(1);
                     }
@@ -62,7 +62,7 @@ pub(super) fn run(plan: &Plan, birth: Birth, socket: OwnedFd) -> ! {
     skiff_sys::process::exit(1)
 }
 
-/// Waits for somebody to connect and say `Start`; another who goes away without a word changes nothing.
+/// Waits for a client that sends `Start`. A client that disconnects without a message is ignored.
 fn accept(gate: &OwnedFd) -> io::Result<OwnedFd> {
     loop {
         let starter = match rustix::net::accept_with(gate, rustix::net::SocketFlags::CLOEXEC) {
@@ -85,12 +85,12 @@ fn show_namespaces(to: &OwnedFd) -> io::Result<()> {
     wire::send(to, &(), &fds)
 }
 
-/// From the start to the exec; returns what went wrong.
+/// Runs from the start message to the exec. Returns only on failure.
 fn begin(plan: &Plan, program: process::Program, starter: &OwnedFd) -> io::Error {
     if plan.gate.is_none() {
         match wire::receive::<ToChild>(starter) {
             Ok((ToChild::Start, _)) => (),
-            // The creator is gone: nobody will ever start us.
+            // The creator is gone, so no start will ever come.
             _ => skiff_sys::process::exit(1),
         }
     }
@@ -124,27 +124,27 @@ fn expect(socket: &OwnedFd, message: &ToChild) -> io::Result<()> {
     }
 }
 
-/// The limits of the cgroup, which are still being set when this process was born there.
+/// The cgroup's limits, which the creator may still be setting if this process was cloned into the cgroup.
 struct Limits<'a> {
-    born_inside: bool,
+    cloned_inside: bool,
     socket: &'a OwnedFd,
     hold: bool,
 }
 
 impl Limits<'_> {
-    /// Waits until they hold. What they leave of the processors is then used.
+    /// Waits until the limits apply, then uses all CPUs that they allow.
     fn wait(&mut self) -> io::Result<()> {
         if std::mem::replace(&mut self.hold, true) {
             return Ok(());
         }
-        if self.born_inside {
+        if self.cloned_inside {
             expect(self.socket, &ToChild::Go)?;
         }
         schedule::all_processors()
     }
 }
 
-fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Program> {
+fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<process::Program> {
     if plan.new & libc::CLONE_NEWUSER as u64 != 0 {
         expect(socket, &ToChild::Mapped)?;
     }
@@ -161,7 +161,7 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
     let keep_groups = super::keeps_groups(spec.annotations());
     let mut root = None;
     if plan.has_user_namespace() {
-        // The way there may be open to the host's root alone, who we still are.
+        // The path may be accessible only to the host's root, which we still are.
         if let Some(tree) = &plan.prepared_root {
             root = Some(Root::mount_prepared(tree, &plan.mountpoint)?);
         } else if matches!(plan.rootfs, RootFs::Dir(_)) && !plan.shares_mounts() {
@@ -183,10 +183,10 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
                 .context(|| format!("set the domain name {name:?}"))?;
         }
     }
-    let awaited = birth.awaits_network;
+    let awaited = clone_info.awaits_network;
     let without_loopback = if awaited {
-        // The creator has brought it up, unless it has many directories of v1 to make.
-        !birth.in_cgroup
+        // The creator has brought it up, unless it has many v1 directories to create.
+        !clone_info.in_cgroup
     } else {
         plan.new & libc::CLONE_NEWNET as u64 != 0
     };
@@ -226,21 +226,21 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
         .iter()
         .any(|mount| matches!(mount.typ().as_deref(), Some("cgroup" | "cgroup2")));
     root.show_cgroups(Membership::new(move || {
-        // Not before: what the kernel keeps for the mounts made so far would be counted in the new cgroup, which costs it time.
-        if !birth.in_cgroup {
-            let (ToChild::Go, doors) = wire::receive::<ToChild>(socket)? else {
+        // No earlier: the kernel memory for the mounts so far would be charged to the new cgroup, which takes time.
+        if !clone_info.in_cgroup {
+            let (ToChild::Go, tasks_files) = wire::receive::<ToChild>(socket)? else {
                 return Err(invalid("expected Go"));
             };
-            cgroup::enter(&doors)?;
+            cgroup::enter(&tasks_files)?;
         }
-        // As the host names them, before a cgroup namespace makes ours the root. Without a mount nobody asks.
+        // Read the host's paths before a cgroup namespace makes our cgroup the root. Only a cgroup mount needs them.
         let seen = match &plan.cgroup {
             _ if !is_shown => Ok(Vec::new()),
-            Some(cgroup) => cgroup.seen_inside(),
+            Some(cgroup) => cgroup.predicted_membership(),
             None => hierarchy::own(),
         };
         let hierarchies = seen.unwrap_or_default();
-        // Not made at birth: its root would be the creator's cgroup.
+        // Not created by the clone, because its root would be the creator's cgroup.
         if own_cgroup_namespace {
             nix::sched::unshare(CloneFlags::CLONE_NEWCGROUP)
                 .context(|| "unshare the cgroup namespace".into())?;
@@ -259,7 +259,7 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
     let label = linux.mount_label().as_deref();
     let masked = || linux.masked_paths().iter().flatten();
     let readonly = || linux.readonly_paths().iter().flatten();
-    // Of hooks in the container nothing is hidden yet.
+    // Hooks in the container run before any path is masked.
     let hooked = plan.spec.hooks().is_some();
     let hidden_early = |path: &&String| !hooked && path.starts_with("/proc/");
     let late = rootfs::mounts::below_sys(mounts);
@@ -273,11 +273,11 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
     if process.cwd() != Path::new("/") {
         root.make_directory(process.cwd());
     }
-    // Nothing of the container's own may run before.
+    // This must precede anything that the container runs.
     root.enter_network()?;
     root.join_cgroup()?;
     let mut limits = Limits {
-        born_inside: birth.in_cgroup,
+        cloned_inside: clone_info.in_cgroup,
         socket,
         hold: false,
     };
@@ -325,7 +325,7 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
     process::streams(&plan.stdio, console.as_ref(), process.user().uid(), makes_devices)?;
     drop(console);
     schedule::Domain::of(&plan.spec).enter()?;
-    let setting = process::Setting {
+    let setting = process::PrepareOptions {
         seccomp: plan.seccomp.as_ref(),
         die_with_parent: plan.die_with_parent,
         preserve_fds: plan.preserve_fds,
@@ -338,7 +338,7 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
         rustix::process::set_parent_process_death_signal(None)?;
     }
     if plan.gate.is_some() {
-        // Who waits for long may be told to end.
+        // A process that waits at a gate for long must react to termination signals.
         skiff_sys::process::end_by_signals();
     }
     program.attach_agent(socket.as_fd())?;
@@ -346,8 +346,8 @@ fn set_up(plan: &Plan, birth: Birth, socket: &OwnedFd) -> io::Result<process::Pr
     Ok(program)
 }
 
-/// Has the creator make a mount of what is mounted here already. It answers at a socket of its own: on the other one there may be
-/// messages that were sent before.
+/// Asks the creator for a mount whose source is already mounted here. The reply comes on a separate socket, because earlier
+/// messages may be queued on the main one.
 fn ask_for_mount(creator: &OwnedFd, at: usize) -> io::Result<OwnedFd> {
     let (ours, theirs) = wire::pair()?;
     wire::send(creator, &FromChild::NeedMount(at), &[theirs.as_fd()])?;
@@ -358,10 +358,10 @@ fn ask_for_mount(creator: &OwnedFd, at: usize) -> io::Result<OwnedFd> {
         .ok_or_else(|| io::Error::other("received no mount file descriptor"))
 }
 
-/// Who mounts where everybody sees it may not go on once its creator has been killed: what it mounts then, nobody would find.
+/// Makes this process die with its creator. In a shared mount namespace, anything that it mounted afterwards would never be found.
 fn end_with_creator(creator: &OwnedFd) -> io::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
-    // It may be gone already.
+    // The creator may already be gone.
     let mut end = [PollFd::new(creator, PollFlags::empty())];
     let now = Timespec::default();
     if rustix::event::poll(&mut end, Some(&now))? > 0 && end[0].revents().contains(PollFlags::HUP) {
@@ -371,18 +371,18 @@ fn end_with_creator(creator: &OwnedFd) -> io::Result<()> {
 }
 
 impl Plan {
-    /// The configuration asks for a new namespace of this kind.
+    /// Whether the configuration asks for a new namespace of this kind.
     pub(super) fn wants(&self, kind: LinuxNamespaceType) -> bool {
         super::has_new_namespace(&super::linux(&self.spec), kind)
     }
 
-    /// A user namespace other than the creator's, new or joined.
+    /// Whether the container has a new or joined user namespace other than the creator's.
     pub(super) fn has_user_namespace(&self) -> bool {
         self.new & libc::CLONE_NEWUSER as u64 != 0
             || self.join.iter().any(|j| j.kind == LinuxNamespaceType::User)
     }
 
-    /// There is no mount namespace of its own.
+    /// Whether the container lacks its own mount namespace.
     fn shares_mounts(&self) -> bool {
         self.new & libc::CLONE_NEWNS as u64 == 0
             && !self.join.iter().any(|j| j.kind == LinuxNamespaceType::Mount)
@@ -395,7 +395,7 @@ impl Plan {
 }
 
 fn enter_namespaces(plan: &Plan) -> io::Result<()> {
-    // User and PID namespaces were joined at birth.
+    // User and PID namespaces were joined before the clone.
     let at_birth = |kind| matches!(kind, LinuxNamespaceType::User | LinuxNamespaceType::Pid);
     for join in plan.join.iter().filter(|j| !at_birth(j.kind)) {
         // Joined before we were in a user namespace that has no right over it.
@@ -405,22 +405,22 @@ fn enter_namespaces(plan: &Plan) -> io::Result<()> {
         rustix::thread::move_into_link_name_space(join.fd.as_fd(), None)
             .context(|| format!("join the {} namespace", join.kind))?;
     }
-    // While our files in /proc are still ours: with another user they belong to the host's root.
+    // Do this while we own our /proc files; after a user change they belong to the host's root.
     if plan.wants(LinuxNamespaceType::Time) {
         time_namespace(&super::linux(&plan.spec))?;
     }
     Ok(())
 }
 
-/// We are in that namespace already.
+/// Whether we are already in that namespace.
 fn is_ours(join: &Join) -> io::Result<bool> {
     let ours = rustix::fs::stat(format!("/proc/self/ns/{}", join.kind))?;
     let theirs = rustix::fs::fstat(&join.fd)?;
     Ok((ours.st_dev, ours.st_ino) == (theirs.st_dev, theirs.st_ino))
 }
 
-/// In a new user namespace we are nobody until we say who we are: its root, or where it has none `user`. The additional groups are
-/// dropped, unless they are to be kept.
+/// Switches to root of a new user namespace, or to `user` if root is not mapped; until then our ids are unmapped. Drops the
+/// supplementary groups unless `keep_groups` is set.
 pub(crate) fn become_root(user: Option<&User>, keep_groups: bool) -> io::Result<()> {
     use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
     let set_group = |gid: u32| setresgid(Gid::from_raw(gid), Gid::from_raw(gid), Gid::from_raw(gid));
@@ -446,7 +446,7 @@ pub(crate) fn become_root(user: Option<&User>, keep_groups: bool) -> io::Result<
     }
 }
 
-/// Makes a time namespace and enters it. (Newer kernels do the latter at the exec; others, as 6.1, put only children there.)
+/// Creates a time namespace and enters it. (Newer kernels do the latter at the exec; others, as 6.1, put only children there.)
 fn time_namespace(linux: &Linux) -> io::Result<()> {
     nix::sched::unshare(CloneFlags::from_bits_retain(skiff_sys::process::NEWTIME as i32))
         .context(|| "unshare the time namespace".into())?;
@@ -468,7 +468,7 @@ fn time_namespace(linux: &Linux) -> io::Result<()> {
 
 /// Sets one sysctl of the current namespaces; `key` with dots or slashes.
 pub(crate) fn set_sysctl(key: &str, value: &str) -> io::Result<()> {
-    // The first of both is the separator, and the other stands for it (net/ipv4/conf/eth0.1/…, net.ipv4.conf.eth0/1.…).
+    // Whichever comes first is the separator, and the other is swapped with it (net/ipv4/conf/eth0.1/…, net.ipv4.conf.eth0/1.…).
     let path: String = match key.find(['.', '/']) {
         Some(at) if key.as_bytes()[at] == b'.' => key
             .chars()
@@ -490,7 +490,7 @@ pub(crate) fn set_sysctl(key: &str, value: &str) -> io::Result<()> {
         .context(|| format!("set sysctl {key} to {value:?}"))
 }
 
-/// Writes only to the kernel's own file, whatever may be mounted where it should be.
+/// Writes a sysctl only if the file really is on procfs, whatever may be mounted at its path.
 fn write_sysctl(path: &Path, value: &str) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().write(true).open(path)?;
     if !crate::rootfs::procfs::is_procfs(&file)? {

@@ -1,4 +1,4 @@
-//! Finding the program to execute, with the words people know from runc.
+//! Finds the program to execute, with runc's error messages.
 
 use std::{
     ffi::{CString, OsStr},
@@ -9,13 +9,13 @@ use std::{
 
 use rustix::fs::Stat;
 
-/// The file of our own program.
-const OWN: &str = "/proc/self/exe";
+/// The runtime's own binary.
+const OWN_BINARY: &str = "/proc/self/exe";
 
-/// Search path of a process without one.
+/// The search path for a process without `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Finds the file that `name` means, as the calling process sees and may execute it.
+/// Resolves `name` to a file that the calling process can see and execute.
 ///
 /// # Errors
 /// `NotFound` and `PermissionDenied` with runc's text: `exec: "foo": executable file not found in $PATH`.
@@ -78,9 +78,9 @@ fn check(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Executing `path` would execute our own program file: it is that file, or a script whose interpreter is.
+/// Whether executing `path` would run our own binary, directly or as a script's interpreter.
 fn leads_to_ourselves(path: &Path) -> bool {
-    let Ok(own) = rustix::fs::stat(OWN) else {
+    let Ok(own) = rustix::fs::stat(OWN_BINARY) else {
         return false;
     };
     let mut path = path.to_owned();
@@ -103,7 +103,7 @@ fn is_same(one: &Stat, other: &Stat) -> bool {
     (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino)
 }
 
-/// What a script names in its first line. Source: Linux, fs/binfmt_script.c.
+/// Returns the interpreter in a script's shebang line. Source: Linux, fs/binfmt_script.c.
 fn interpreter(script: &Path) -> Option<PathBuf> {
     let mut start = [0; 256];
     let length = std::fs::File::open(script).ok()?.read(&mut start).ok()?;
@@ -115,7 +115,7 @@ fn interpreter(script: &Path) -> Option<PathBuf> {
     Some(PathBuf::from(OsStr::from_bytes(name)))
 }
 
-/// A path as the exec call takes it.
+/// Converts a path for execve(2).
 pub(super) fn c_string(bytes: impl AsRef<std::ffi::OsStr>) -> io::Result<CString> {
     CString::new(bytes.as_ref().as_bytes())
         .map_err(|_| crate::error::invalid(format!("NUL byte in {:?}", bytes.as_ref())))

@@ -1,4 +1,5 @@
-//! A container: from an OCI configuration to a process that waits for its start, and on.
+//! The container lifecycle: from an OCI configuration to a process that waits for its start on a socket (its *gate*), then to the
+//! exec.
 //!
 //! ```text
 //! creator (supervisor or `skiff oci create`)            init (the container's first process)
@@ -34,8 +35,8 @@ pub(crate) mod schedule;
 pub(crate) use self::{
     init::{become_root, set_sysctl},
     notify::{Agent, send_descriptor},
-    privileges::{UNRAISED, be_nobody},
-    process::{UNEXECUTED, passwd},
+    privileges::{AMBIENT_NOTE_PREFIX, drop_all_privileges},
+    process::{EXEC_ERROR_PREFIX, passwd},
 };
 
 use std::{
@@ -57,25 +58,25 @@ use crate::{cgroup::Cgroup, error::Failure, seccomp::Filter, supervisor::RootFs}
 pub(crate) struct Plan {
     /// Container id.
     pub id: String,
-    /// Configuration, which the creator goes on with too.
+    /// The configuration, shared with the creator.
     pub spec: Arc<Spec>,
-    /// Where relative paths of the configuration start.
+    /// The base of relative paths in the configuration.
     pub bundle: PathBuf,
     /// Root file system.
     pub rootfs: RootFs,
-    /// That, when the creator has mounted it already.
+    /// The root file system, if the creator has already mounted it.
     pub prepared_root: Option<OwnedFd>,
     /// Existing directory where an overlay is mounted, in the container's mount namespace only.
     pub mountpoint: PathBuf,
-    /// Namespaces made new (`CLONE_NEW*`).
+    /// Namespaces to create (`CLONE_NEW*`).
     pub new: u64,
-    /// Namespaces joined.
+    /// Namespaces to join.
     pub join: Vec<Join>,
     /// Its cgroup, which need not exist.
     pub cgroup: Option<Cgroup>,
-    /// Limits of that.
+    /// The cgroup's limits.
     pub resources: Option<LinuxResources>,
-    /// Where it is written down which device filters the kernel has.
+    /// The cache file of loaded device filters.
     pub device_filters: Option<PathBuf>,
     /// Compiled system call filter.
     pub seccomp: Option<Filter>,
@@ -87,9 +88,9 @@ pub(crate) struct Plan {
     pub no_pivot: bool,
     /// Name of its session keyring, from [`keyring::unique_name`]; `None`: it keeps the creator's.
     pub keyring: Option<String>,
-    /// How many descriptors of the creator, from 3 on, the process keeps.
+    /// Number of the creator's file descriptors, from 3 up, that the process inherits.
     pub preserve_fds: u32,
-    /// Mounts by their place in the mount list that only the creator may be able to make; `None`: it makes them on demand.
+    /// Mounts that may need the creator's privileges, by index in the mount list; `None`: the creator makes it on demand.
     pub prepared_mounts: HashMap<usize, Option<OwnedFd>>,
     /// Where the process waits for its start; `None`: on the creator's socket.
     pub gate: Option<OwnedFd>,
@@ -98,18 +99,18 @@ pub(crate) struct Plan {
 /// A namespace to join.
 #[derive(Debug)]
 pub(crate) struct Join {
-    /// Which.
+    /// The namespace type.
     pub kind: LinuxNamespaceType,
     /// An open `/proc/<pid>/ns/<kind>`.
     pub fd: OwnedFd,
 }
 
-/// Streams of a process to be.
+/// The standard streams of a new process.
 #[derive(Debug)]
 pub(crate) enum Stdio {
-    /// A new terminal; its controlling end comes back to the creator.
+    /// A new terminal; its master is sent to the creator.
     Terminal {
-        /// Columns and rows; `None`: as the kernel makes it.
+        /// Columns and rows; `None`: the kernel's default.
         size: Option<(u16, u16)>,
         /// Newlines stay LF, because the creator copies the output to its own stdout, which translates them if it is a terminal.
         relayed: bool,
@@ -123,12 +124,12 @@ pub(crate) enum Stdio {
         /// Written by it.
         stderr: Option<OwnedFd>,
     },
-    /// Those of the creator.
+    /// Inherited from the creator.
     Inherit,
 }
 
-/// The part of a configuration for Linux. One without it asks for nothing, and so for no namespace either. (The default of its type is
-/// an example.)
+/// Returns the `linux` section of a configuration. A missing section requests nothing, not even namespaces, whereas the type's
+/// `Default` is an example configuration.
 pub(crate) fn linux(spec: &Spec) -> Cow<'_, Linux> {
     let nothing = || serde_json::from_str("{}").expect("every field may be missing");
     spec.linux()
@@ -142,60 +143,59 @@ pub(crate) fn has_new_namespace(linux: &Linux, kind: LinuxNamespaceType) -> bool
     namespaces.any(|n| n.typ() == kind && n.path().is_none())
 }
 
-/// What the new process tells its creator.
+/// A message from the new process to its creator.
 #[derive(Debug, Serialize, Deserialize)]
 enum FromChild {
-    /// Waits for a mount (its place in the mount list) at the socket attached.
+    /// Requests a mount, by its index in the mount list, on the attached socket.
     NeedMount(usize),
     /// Namespaces and mounts exist; waits for `HooksDone`.
     NeedHooks,
-    /// The controlling end of the terminal is attached.
+    /// The master of the terminal is attached.
     Console,
     /// The listener of the system call filter is attached.
     Listener,
-    /// Everything up to the exec is done; what was done differently than asked.
+    /// Everything up to the exec is done; holds notes on deviations from the configuration.
     Ready(Vec<String>),
-    /// It ends.
+    /// The process has failed and exits.
     Failed(Failure),
 }
 
-/// What the creator tells the new process.
+/// A message from the creator to the new process.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum ToChild {
     /// The id maps of its user namespace are written.
     Mapped,
     /// Its network namespace is attached.
     Network,
-    /// Its cgroup is ready, and it is in there, or moves itself in by the files attached.
+    /// Its cgroup is ready. The process is either in it or moves itself in through the attached files.
     Go,
     HooksDone,
-    /// The creator has written down what it takes to remove this process: it may wait at its own gate now.
+    /// The creator has recorded enough to remove this process, which may go on to wait at its own gate.
     Kept,
-    /// It is to show its namespaces.
+    /// Requests the file descriptors of its namespaces.
     Show,
     Start,
 }
 
-/// Lets a process that waits at its gate run; returns when it has been executed. `agent` hears of the system calls of
-/// that process (its id).
+/// Starts a process that waits at its gate, and returns once it has been executed. `agent` is the seccomp agent and the process's PID.
 ///
 /// # Errors
-/// Why it could not be executed; it has ended then.
+/// The reason why the exec failed; the process has then exited.
 pub(crate) fn start(gate: impl AsFd, agent: Option<(&Agent, u32)>) -> io::Result<()> {
     crate::wire::send(&gate, &ToChild::Start, &[])?;
     started(gate, agent)
 }
 
-/// Waits until a process that has been let go is executed, as [`start`] does.
+/// Waits until a process that was told to start is executed, as [`start`] does.
 pub(crate) fn started(gate: impl AsFd, agent: Option<(&Agent, u32)>) -> io::Result<()> {
     loop {
         match crate::wire::receive::<FromChild>(&gate) {
-            // The socket is close-on-exec: its end is the exec.
+            // The socket is close-on-exec, so EOF means that the exec succeeded.
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Err(e) => return Err(e),
             Ok((FromChild::Failed(failure), _)) => return Err(failure.into()),
             Ok((FromChild::Listener, fds)) => match (agent, &fds[..]) {
-                (Some((agent, pid)), [listener, ..]) => agent.tell(pid, listener)?,
+                (Some((agent, pid)), [listener, ..]) => agent.send_listener(pid, listener)?,
                 _ => return Err(io::Error::other("there is no seccomp agent")),
             },
             Ok((other, _)) => {
@@ -207,13 +207,13 @@ pub(crate) fn started(gate: impl AsFd, agent: Option<(&Agent, u32)>) -> io::Resu
     }
 }
 
-/// The namespaces of a process that waits at its gate, which only the host's root may look into.
+/// Fetches the namespaces from a process that waits at its gate, because only the host's root may inspect it.
 pub(crate) fn namespaces(gate: impl AsFd) -> io::Result<Vec<OwnedFd>> {
     crate::wire::send(&gate, &ToChild::Show, &[])?;
     Ok(crate::wire::receive::<()>(&gate)?.1)
 }
 
-/// An annotation of crun's, by which engines let a container reach files of the caller's groups.
+/// Whether crun's annotation is set with which engines let a container keep the caller's supplementary groups.
 pub(crate) fn keeps_groups(annotations: &Option<HashMap<String, String>>) -> bool {
     let value = annotations
         .as_ref()

@@ -1,7 +1,8 @@
-//! Network devices of the host that a container is given: moved into its network namespace, renamed, with their addresses,
-//! and up. Source: OCI runtime-spec, config-linux.md, "Network Devices".
+//! Moves host network devices into a container's network namespace, renames them, restores their addresses and sets them
+//! up. Source: OCI runtime-spec, config-linux.md, "Network Devices".
 //!
-//! Nobody gives them back when the container ends: the kernel returns physical devices and removes virtual ones.
+//! The runtime does not move them back when the container exits: the kernel returns physical devices and deletes virtual
+//! ones.
 
 use std::{
     collections::HashMap,
@@ -26,36 +27,36 @@ use rustix::{
 
 use crate::error::{Context, invalid};
 
-/// The longest name of a device, and the zero byte behind it. Source: linux/if.h, IFNAMSIZ.
-const NAME_ROOM: usize = 16;
+/// The maximum length of a device name, including its NUL. Source: linux/if.h, IFNAMSIZ.
+const IFNAMSIZ: usize = 16;
 
-/// A name the kernel takes for a device. Source: dev_valid_name in Linux, net/core/dev.c.
+/// Whether the kernel accepts this device name. Source: dev_valid_name in Linux, net/core/dev.c.
 pub(crate) fn valid_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..")
-        && name.len() < NAME_ROOM
+        && name.len() < IFNAMSIZ
         && !name
             .chars()
             .any(|c| matches!(c, '/' | ':') || c.is_ascii_whitespace() || c.is_control())
 }
 
-/// Devices that a container has been given.
+/// Devices that were moved into a container.
 #[derive(Debug)]
-pub(super) struct Given {
-    outside: Place,
-    inside: Place,
+pub(super) struct MovedDevices {
+    outside: NetlinkNamespace,
+    inside: NetlinkNamespace,
     /// Name outside and name inside.
     names: Vec<(String, String)>,
 }
 
-impl Given {
+impl MovedDevices {
     /// Moves `devices` of this process's network namespace into `namespace`.
     ///
     /// # Errors
-    /// A device that does not exist, or whose new name is taken; those moved before are here again then.
+    /// If a device does not exist or its new name is taken. Devices that were already moved are moved back.
     pub fn give(devices: &HashMap<String, LinuxNetDevice>, namespace: OwnedFd) -> io::Result<Self> {
-        let mut given = Given {
-            outside: Place::here()?,
-            inside: Place::enter(namespace)?,
+        let mut given = MovedDevices {
+            outside: NetlinkNamespace::here()?,
+            inside: NetlinkNamespace::enter(namespace)?,
             names: Vec::new(),
         };
         for (name, device) in devices {
@@ -77,7 +78,7 @@ impl Given {
         Ok(given)
     }
 
-    /// Moves them back, as far as that is possible, with the names they had: the container is not made after all.
+    /// Moves the devices back under their old names, best effort, after a failed creation.
     pub fn take_back(&mut self) {
         for (outside, inside) in self.names.drain(..) {
             let _ = self.inside.hand_over(&inside, &self.outside, &outside);
@@ -85,22 +86,22 @@ impl Given {
     }
 }
 
-/// A network namespace and a socket that speaks to it.
+/// A network namespace and a netlink socket in it.
 #[derive(Debug)]
-struct Place {
+struct NetlinkNamespace {
     namespace: OwnedFd,
     socket: Socket,
 }
 
-impl Place {
+impl NetlinkNamespace {
     fn here() -> io::Result<Self> {
-        Ok(Place {
+        Ok(NetlinkNamespace {
             namespace: own_namespace()?,
             socket: socket()?,
         })
     }
 
-    /// A socket keeps the namespace that it was made in, so this process is there for its making only.
+    /// Enters `namespace` only to create the socket, which stays bound to it.
     fn enter(namespace: OwnedFd) -> io::Result<Self> {
         let own = own_namespace()?;
         let join = |to: BorrowedFd<'_>| {
@@ -110,14 +111,14 @@ impl Place {
         join(namespace.as_fd())?;
         let made = socket();
         join(own.as_fd())?;
-        Ok(Place {
+        Ok(NetlinkNamespace {
             namespace,
             socket: made?,
         })
     }
 
     /// Moves a device from here to `to`, as `wanted` (`%d` stands for the first free number there); returns its name there.
-    fn hand_over(&self, name: &str, to: &Place, wanted: &str) -> io::Result<String> {
+    fn hand_over(&self, name: &str, to: &NetlinkNamespace, wanted: &str) -> io::Result<String> {
         let index = self
             .index(name)?
             .ok_or_else(|| io::Error::from_raw_os_error(libc::ENODEV))?;
@@ -160,7 +161,7 @@ impl Place {
         Ok(new)
     }
 
-    /// Gives a device the addresses it had elsewhere, and sets it up.
+    /// Restores a device's addresses and sets it up.
     fn settle(&self, index: u32, addresses: Vec<AddressMessage>) -> io::Result<()> {
         for mut address in addresses {
             address.header.index = index;
@@ -215,8 +216,8 @@ impl Place {
             .collect())
     }
 
-    /// The addresses of a device that are to be kept: permanent ones of global scope, without what is said about them here
-    /// only.
+    /// Returns the addresses to preserve: permanent ones of global scope, without attributes that apply only in this
+    /// namespace.
     fn addresses(&self, index: u32) -> io::Result<Vec<AddressMessage>> {
         let all = self.ask(
             RouteNetlinkMessage::GetAddress(AddressMessage::default()),
@@ -243,7 +244,7 @@ impl Place {
             .collect())
     }
 
-    /// Sends a request and collects what comes back until its end.
+    /// Sends a request and collects all replies.
     fn ask(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<RouteNetlinkMessage>> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;

@@ -1,7 +1,7 @@
-//! A network namespace made beside the process that is to be in it.
+//! Creates a container's network namespace concurrently with its process.
 //!
-//! It takes as long as all other namespaces and half of the mounts together: the creator, who would only wait, makes it while
-//! the new process makes the mounts that do not depend on it.
+//! Creating it takes as long as all other namespaces and half of the mounts together. So the creator, which would otherwise
+//! wait, creates it while the new process sets up the mounts that do not depend on it.
 
 use std::{io, os::fd::OwnedFd};
 
@@ -15,12 +15,11 @@ use rustix::{
 use super::Plan;
 use crate::error::Context;
 
-/// The caller's own network namespace, to which it can come back.
+/// The caller's own network namespace, to which it can return.
 #[derive(Debug)]
-pub(super) struct Home(OwnedFd);
+pub(super) struct OriginalNetns(OwnedFd);
 
-/// The calling thread's network namespace is to be a new one, which some other process will be in; with its loopback device up
-/// if asked.
+/// Moves the calling thread into a new network namespace, meant for another process, and optionally brings loopback up.
 fn make(with_loopback: bool) -> io::Result<()> {
     nix::sched::unshare(CloneFlags::CLONE_NEWNET).context(|| "create a network namespace".into())?;
     if with_loopback {
@@ -29,9 +28,9 @@ fn make(with_loopback: bool) -> io::Result<()> {
     Ok(())
 }
 
-impl Home {
-    /// `None` where the namespace must be made with the process, because its user namespace is to own it or devices of the
-    /// host are moved there, or where we have no right to come back.
+impl OriginalNetns {
+    /// Returns `None` if the namespace must be created with the process (its user namespace must own it, or host devices move
+    /// into it), or if we lack the privilege to return.
     pub fn of(plan: &Plan) -> Option<Self> {
         const NEW: u64 = (libc::CLONE_NEWNET | libc::CLONE_NEWUSER) as u64;
         let joins_user = plan.join.iter().any(|j| j.kind == LinuxNamespaceType::User);
@@ -40,12 +39,12 @@ impl Home {
         if plan.new & NEW != libc::CLONE_NEWNET as u64 || joins_user || takes_devices {
             return None;
         }
-        let home = Home(current().ok()?);
+        let home = OriginalNetns(current().ok()?);
         home.enter().ok()?;
         Some(home)
     }
 
-    /// Makes a namespace, with its loopback device up if asked, and comes back.
+    /// Creates a namespace, optionally brings loopback up, and returns to the original one.
     pub fn make(&self, with_loopback: bool) -> io::Result<OwnedFd> {
         let made = make(with_loopback).and_then(|()| current());
         self.enter()
@@ -58,7 +57,7 @@ impl Home {
     }
 }
 
-/// In the network namespace of the calling thread.
+/// Brings loopback up in the calling thread's network namespace.
 pub(super) fn loopback_up() -> io::Result<()> {
     skiff_sys::device::loopback_up().context(|| "bring up the loopback device".into())
 }
@@ -71,7 +70,7 @@ pub(super) fn enter(namespace: &OwnedFd) -> io::Result<()> {
     )?)
 }
 
-/// That of the calling thread.
+/// Opens the calling thread's network namespace.
 fn current() -> io::Result<OwnedFd> {
     let path = "/proc/thread-self/ns/net";
     rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).context(|| format!("open {path}"))

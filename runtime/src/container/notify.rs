@@ -1,4 +1,4 @@
-//! The agent that decides on system calls of a container (`SCMP_ACT_NOTIFY`).
+//! The seccomp agent, which decides on a container's system calls (`SCMP_ACT_NOTIFY`).
 
 use std::{
     io::{self, IoSlice},
@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use crate::error::Context;
 
-/// Who listens, and what it is told. Source: OCI runtime-spec, config-linux.md, "The Container Process State".
+/// The agent's socket and the state that is sent to it. Source: OCI runtime-spec, config-linux.md, "The Container
+/// Process State".
 #[derive(Clone, Debug)]
 pub(crate) struct Agent {
     path: PathBuf,
@@ -35,8 +36,8 @@ impl Agent {
         })
     }
 
-    /// Hands it the descriptor on which it hears of the calls of process `pid`.
-    pub fn tell(&self, pid: u32, listener: &OwnedFd) -> io::Result<()> {
+    /// Sends the agent the seccomp listener of process `pid`.
+    pub fn send_listener(&self, pid: u32, listener: &OwnedFd) -> io::Result<()> {
         let text = json!({
             "ociVersion": crate::OCI_VERSION,
             "fds": ["seccompFd"],

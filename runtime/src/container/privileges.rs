@@ -10,7 +10,7 @@ use rustix::thread::{CapabilitySet, CapabilitySets};
 use super::fork::hide;
 use crate::{error::Context, rootfs::Root, supervisor::RootFs};
 
-/// Sets resource limits. A hard limit above ours without CAP_SYS_RESOURCE becomes ours, with a note.
+/// Sets resource limits. Without CAP_SYS_RESOURCE, a hard limit above ours is clamped to ours, with a note.
 pub(super) fn rlimits(limits: &[PosixRlimit], notes: &mut Vec<String>) -> io::Result<()> {
     for limit in limits {
         let resource = resource(limit.typ());
@@ -65,7 +65,7 @@ pub(super) fn user(user: &User, keep_groups: bool) -> io::Result<()> {
         process::{Gid, Uid},
         thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid},
     };
-    // This process has one thread. (The C library would look for others, and might find its creator's.)
+    // This process has one thread. (The C library would look for others, and might find those of the creator.)
     let extra = user.additional_gids().iter().flatten();
     let groups: Vec<Gid> = extra.clone().map(|g| Gid::from_raw(*g)).collect();
     match if keep_groups {
@@ -88,7 +88,7 @@ pub(super) fn user(user: &User, keep_groups: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Drops every capability from the bounding set that is not asked for. Before the user changes.
+/// Drops every capability from the bounding set that is not asked for. Call it before changing the user.
 pub(super) fn bounding(asked: Option<&LinuxCapabilities>) -> io::Result<()> {
     let keep = set(asked.and_then(|asked| asked.bounding().as_ref()));
     for bit in 0..64 {
@@ -99,7 +99,7 @@ pub(super) fn bounding(asked: Option<&LinuxCapabilities>) -> io::Result<()> {
         match rustix::thread::remove_capability_from_bounding_set(one) {
             // Past the last capability of this kernel.
             Err(rustix::io::Errno::INVAL) => break,
-            // Without the right to, but not there either.
+            // We may not drop it, but it is not in the set anyway.
             Err(rustix::io::Errno::PERM)
                 if !rustix::thread::capability_is_in_bounding_set(one).unwrap_or(true) => {}
             done => done.context(|| format!("drop capability {bit} from the bounding set"))?,
@@ -108,7 +108,7 @@ pub(super) fn bounding(asked: Option<&LinuxCapabilities>) -> io::Result<()> {
     Ok(())
 }
 
-/// A process or one of its descendants can have this capability (but in a user namespace of its own making).
+/// Whether a process or its descendants can gain this capability, other than in a user namespace that they create.
 pub(super) fn may_have(process: &Process, capability: Capability) -> bool {
     let bounding = process
         .capabilities()
@@ -117,9 +117,9 @@ pub(super) fn may_have(process: &Process, capability: Capability) -> bool {
     bounding.is_some_and(|all| all.contains(&capability))
 }
 
-/// Sets the other capability sets. After the user has changed. What the runtime itself lacks is left out, with a note. Who
-/// asks for no sets has none. What is in `besides` is kept as well until the exec, which does not look at the permitted set. Source:
-/// capabilities(7), "Transformation of capabilities during execve()".
+/// Sets the other capability sets; call it after changing the user. Capabilities that the runtime lacks are dropped with a note, and
+/// missing sets are empty. `besides` is also kept until the exec, which ignores the permitted set. Source: capabilities(7),
+/// "Transformation of capabilities during execve()".
 pub(super) fn capabilities(
     asked: Option<&LinuxCapabilities>,
     besides: CapabilitySet,
@@ -142,7 +142,7 @@ pub(super) fn capabilities(
         effective: effective | besides,
         inheritable,
     };
-    // The kernel's rule, which it would not apply to what is only kept for us.
+    // Enforce the kernel's rule ourselves: it would not apply it to the capabilities in `besides`.
     let applied = if permitted.contains(effective) {
         rustix::thread::set_capabilities(None, sets)
     } else {
@@ -151,25 +151,25 @@ pub(super) fn capabilities(
     applied.context(|| "unable to apply caps".into())?;
     rustix::thread::clear_ambient_capability_set().context(|| "clear ambient capabilities".into())?;
     for one in wanted(LinuxCapabilities::ambient).intersection(have).iter() {
-        // The kernel's rule, and runc's words for it. The exec would hand on what is only kept for us.
+        // The kernel's rule, in runc's wording. Otherwise the exec would pass on the capabilities in `besides`.
         let raised = if permitted.contains(one) {
             rustix::thread::configure_capability_in_ambient_set(one, true)
         } else {
             Err(rustix::io::Errno::PERM)
         };
         if let Err(e) = raised {
-            notes.push(format!("{UNRAISED} {}: {e}", names(one)));
+            notes.push(format!("{AMBIENT_NOTE_PREFIX} {}: {e}", names(one)));
         }
     }
     Ok(())
 }
 
-/// Begins the note on a capability that is not in the permitted and the inheritable set both, and so in the ambient neither.
-pub(crate) const UNRAISED: &str = "can't raise ambient capability";
+/// Prefix of the note on a capability that cannot be ambient because it is not both permitted and inheritable.
+pub(crate) const AMBIENT_NOTE_PREFIX: &str = "can't raise ambient capability";
 
-/// Leaves this process no capability, nothing to see but the directory `root`, and nobody who may look into it but who may trace every
-/// process of the host. It has a mount namespace of its own.
-pub(crate) fn be_nobody(root: &Path) -> io::Result<()> {
+/// Drops all capabilities, confines this process to the directory `root`, and makes it non-dumpable, so that inspecting it takes the
+/// right to trace every process on the host. The process has its own mount namespace.
+pub(crate) fn drop_all_privileges(root: &Path) -> io::Result<()> {
     hide()?;
     Root::mount(&RootFs::Dir(root.to_owned()), root, None)?.enter(true, None, false)?;
     super::become_root(None, false)?;
@@ -180,7 +180,7 @@ pub(crate) fn be_nobody(root: &Path) -> io::Result<()> {
 fn set(capabilities: Option<&Capabilities>) -> CapabilitySet {
     let mut bits = 0;
     for capability in capabilities.into_iter().flatten() {
-        // Both name them as the kernel does, one without CAP_.
+        // Both crates use the kernel's names, one without the CAP_ prefix.
         if let Ok(c) = format!("CAP_{capability}").parse::<caps::Capability>() {
             bits |= c.bitmask();
         }

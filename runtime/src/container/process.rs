@@ -1,5 +1,4 @@
-//! The last steps of every process, first of a container or started in it later: from a child in the right namespaces
-//! to the exec.
+//! The final setup of a container's first process and of exec processes: from a child in the right namespaces to the exec.
 
 use std::{
     collections::HashSet,
@@ -32,14 +31,14 @@ pub(super) fn oom_score(process: &Process) -> io::Result<()> {
         return Ok(());
     };
     match fs::write(OOM_SCORE, &score) {
-        // A hidden process may not write it, and has it from who made it.
+        // A non-dumpable process cannot write it, but has inherited it.
         Err(_) if fs::read_to_string(OOM_SCORE).is_ok_and(|now| now.trim_end() == score) => Ok(()),
         done => done,
     }
 }
 
-/// What needs nothing of the container's but the host's `/proc`, where files of this process are its own only until it is hidden,
-/// which it is from here on. Call before it has another user or another root.
+/// Does the setup that needs only the host's `/proc`, then makes the process non-dumpable, which ends its ownership of its files
+/// there. Call it before changing the user or the root.
 pub(super) fn early(process: &Process, notes: &mut Vec<String>) -> io::Result<()> {
     match oom_score(process) {
         // Only the host's root may lower it.
@@ -52,7 +51,7 @@ pub(super) fn early(process: &Process, notes: &mut Vec<String>) -> io::Result<()
         done => done.context(|| "set oom_score_adj".into())?,
     }
     if let Some(label) = process.selinux_label().as_deref().filter(|l| !l.is_empty()) {
-        // The session keyring is made before the exec, and has the label of who makes it unless told otherwise.
+        // The session keyring is created before the exec, and by default gets its creator's label.
         label_next(&["exec", "keycreate"], label, "SELinux", notes)?;
     }
     if let Some(profile) = process.apparmor_profile().as_deref().filter(|p| !p.is_empty()) {
@@ -66,7 +65,7 @@ pub(super) fn early(process: &Process, notes: &mut Vec<String>) -> io::Result<()
     hide()
 }
 
-/// Writes the label of what comes next to `files` of `/proc/self/attr`.
+/// Writes the label for subsequent operations to `files` in `/proc/self/attr`.
 fn label_next(files: &[&str], value: &str, module: &str, notes: &mut Vec<String>) -> io::Result<()> {
     if !lsm::active(&module.to_lowercase()) {
         notes.push(format!("{module} is not active: {value:?} is ignored"));
@@ -78,8 +77,8 @@ fn label_next(files: &[&str], value: &str, module: &str, notes: &mut Vec<String>
         .context(|| format!("set the {module} label {value:?}"))
 }
 
-/// Connects the standard streams of a process of user `uid`. For a terminal `console` is its process end, which becomes the
-/// controlling terminal. Call in the container's root, which `has_null` unless its `/dev` is somebody else's.
+/// Connects the standard streams of a process of user `uid`. With a terminal, `console` is the slave, which becomes the controlling
+/// terminal. Call it in the container's root; `has_null` is false if its `/dev` is bound from elsewhere.
 pub(super) fn streams(stdio: &Stdio, console: Option<&OwnedFd>, uid: u32, has_null: bool) -> io::Result<()> {
     if let Some(console) = console {
         rustix::process::ioctl_tiocsctty(console).context(|| "take the controlling terminal".into())?;
@@ -102,17 +101,18 @@ pub(super) fn streams(stdio: &Stdio, console: Option<&OwnedFd>, uid: u32, has_nu
         let Some(open) = *fd else { continue };
         let found = rustix::fs::fstat(open).context(|| "inspect the standard streams".into())?;
         if has_null && rootfs::is_null(&found) {
-            // The host's, whose mode and owner root in a container could change.
+            // This is the host's /dev/null, whose mode and owner the container's root could change.
             *fd = None;
         } else if FileType::from_raw_mode(found.st_mode).is_fifo() && found.st_uid != uid {
-            // Only its owner may open it again by name (/dev/stdout and so on). Where it can't be given away it can be used as it is.
+            // Only the owner can reopen it by name (/dev/stdout and so on). If the chown fails, the pipe is still usable.
             let _ = rustix::fs::fchown(open, Some(Uid::from_raw(uid)), None);
         }
     }
     connect(fds)
 }
 
-/// Puts descriptors, which are standard streams in their places or none, where those are. A missing one is the null device.
+/// Installs `fds` as the standard streams, with the null device for missing ones. A file descriptor that is already a standard stream
+/// must be in its own position.
 fn connect(fds: [Option<BorrowedFd<'_>>; 3]) -> io::Result<()> {
     let null = if fds.iter().any(Option::is_none) {
         Some(null()?)
@@ -133,8 +133,8 @@ fn connect(fds: [Option<BorrowedFd<'_>>; 3]) -> io::Result<()> {
     Ok(())
 }
 
-/// The container's null device. A container that runs may have put anything there: no link is followed, and to open a pipe in both
-/// directions waits for nobody.
+/// Opens the container's null device. A running container may have put anything there, so links are not followed, and it is opened
+/// read-write, which does not block on a FIFO.
 fn null() -> io::Result<OwnedFd> {
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NOCTTY | OFlags::CLOEXEC;
     let null = rustix::fs::open("/dev/null", flags, Mode::empty()).context(|| "open /dev/null".into())?;
@@ -142,8 +142,8 @@ fn null() -> io::Result<OwnedFd> {
     Ok(null)
 }
 
-/// Begins what is said of a program that was found and can't be executed.
-pub(crate) const UNEXECUTED: &str = "exec /";
+/// Prefix of the error for a program that was found but cannot be executed.
+pub(crate) const EXEC_ERROR_PREFIX: &str = "exec /";
 
 /// A process that only has to be executed.
 #[derive(Debug)]
@@ -154,24 +154,24 @@ pub(super) struct Program {
     seccomp: Option<Filter>,
 }
 
-/// What [`prepare`] needs beside the process itself.
+/// The inputs of [`prepare`] besides the process itself.
 #[derive(Debug)]
-pub(super) struct Setting<'a> {
+pub(super) struct PrepareOptions<'a> {
     /// System call filter.
     pub seccomp: Option<&'a Filter>,
     /// The process dies with its creator.
     pub die_with_parent: bool,
-    /// How many descriptors from 3 on it keeps.
+    /// Number of file descriptors, from 3 up, that it inherits.
     pub preserve_fds: u32,
-    /// It keeps the additional groups of the creator.
+    /// It keeps the supplementary groups of the creator.
     pub keep_groups: bool,
-    /// The creator, who is told when it is ready.
+    /// The socket on which the creator is notified of readiness.
     pub creator: BorrowedFd<'a>,
-    /// Where it waits for its start, if not for the creator's word.
+    /// The socket on which it waits for its start, if that is not the creator's.
     pub gate: Option<BorrowedFd<'a>>,
 }
 
-/// Loads a filter; a listener goes to who is at the other end of `socket`.
+/// Loads a filter and sends its listener, if any, over `socket`.
 fn load(filter: &Filter, socket: BorrowedFd<'_>) -> io::Result<()> {
     match filter.load()? {
         Some(listener) => wire::send(socket, &FromChild::Listener, &[listener.as_fd()]),
@@ -179,11 +179,11 @@ fn load(filter: &Filter, socket: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-/// Sets limits, user, capabilities and directory, and finds the program. All descriptors are closed but the standard streams, those
-/// that the process keeps and those of `setting`: the caller owns no other any more.
+/// Sets limits, user, capabilities and working directory, and finds the program. Closes all file descriptors except the standard
+/// streams, the inherited ones and those in `setting`; the caller must own no others afterwards.
 pub(super) fn prepare(
     process: &Process,
-    setting: &Setting<'_>,
+    setting: &PrepareOptions<'_>,
     notes: &mut Vec<String>,
 ) -> io::Result<Program> {
     privileges::rlimits(process.rlimits().as_deref().unwrap_or_default(), notes)?;
@@ -200,13 +200,13 @@ pub(super) fn prepare(
         process.cwd().as_path()
     };
     let early_cwd = rustix::process::chdir(cwd);
-    // Others in the container can have the rights that we are about to have, and may look into us then. What is opened from here on
-    // is close-on-exec from its birth.
+    // Other processes in the container may have the credentials that we are about to take, and could then inspect us. Everything
+    // opened from here on is close-on-exec from the start.
     let keep: Vec<_> = [setting.creator].into_iter().chain(setting.gate).collect();
     skiff_sys::process::close_from(3 + setting.preserve_fds, &keep)?;
     privileges::bounding(process.capabilities().as_ref())?;
     privileges::user(user, setting.keep_groups)?;
-    // The filter comes last, or it would have to allow what we still do and wait for. Without no_new_privs that takes a right.
+    // The filter is loaded last, or it would have to allow our remaining calls. Without no_new_privs, loading needs a capability.
     let for_filter = if setting.seccomp.is_some() && !no_new_privs {
         CapabilitySet::SYS_ADMIN
     } else {
@@ -237,7 +237,7 @@ pub(super) fn prepare(
     })
 }
 
-/// A directory outside the root (a leaked descriptor of the host) has no path inside.
+/// Rejects a working directory outside the root (through a leaked host file descriptor), which has no path inside.
 fn check_directory() -> io::Result<()> {
     let here = rustix::process::getcwd(Vec::new()).context(|| "find the working directory".into())?;
     if here.as_bytes().starts_with(b"/") {
@@ -247,7 +247,7 @@ fn check_directory() -> io::Result<()> {
     }
 }
 
-/// Each variable once, with the value it has last, and `HOME` in any case.
+/// Deduplicates variables, keeping the last value, and makes sure that `HOME` is set.
 fn environment(asked: &[String], uid: u32) -> Vec<String> {
     fn name(variable: &str) -> &str {
         variable.split_once('=').map_or(variable, |(name, _)| name)
@@ -267,14 +267,14 @@ fn environment(asked: &[String], uid: u32) -> Vec<String> {
     env
 }
 
-/// Home directory by the container's own /etc/passwd.
+/// Looks up the home directory in the container's /etc/passwd.
 fn home(uid: u32) -> String {
     let home = passwd(uid, 5).filter(|home| !home.is_empty());
     home.unwrap_or_else(|| "/".to_owned())
 }
 
-/// A field of a user's line in /etc/passwd: 0 is the name, 5 the home directory. (The C library would load modules of this host's, for which
-/// a static program has no room.)
+/// Returns a field of a user's line in /etc/passwd: 0 is the name, 5 the home directory. (The C library would load the host's NSS
+/// modules, which a static binary cannot do.)
 pub(crate) fn passwd(uid: u32, field: usize) -> Option<String> {
     let passwd = fs::read("/etc/passwd").ok()?;
     String::from_utf8_lossy(&passwd).lines().find_map(|line| {
@@ -293,7 +293,7 @@ impl Program {
         load(&notifying, creator)
     }
 
-    /// Loads the system call filter; `starter`, who let the program run, is given the listener.
+    /// Loads the seccomp filter and sends its listener to `starter`, the process that started the program.
     pub fn confine(&self, starter: BorrowedFd<'_>) -> io::Result<()> {
         match &self.seccomp {
             Some(filter) => load(filter, starter),
@@ -301,13 +301,13 @@ impl Program {
         }
     }
 
-    /// What the program's environment will be.
+    /// Returns the program's environment.
     pub fn environment(&self) -> Vec<String> {
         let pairs = self.env.iter();
         pairs.map(|pair| pair.to_string_lossy().into_owned()).collect()
     }
 
-    /// Becomes the program. Returns only when that fails.
+    /// Executes the program. Returns only when that fails.
     pub fn execute(self) -> io::Error {
         skiff_sys::process::reset_signals();
         let Err(errno) = nix::unistd::execve(&self.path, &self.args, &self.env);
@@ -326,7 +326,7 @@ impl Program {
 /// Source: Linux, uapi/linux/magic.h.
 const DEVPTS_SUPER_MAGIC: i64 = 0x1cd1;
 
-/// A terminal made in the devpts at `/dev/pts` below `root`: its controlling end and the process's.
+/// Opens a terminal in the devpts at `/dev/pts` below `root`. Returns its master and its slave.
 pub(super) fn terminal(
     root: BorrowedFd<'_>,
     size: Option<(u16, u16)>,

@@ -1,4 +1,4 @@
-//! Scheduling, I/O priority, processors, memory placement and personality of a process.
+//! Scheduling, I/O priority, CPU affinity, memory policy and personality of a process.
 
 use std::io;
 
@@ -11,11 +11,11 @@ use skiff_sys::schedule;
 
 use crate::error::{Context, invalid};
 
-/// Carries out `scheduler` and `ioPriority` in this process.
+/// Applies `scheduler` and `ioPriority` to this process.
 pub(super) fn process(process: &Process) -> io::Result<()> {
     if let Some(scheduler) = process.scheduler() {
         schedule::set_scheduler(&attributes(scheduler)).context(|| match scheduler.policy() {
-            // The kernel wants all processors for it. Source: sched_setattr(2), EPERM.
+            // The kernel requires an affinity of all CPUs for this policy. Source: sched_setattr(2), EPERM.
             LinuxSchedulerPolicy::SchedDeadline => {
                 "set the scheduler (a deadline for the process scheduler can't be used together with AllowedCPUs)".into()
             }
@@ -72,7 +72,7 @@ fn io_priority(priority: &LinuxIOPriority) -> io::Result<()> {
     schedule::set_io_priority(class, priority.priority() as u32).context(|| "set the I/O priority".into())
 }
 
-/// What a configuration asks of every process of its container, the first one and later ones.
+/// Settings that apply to every process of a container, including exec processes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Domain {
     personality: Option<LinuxPersonality>,
@@ -89,7 +89,7 @@ impl Domain {
         }
     }
 
-    /// Puts this process into it. Before a system call filter may forbid that.
+    /// Applies the settings to this process. Call it before a seccomp filter can forbid that.
     pub(super) fn enter(&self) -> io::Result<()> {
         if let Some(personality) = &self.personality {
             let domain = match personality.domain() {
@@ -102,7 +102,7 @@ impl Domain {
     }
 }
 
-/// Carries out `linux.memoryPolicy` in this process.
+/// Applies `linux.memoryPolicy` to this process.
 fn memory_policy(policy: &LinuxMemoryPolicy) -> io::Result<()> {
     let mode = match policy.mode() {
         MemoryPolicyModeType::MpolDefault => 0,
@@ -131,19 +131,19 @@ fn memory_policy(policy: &LinuxMemoryPolicy) -> io::Result<()> {
     schedule::set_memory_policy(mode | flags, &mask).context(|| "set the memory policy: set_mempolicy".into())
 }
 
-/// The nodes of a memory policy.
+/// Parses the nodes of a memory policy.
 ///
 /// # Errors
-/// For what is no list, or names a node that no kernel has.
+/// If the list is malformed or names a node beyond any kernel's limit.
 pub(crate) fn memory_nodes(policy: &LinuxMemoryPolicy) -> io::Result<Vec<usize>> {
     list(policy.nodes().as_deref().unwrap_or_default())
         .map_err(|part| invalid(format!("invalid memory policy node: {part:?}")))
 }
 
-/// Processors of an `execCPUAffinity`.
+/// Parses the CPUs of an `execCPUAffinity`.
 ///
 /// # Errors
-/// For what is no list, or names a processor that no kernel has.
+/// If the list is malformed or names a CPU beyond any kernel's limit.
 pub(crate) fn processors(text: &str) -> io::Result<Vec<usize>> {
     match list(text) {
         Ok(cpus) if !cpus.is_empty() => Ok(cpus),
@@ -151,7 +151,7 @@ pub(crate) fn processors(text: &str) -> io::Result<Vec<usize>> {
     }
 }
 
-/// Counts out `0-2,5`; the part that is wrong is the error. As many as the kernel can be built for at most.
+/// Expands a list like `0-2,5`, up to the maximum that a kernel can be built for. The error is the invalid part.
 fn list(text: &str) -> Result<Vec<usize>, String> {
     let mut all = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -166,7 +166,7 @@ fn list(text: &str) -> Result<Vec<usize>, String> {
     Ok(all)
 }
 
-/// Lets this process run on all processors of its cgroup, whatever its creator had been confined to.
+/// Resets the affinity that was inherited from the creator to all CPUs of the cgroup.
 pub(super) fn all_processors() -> io::Result<()> {
     let mut set = nix::sched::CpuSet::new();
     for cpu in 0..nix::sched::CpuSet::count() {
@@ -176,18 +176,18 @@ pub(super) fn all_processors() -> io::Result<()> {
         .context(|| "reset the CPU affinity".into())
 }
 
-/// When an affinity holds: before the process is in the container's cgroup, or from then on.
+/// The phase in which an affinity applies: before or after the process enters the container's cgroup.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum When {
+pub(super) enum AffinityPhase {
     Initial,
     Final,
 }
 
-/// Carries out `execCPUAffinity` for process `pid` (0: this one).
-pub(super) fn affinity(affinity: Option<&ExecCPUAffinity>, when: When, pid: u32) -> io::Result<()> {
+/// Applies `execCPUAffinity` to process `pid` (0: this one).
+pub(super) fn affinity(affinity: Option<&ExecCPUAffinity>, when: AffinityPhase, pid: u32) -> io::Result<()> {
     let list = affinity.and_then(|a| match when {
-        When::Initial => a.initial().as_deref(),
-        When::Final => a.cpu_affinity_final().as_deref(),
+        AffinityPhase::Initial => a.initial().as_deref(),
+        AffinityPhase::Final => a.cpu_affinity_final().as_deref(),
     });
     let Some(list) = list.filter(|list| !list.is_empty()) else {
         return Ok(());

@@ -62,21 +62,21 @@ impl Root<'_> {
         } else {
             let tmpfs = Options {
                 data: vec!["mode=755".into()],
-                // Read-only when everything is there.
-                set: options.at_birth(),
+                // Made read-only once it is populated.
+                set: options.initial_attributes(),
                 ..Default::default()
             };
             self.tmpfs(destination, &tmpfs)
                 .context(|| "mount a tmpfs".into())?
         };
-        // From here a source has a name that sysfs need not be asked for (`cgroup::files`).
-        // (The descriptor that is open already is of the creator's mount namespace, from which nothing can be bound.)
+        // Paths relative to this directory avoid sysfs lookups (see `cgroup::files`). The cached file descriptor belongs to the
+        // creator's mount namespace, from which nothing can be bound.
         rustix::process::chdir(TOP)?;
         for h in own {
             let Some(name) = h.mount.file_name() else { continue };
             if let Err(e) = show(&h, &tree, name) {
                 let _ = rustix::fs::unlinkat(&tree, name, AtFlags::REMOVEDIR);
-                // It is mounted, and hidden by what is mounted over it.
+                // It is mounted, but hidden by another mount.
                 if e.kind() == io::ErrorKind::NotFound {
                     continue;
                 }
@@ -94,14 +94,14 @@ impl Root<'_> {
                 let _ = rustix::fs::symlinkat(name, &tree, controller.as_str());
             }
         }
-        // Of all of them at once.
+        // Set the attributes of all hierarchies at once.
         mounts::attributes(&tree, options.set, options.clear, true)
             .context(|| "set mount attributes".into())?;
         Ok(())
     }
 
-    /// Binds the host's directory of hierarchies, without those: the directories they are mounted on are there, and links with other
-    /// names of them. To make that anew takes a file system and a dozen calls. It is read-only from the beginning.
+    /// Binds the host's `/sys/fs/cgroup` non-recursively and read-only, which provides the hierarchies' mount points and alias
+    /// symlinks. Recreating those would take a file system and a dozen calls.
     fn host_names(&mut self, destination: &Path) -> io::Result<OwnedFd> {
         let target = make_in_root(self.fd.as_fd(), destination, Kind::Directory)?;
         let tree = super::open_tree(Path::new(TOP), false)?;
@@ -116,8 +116,8 @@ impl Root<'_> {
     }
 }
 
-/// Binds our cgroup of a hierarchy, below the current directory, to a directory in `tree`, in which no container has made anything: names
-/// in it lead where they say.
+/// Binds our cgroup of a hierarchy, relative to the current directory, to a directory in `tree`. No container has written to `tree`,
+/// so its paths can be trusted.
 fn show(hierarchy: &Hierarchy, tree: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match rustix::fs::mkdirat(tree, name, Mode::from_raw_mode(0o755)) {
         Err(rustix::io::Errno::EXIST) => (),
@@ -127,7 +127,7 @@ fn show(hierarchy: &Hierarchy, tree: &OwnedFd, name: &OsStr) -> io::Result<()> {
     let source = source.strip_prefix(TOP).unwrap_or(&source);
     let target = fd_path(tree).join(name);
     match rustix::mount::mount_bind(source, &target) {
-        // In a user namespace mounts below are locked to the one above: without them it may not be copied.
+        // In a user namespace, submounts are locked to their parent, so it can only be bound recursively.
         Err(rustix::io::Errno::INVAL) => Ok(rustix::mount::mount_bind_recursive(source, &target)?),
         done => Ok(done?),
     }

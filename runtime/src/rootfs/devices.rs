@@ -1,4 +1,4 @@
-//! `/dev`: the default devices, those asked for, and the links.
+//! `/dev`: the default devices, the configured ones, and the links.
 
 use std::{
     io,
@@ -45,9 +45,9 @@ struct Device<'a> {
 }
 
 impl Root<'_> {
-    /// Makes the devices: with mknod, or bound from the host where that is refused (a user namespace).
+    /// Creates the devices with mknod, or binds them from the host if that is denied (in a user namespace).
     pub fn devices(&mut self, asked: &[LinuxDevice]) -> io::Result<()> {
-        // Nodes are made with their modes.
+        // Create the nodes with their exact modes.
         let umask = rustix::process::umask(Mode::empty());
         let made = self.make_devices(asked);
         rustix::process::umask(umask);
@@ -68,7 +68,7 @@ impl Root<'_> {
             };
             self.device(&device, &mut parent)?;
         }
-        // Of the container's own terminals, whatever is asked for.
+        // ptmx always belongs to the container's own devpts, whatever is configured.
         for device in asked
             .iter()
             .filter(|device| device.path() != Path::new("/dev/ptmx"))
@@ -110,7 +110,7 @@ impl Root<'_> {
         Ok(())
     }
 
-    /// Makes `/dev` read-only if that was asked for: when everything is there, the terminal too.
+    /// Makes `/dev` read-only if requested. Call it once everything exists, including the terminal.
     pub(super) fn protect_dev(&self) -> io::Result<()> {
         if !self.readonly_dev {
             return Ok(());
@@ -132,7 +132,7 @@ impl Root<'_> {
         let (Some(directory), Some(name)) = (device.path.parent(), device.path.file_name()) else {
             return Err(invalid("the path has no file name"));
         };
-        // Most devices are neighbours.
+        // Most devices share a directory.
         let parent = match known {
             Some((path, parent)) if path == directory => &*parent,
             known => {
@@ -166,7 +166,7 @@ impl Root<'_> {
                 // A user namespace may make some nodes (0:0) and open none of them.
                 let _ = rustix::fs::unlinkat(parent, name, rustix::fs::AtFlags::empty());
             }
-            // Also told for what is there already.
+            // These are also returned if the node already exists.
             Err(rustix::io::Errno::PERM | rustix::io::Errno::EXIST | rustix::io::Errno::ROFS) => {
                 let found = self.existing(device.path)?;
                 let kind = found.map(|found| FileType::from_raw_mode(found.st_mode));
@@ -211,7 +211,8 @@ impl Root<'_> {
     }
 }
 
-/// A node on a file system mounted `nodev` (every one made in a user namespace) exists but cannot be opened.
+/// Whether a node can be opened. One on a file system mounted `nodev` (every one made in a user namespace) exists but
+/// cannot be opened.
 fn usable(parent: &OwnedFd, name: &std::ffi::OsStr, kind: FileType) -> bool {
     kind == FileType::Fifo
         || !matches!(
@@ -227,7 +228,7 @@ fn usable(parent: &OwnedFd, name: &std::ffi::OsStr, kind: FileType) -> bool {
 
 fn host_device(device: &Device<'_>) -> io::Result<PathBuf> {
     let number = rustix::fs::makedev(device.major, device.minor);
-    // Itself, not a link to it: /dev/stdin may be any device.
+    // Do not follow links: /dev/stdin may lead to any device.
     let matches = |path: &Path| {
         rustix::fs::lstat(path)
             .is_ok_and(|s| s.st_rdev == number && FileType::from_raw_mode(s.st_mode) == device.kind)

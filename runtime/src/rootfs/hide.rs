@@ -16,13 +16,13 @@ use skiff_sys::{
 use super::{Root, attach, copy_of, mounts, options::Options};
 use crate::error::{Context, invalid};
 
-/// The file is the null device, whatever its name.
+/// Whether the file is the null device, whatever its name.
 pub(crate) fn is_null(found: &Stat) -> bool {
     FileType::from_raw_mode(found.st_mode) == FileType::CharacterDevice
         && found.st_rdev == rustix::fs::makedev(1, 3)
 }
 
-/// What was opened at `/dev/null` must be that device.
+/// Checks that a file opened as `/dev/null` is that device.
 pub(crate) fn check_null(opened: &OwnedFd) -> io::Result<()> {
     if is_null(&rustix::fs::fstat(opened)?) {
         Ok(())
@@ -31,29 +31,30 @@ pub(crate) fn check_null(opened: &OwnedFd) -> io::Result<()> {
     }
 }
 
-/// What is put over paths that are to be hidden, once it is needed.
+/// The sources that are mounted over masked paths, created on first use.
 #[derive(Debug, Default)]
-pub(super) struct Covers {
+pub(super) struct MaskSources {
     null: Option<OwnedFd>,
     /// One empty read-only tmpfs, bound everywhere.
     empty: Option<OwnedFd>,
 }
 
-impl Covers {
+impl MaskSources {
     /// The host's null device.
     fn null(&mut self) -> io::Result<&OwnedFd> {
         match &mut self.null {
             Some(null) => Ok(null),
             missing => {
                 let null = mounts::host("/dev/null")?;
-                // Of the host, where no container can have exchanged it; looked at all the same, for who uses a container's.
+                // No container can have replaced the host's, but check anyway, in case the runtime itself uses a
+                // container's.
                 check_null(&null)?;
                 Ok(missing.insert(null))
             }
         }
     }
 
-    /// An empty directory, as a mount to be attached.
+    /// Returns a detached mount of an empty directory.
     fn empty(&mut self) -> io::Result<OwnedFd> {
         if let Some(empty) = &self.empty {
             return copy_of(empty, false);
@@ -69,14 +70,14 @@ impl Covers {
             ..Default::default()
         };
         mount_setattr(tmpfs.as_fd(), &change)?;
-        // Copies are made of the one that is attached.
+        // Later masks are clones of the attached mount.
         self.empty = Some(tmpfs.try_clone()?);
         Ok(tmpfs)
     }
 }
 
 impl Root<'_> {
-    /// Hides `masked` behind nothing and makes `readonly` read-only. Missing paths are no error.
+    /// Masks `masked` and makes `readonly` read-only. Missing paths are not an error.
     pub fn hide<'a>(
         &mut self,
         masked: impl Iterator<Item = &'a String>,

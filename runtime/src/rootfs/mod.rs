@@ -38,32 +38,33 @@ use crate::{
 };
 
 /// Longest option string that mount(2) takes, with room for the rest.
-const LONGEST_OPTIONS: usize = 4000;
+const MAX_OPTIONS_BYTES: usize = 4000;
 
-/// The root of a container that is being put together.
+/// A container's root while it is being assembled.
 #[derive(Debug)]
 pub(crate) struct Root<'a> {
     /// Its directory, on top of everything mounted there so far.
     fd: OwnedFd,
-    /// In a mount namespace that is not the container's alone.
+    /// Whether the mount namespace is shared with other processes.
     shared: bool,
-    /// How to find out about our cgroups, until somebody had to know.
+    /// Looks up our cgroups on first use.
     membership: Option<Membership<'a>>,
-    /// How to get into the network namespace, until a mount has needed it.
+    /// Enters the network namespace when a mount first needs it.
     network: Option<Enter<'a>>,
-    /// Nothing that happens to the other mounts of this namespace is seen elsewhere.
+    /// Whether changes to the other mounts of this namespace stay private to it.
     apart: bool,
-    /// `/dev` is to be read-only when the devices are there.
+    /// Whether to make `/dev` read-only once the devices exist.
     readonly_dev: bool,
-    /// Device nodes that this process makes can be used (not so in a user namespace).
+    /// Whether device nodes that this process creates are usable (false in a user namespace).
     own_devices: bool,
-    /// What hides paths.
-    covers: hide::Covers,
-    /// What could not be done as asked and was done differently.
+    /// Sources for masking paths.
+    covers: hide::MaskSources,
+    /// Notes on deviations from the configuration.
     pub notes: Vec<String>,
 }
 
-/// Our cgroups, known only after the creator has moved us there: it takes milliseconds, in which the other mounts are made.
+/// Our cgroups, known only after the creator has moved us into them. That takes milliseconds, during which the other mounts are set
+/// up.
 pub(crate) struct Membership<'a> {
     join: Option<Box<dyn FnOnce() -> io::Result<Cgroups> + 'a>>,
     known: Cgroups,
@@ -72,17 +73,17 @@ pub(crate) struct Membership<'a> {
 /// The cgroups this process is in.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cgroups {
-    /// As the host names them.
+    /// With their paths on the host.
     pub hierarchies: Vec<Hierarchy>,
     /// This process is the root of a cgroup namespace.
     pub own_namespace: bool,
-    /// No process of the container can make writable what is read-only. (Only one that is given CAP_SYS_ADMIN from outside, by `exec`,
-    /// which can mount the host's hierarchies anyway.)
+    /// No process of the container can remount a read-only mount writable. (The exception, one that `exec` gives CAP_SYS_ADMIN, can
+    /// mount the host's hierarchies anyway.)
     pub stays_readonly: bool,
 }
 
 impl<'a> Membership<'a> {
-    /// `join` waits for the move and looks.
+    /// `join` waits for the move and returns the cgroups.
     pub fn new(join: impl FnOnce() -> io::Result<Cgroups> + 'a) -> Self {
         Membership {
             join: Some(Box::new(join)),
@@ -115,8 +116,8 @@ impl std::fmt::Debug for Membership<'_> {
 }
 
 impl<'a> Root<'a> {
-    /// Binds the root file system on itself where everybody of the caller's mount namespace sees it: what is mounted below
-    /// goes with it, and is seen nowhere else.
+    /// Binds the root file system onto itself in the caller's shared mount namespace. Mounts below it are removed with it and
+    /// propagate nowhere else.
     pub fn mount_shared(dir: &Path) -> io::Result<Self> {
         let tree = open_tree(dir, true).context(|| format!("open the root file system {dir:?}"))?;
         let private = MountAttr {
@@ -137,7 +138,7 @@ impl<'a> Root<'a> {
             membership: None,
             network: None,
             readonly_dev: false,
-            covers: hide::Covers::default(),
+            covers: hide::MaskSources::default(),
             own_devices: skiff_sys::idmap::in_first_namespace(),
             notes: Vec::new(),
         }
@@ -170,7 +171,7 @@ impl<'a> Root<'a> {
         Ok(Self::at(open_path(&path)?, false, apart))
     }
 
-    /// Mounts a root file system at an existing directory that the creator has made ([`prepared::root`]).
+    /// Mounts a root file system that the creator has prepared ([`prepared::root`]) at an existing directory.
     pub fn mount_prepared(tree: &OwnedFd, at: &Path) -> io::Result<Self> {
         attach(tree, open_path(at)?).context(|| format!("mount the root file system at {at:?}"))?;
         let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
@@ -178,12 +179,12 @@ impl<'a> Root<'a> {
         Ok(Self::at(open_path(at)?, false, true))
     }
 
-    /// Tells how to find out which cgroups a mount of type `cgroup` shows.
+    /// Sets the lookup of the cgroups that a mount of type `cgroup` shows.
     pub fn show_cgroups(&mut self, membership: Membership<'a>) {
         self.membership = Some(membership);
     }
 
-    /// Tells how to get into the network namespace, which is still being made: it decides what some mounts show.
+    /// Sets the callback that enters the network namespace, which is still being created and determines what some mounts show.
     pub fn enter_network_with(&mut self, enter: impl FnOnce() -> io::Result<()> + 'a) {
         self.network = Some(Enter(Box::new(enter)));
     }
@@ -203,7 +204,7 @@ impl<'a> Root<'a> {
         self.fd.as_fd()
     }
 
-    /// Makes a directory where that is possible; it may be missing on purpose (a read-only root).
+    /// Creates a directory, best effort; it may be missing on purpose (a read-only root).
     pub fn make_directory(&self, path: &Path) {
         let _ = skiff_sys::path::make_in_root(self.fd.as_fd(), path, skiff_sys::path::Kind::Directory);
     }
@@ -224,13 +225,13 @@ impl<'a> Root<'a> {
         self.bind(source, destination, &options)
     }
 
-    /// Takes the host's procfs and sysfs out of this mount namespace, where they would stay behind a moved root. While one is there
-    /// that nothing is mounted over, the kernel lets a user namespace within the container mount another without what was hidden.
-    fn put_away_kernel_mounts(&self) -> io::Result<()> {
+    /// Unmounts the host's procfs and sysfs from this mount namespace, where they would remain behind a moved root. While a fully
+    /// visible one exists, the kernel lets a nested user namespace mount another without the masks.
+    fn unmount_host_proc_and_sys(&self) -> io::Result<()> {
         let root = std::fs::read_link(fd_path(&self.fd))?;
         let mounts =
             std::fs::read_to_string("/proc/self/mountinfo").context(|| "read the mount table".into())?;
-        // Those below others first. Source: proc_pid_mountinfo(5).
+        // Submounts first. Source: proc_pid_mountinfo(5).
         for line in mounts.lines().rev() {
             let kind = line.split(" - ").nth(1).and_then(|rest| rest.split(' ').next());
             let Some(at) = line.split(' ').nth(4).map(unescape) else {
@@ -247,9 +248,9 @@ impl<'a> Root<'a> {
             let taken = rustix::mount::mount_change(&at, slave)
                 .and_then(|()| rustix::mount::unmount(&at, UnmountFlags::DETACH));
             match taken {
-                // Gone with one above it, or hidden by another mount.
+                // Already unmounted with its parent, or hidden by another mount.
                 Ok(()) | Err(rustix::io::Errno::NOENT) => (),
-                // A user namespace may not take away what is its parent's: it is covered.
+                // A user namespace cannot unmount its parent's mounts, so cover this one.
                 Err(rustix::io::Errno::INVAL | rustix::io::Errno::PERM) => {
                     let none = None::<&std::ffi::CStr>;
                     rustix::mount::mount("tmpfs", &at, "tmpfs", MountFlags::empty(), none)
@@ -261,19 +262,19 @@ impl<'a> Root<'a> {
         Ok(())
     }
 
-    /// Makes the root the calling process's `/` and lets go of everything else.
+    /// Makes the root the calling process's `/` and detaches everything else.
     pub fn enter(self, readonly: bool, propagation: Option<&str>, no_pivot: bool) -> io::Result<Vec<String>> {
         self.protect_dev()?;
         if no_pivot && !self.shared {
-            self.put_away_kernel_mounts()?;
+            self.unmount_host_proc_and_sys()?;
         }
         let old = open_path(Path::new("/"))?;
         rustix::process::fchdir(&self.fd).context(|| "enter the root file system".into())?;
         if self.shared {
-            // What else is mounted is not ours to put away.
+            // The other mounts are not ours to unmount.
             rustix::process::chroot(".").context(|| "chroot".into())?;
         } else if no_pivot {
-            // On an initramfs there is nothing that pivot_root could put away.
+            // On an initramfs there is no old root that pivot_root could move away.
             if !self.apart {
                 // Moved onto a shared mount, it would cover the host's root too.
                 propagation::change_containing_mount(Path::new("/"), MountPropagationFlags::DOWNSTREAM)?;
@@ -311,7 +312,7 @@ fn open_path(path: &Path) -> io::Result<OwnedFd> {
     rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).context(|| format!("open {path:?}"))
 }
 
-/// An open file as a path of the host's `/proc`.
+/// Returns the path of an open file in the host's `/proc`.
 fn fd_path(fd: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
 }
@@ -334,7 +335,7 @@ pub(crate) fn read_only_mount(path: &Path) -> io::Result<OwnedFd> {
     Ok(mount)
 }
 
-/// A detached copy of the mount that an open file lies in, from there on.
+/// Returns a detached bind mount of an open file.
 fn copy_of(file: &OwnedFd, recursive: bool) -> io::Result<OwnedFd> {
     let mut flags =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
@@ -346,7 +347,7 @@ fn copy_of(file: &OwnedFd, recursive: bool) -> io::Result<OwnedFd> {
 fn attach(mount: impl AsFd, target: impl AsFd) -> io::Result<()> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     match rustix::mount::move_mount(&mount, "", &target, "", flags) {
-        // What mount(2) says then, by which people and engines know that one is a directory and the other is not.
+        // Return mount(2)'s error, by which users and engines recognize a mismatch of directory and file.
         Err(rustix::io::Errno::INVAL) if is_directory(&mount)? != is_directory(&target)? => {
             Err(rustix::io::Errno::NOTDIR.into())
         }
@@ -379,7 +380,7 @@ pub fn mount_overlay(
     // 6.5 layers can be given one by one, but older kernels are in use.)
     let mut open = Vec::new();
     let mut source = b"overlay".to_vec();
-    let options = if by_path.len() <= LONGEST_OPTIONS {
+    let options = if by_path.len() <= MAX_OPTIONS_BYTES {
         by_path
     } else {
         source = short_names(lower);
@@ -398,15 +399,15 @@ pub fn mount_overlay(
         .context(|| format!("mount the overlay with upper directory {upper:?}"))
 }
 
-/// The beginnings of the layers' names, as long as there is room: who removes layers looks in /proc/*/mountinfo for those in use, where
-/// descriptors say nothing.
+/// Returns the prefixes of the layers' names, as many as fit. Layer removal searches /proc/*/mountinfo for layers in use, and file
+/// descriptor paths would not identify them.
 fn short_names(lower: &[PathBuf]) -> Vec<u8> {
     let mut names = Vec::new();
     for name in lower.iter().rev().filter_map(|layer| layer.file_name()) {
         names.extend(name.as_bytes().iter().take(12));
         names.push(b',');
     }
-    names.truncate(LONGEST_OPTIONS);
+    names.truncate(MAX_OPTIONS_BYTES);
     names
 }
 
@@ -425,7 +426,7 @@ fn overlay_options(
     options
 }
 
-/// A path as overlayfs reads it: `:` parts layers and `,` options.
+/// Escapes a path for overlayfs, where `:` separates layers and `,` options.
 fn escape(path: &Path) -> String {
     let mut escaped = String::new();
     for c in path.to_string_lossy().chars() {

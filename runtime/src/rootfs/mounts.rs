@@ -32,8 +32,8 @@ use crate::{
 /// Types of mounts that are the same in every network namespace.
 const LOCAL: &[&str] = &["bind", "none", "proc", "tmpfs", "devpts", "mqueue", "overlay"];
 
-/// From where on all mounts of a list lie below `/sys`, and so have nothing to do with devices or with what is hidden in
-/// `/proc`. What they show depends on the network namespace and the cgroup, which the creator is still making.
+/// Returns the index from which all mounts lie below `/sys`, and so affect neither devices nor the masks in `/proc`. Their content
+/// depends on the network namespace and the cgroup, which the creator is still setting up.
 pub(crate) fn below_sys(mounts: &[Mount]) -> usize {
     let below = |mount: &Mount| {
         let destination = mount.destination();
@@ -42,8 +42,8 @@ pub(crate) fn below_sys(mounts: &[Mount]) -> usize {
     mounts.len() - mounts.iter().rev().take_while(|mount| below(mount)).count()
 }
 
-/// Whether `/dev` is bound from elsewhere, mostly the host's. As with runc nothing is made there then, since it would be made, and
-/// the host's `ptmx` replaced, for all who use it.
+/// Whether `/dev` is bound from elsewhere, usually the host. As in runc, nothing is then created in it, because that, and replacing
+/// `ptmx`, would affect all its users.
 pub(crate) fn bind_dev(mounts: &[Mount]) -> bool {
     mounts.iter().any(|mount| {
         let options = Options::parse(mount.options().as_deref().unwrap_or_default());
@@ -57,12 +57,12 @@ fn is_dev(mount: &Mount) -> bool {
     destination.eq(Path::new("/dev").components())
 }
 
-/// Begins what is said of a mount that can't be made, as with runc.
-pub(crate) const FAILED: &str = "error mounting";
+/// Prefix of mount errors, as in runc.
+pub(crate) const MOUNT_ERROR_PREFIX: &str = "error mounting";
 
 impl Root<'_> {
-    /// Carries out a part of the mount list. Relative sources of bind mounts start at `bundle`; what `prepared` gives (by
-    /// place in the list) is a mount already that has only to be attached. New file systems get the SELinux `label`.
+    /// Performs a range of the mount list. Relative bind sources start at `bundle`. `prepared` returns, by index, mounts that only
+    /// need to be attached. New file systems get the SELinux `label`.
     pub fn mounts(
         &mut self,
         mounts: &[Mount],
@@ -82,7 +82,10 @@ impl Root<'_> {
             });
             done.context(|| {
                 let source = mount.source().as_deref().unwrap_or(Path::new(""));
-                format!("{FAILED} {source:?} to rootfs at {:?}", mount.destination())
+                format!(
+                    "{MOUNT_ERROR_PREFIX} {source:?} to rootfs at {:?}",
+                    mount.destination()
+                )
             })?;
         }
         Ok(())
@@ -169,7 +172,7 @@ impl Root<'_> {
         let mounted = open_in_root(self.fd.as_fd(), destination, OFlags::PATH, Mode::empty())?;
         let (name, value) = ("security.selinux", label.as_bytes());
         match rustix::fs::setxattr(fd_path(&mounted), name, value, XattrFlags::empty()) {
-            // Made with the namespace, it belongs to who has made that.
+            // The file system was created with the namespace, and belongs to the namespace's creator.
             Err(e @ (rustix::io::Errno::PERM | rustix::io::Errno::ACCESS)) => {
                 self.notes.push(format!("{destination:?} keeps its label: {e}"));
                 Ok(())
@@ -178,8 +181,8 @@ impl Root<'_> {
         }
     }
 
-    /// Attaches a mount that the creator has made. Made outside, it is a peer of its source; like what is bound in here it
-    /// is to hear of the source's mounts but not tell of its own.
+    /// Attaches a mount that the creator has prepared. Created outside, it is a peer of its source, so it is made a slave like the
+    /// binds that are created here.
     fn prepared(&mut self, tree: &OwnedFd, mount: &Mount) -> io::Result<()> {
         let mut options = Options::parse(mount.options().as_deref().unwrap_or_default());
         let slave = MountAttr {
@@ -189,7 +192,8 @@ impl Root<'_> {
         };
         mount_setattr(tree.as_fd(), &slave).context(|| "set mount propagation".into())?;
         if !self.own_devices {
-            // The kernel would let us: the mount was made in our parent's user namespace.
+            // Keep the source's restrictions: the kernel would let us clear them, because the mount was created in the parent user
+            // namespace.
             options = options.adding_to(present_attributes(tree)?)?;
         }
         self.place(tree, mount.destination(), &options)
@@ -203,7 +207,7 @@ impl Root<'_> {
     /// Attaches a mount of a directory or file, with the attributes asked for.
     fn place(&mut self, tree: &OwnedFd, destination: &Path, options: &Options) -> io::Result<()> {
         if !options.data.is_empty() {
-            // Not refused: engines leave words of their own among them (`z`, `nocopy`, `volume-opt=…`).
+            // Not an error: engines leave their own options in the list (`z`, `nocopy`, `volume-opt=…`).
             self.notes.push(format!(
                 "ignored for {destination:?}, whose file system is mounted elsewhere: {}",
                 options.data.join(", ")
@@ -216,7 +220,7 @@ impl Root<'_> {
             change(tree, options)?;
         }
         if destination == Path::new("/sys") && options.set & MOUNT_ATTR_RDONLY != 0 {
-            // The host's, bound: what is mounted below it (the cgroups) is not to be writable either.
+            // This is the host's /sys, whose submounts (the cgroups) must be read-only too.
             let all = MountAttr {
                 set: MOUNT_ATTR_RDONLY,
                 recursive: true,
@@ -236,7 +240,8 @@ impl Root<'_> {
     fn file_system(&mut self, fs_type: &str, mount: &Mount, options: &Options) -> io::Result<()> {
         let mut options = options.clone();
         if fs_type == "tmpfs" && !options.data.iter().any(|word| word.starts_with("mode=")) {
-            // As what was there before (/tmp stays sticky); where nothing was the kernel's, which lets everybody write. As with runc.
+            // As in runc, inherit the mode of the existing directory (/tmp stays sticky). Without one, keep the kernel's
+            // world-writable default.
             let before = open_in_root(self.fd.as_fd(), mount.destination(), OFlags::PATH, Mode::empty());
             if let Ok(before) = before {
                 let mode = rustix::fs::fstat(&before)?.st_mode & 0o7777;
@@ -250,7 +255,7 @@ impl Root<'_> {
         };
         let options = &options;
         let allowed = self.check_target(&target, || Ok(fs_type == "proc"));
-        // If that fails the longer way tells what was wrong.
+        // On failure, the slow path reports the precise error.
         if allowed.is_ok() && mount_in_one(fs_type, mount.source().as_deref(), options, &target.fd).is_ok() {
             return Ok(());
         }
@@ -271,11 +276,11 @@ impl Root<'_> {
         }
         let mut options = options.clone();
         if is_dev(mount) && options.set & MOUNT_ATTR_RDONLY != 0 {
-            // The devices have to be made there first.
+            // The devices have to be created first.
             options.set &= !MOUNT_ATTR_RDONLY;
             self.readonly_dev = true;
         }
-        change(&tree, &options.beyond_birth())?;
+        change(&tree, &options.remaining_changes())?;
         attach(&tree, &target.fd)
     }
 
@@ -287,13 +292,13 @@ impl Root<'_> {
     }
 }
 
-/// The attributes of a mount, but that of a file system which is read-only as a whole.
+/// Returns the attributes of a mount, not counting a read-only superblock.
 fn present_attributes(tree: &OwnedFd) -> io::Result<u64> {
     use skiff_sys::mount as attr;
     let flags = || Ok::<_, io::Error>(rustix::fs::fstatvfs(tree)?.f_flag);
     let mut found = flags()?;
     if found.contains(Flags::RDONLY) {
-        // Told for either: it shows when the mount's own is taken away for a moment. Nobody else has this mount.
+        // statvfs reports RDONLY for both, so clear the mount's flag briefly to tell them apart. No other process has this mount.
         let own = |set, clear| {
             let change = MountAttr {
                 set,
@@ -334,10 +339,10 @@ fn present_attributes(tree: &OwnedFd) -> io::Result<u64> {
     Ok(set)
 }
 
-/// A detached copy of what is to be bound.
+/// Returns a detached copy of a bind source.
 pub(super) fn bind_source(source: &Path, options: &Options) -> io::Result<OwnedFd> {
     match open_tree(source, options.bind_recursive) {
-        // In a user namespace mounts below are locked to the one above: without them it may not be copied.
+        // In a user namespace, submounts are locked to their parent, so it can only be copied recursively.
         Err(e) if e.raw_os_error() == Some(libc::EINVAL) && !options.bind_recursive => {
             open_tree(source, true)
         }
@@ -349,7 +354,7 @@ pub(super) fn bind_source(source: &Path, options: &Options) -> io::Result<OwnedF
 /// Mounts a new file system with one system call, where [`new_file_system`] and what follows it take ten.
 ///
 /// # Errors
-/// The kernel's, and `Unsupported` for options that one call is not enough for.
+/// Any error from the kernel, and `Unsupported` for options that one call cannot express.
 pub(super) fn mount_in_one(
     fs_type: &str,
     source: Option<&Path>,
@@ -360,7 +365,7 @@ pub(super) fn mount_in_one(
     let (Some(flags), false) = (options.as_flags(), options.data.iter().any(is_escaped)) else {
         return Err(io::ErrorKind::Unsupported.into());
     };
-    // The kernel copies a whole page, whatever the length: of the heap that would be much that nobody has touched yet.
+    // The kernel copies a whole page, whatever the length. On the heap, much of that would be untouched memory.
     let mut page = [0; 4096];
     let mut rest = &mut page[..4095];
     for (at, word) in options.data.iter().enumerate() {
@@ -388,15 +393,15 @@ pub(super) fn new_file_system(
         .context(|| format!("open a file system of type {fs_type:?}"))?;
     if let Some(source) = source {
         rustix::mount::fsconfig_set_string(&fs, "source", source)?;
-        // A disk that is to be read is written to all the same (its journal is replayed) unless the file system knows. Those without a
-        // disk may be shared, or filled first: of them only the mount is read-only.
+        // A read-only disk is still written to (its journal is replayed) unless the superblock is read-only. Diskless file systems may
+        // be shared or populated first, so only their mount is read-only.
         let is_disk =
             |found: rustix::fs::Stat| FileType::from_raw_mode(found.st_mode) == FileType::BlockDevice;
         if options.set & MOUNT_ATTR_RDONLY != 0 && rustix::fs::stat(source).is_ok_and(is_disk) {
             rustix::mount::fsconfig_set_flag(&fs, "ro")?;
         }
     }
-    // These two have no word here: whether changes are counted for others who read the disk, and whether the kernel writes to its log.
+    // The new mount API has no option for these two: counting changes for other readers of the disk, and silencing the kernel log.
     let asked = options.superblock & !(libc::MS_I_VERSION | libc::MS_SILENT);
     for (word, ..) in SUPERBLOCK.iter().filter(|(.., flag)| asked & flag != 0) {
         rustix::mount::fsconfig_set_flag(&fs, *word)?;
@@ -412,7 +417,7 @@ pub(super) fn new_file_system(
             .map_err(|e| refused(e, fs_type, word))?;
     }
     rustix::mount::fsconfig_create(&fs)?;
-    let attributes = MountAttrFlags::from_bits_retain(options.at_birth() as u32);
+    let attributes = MountAttrFlags::from_bits_retain(options.initial_attributes() as u32);
     Ok(rustix::mount::fsmount(
         &fs,
         FsMountFlags::FSMOUNT_CLOEXEC,
@@ -457,8 +462,8 @@ pub(super) fn attributes(mount: &OwnedFd, set: u64, clear: u64, recursive: bool)
         ..Default::default()
     };
     match mount_setattr(mount.as_fd(), &both) {
-        // A user namespace may not take back what its parent has set (a read-only file system stays read-only when `rw` is
-        // asked for): what is asked in addition still holds.
+        // A user namespace cannot clear attributes that its parent has set (a read-only file system stays read-only despite `rw`).
+        // Still set the additional ones.
         Err(e) if e.raw_os_error() == Some(libc::EPERM) && clear != 0 => {
             let more = MountAttr {
                 set: set & !skiff_sys::mount::MOUNT_ATTR__ATIME,
@@ -471,8 +476,8 @@ pub(super) fn attributes(mount: &OwnedFd, set: u64, clear: u64, recursive: bool)
     }
 }
 
-/// Copies what a directory holds into a new tmpfs: regular files, directories and links, with modes and owners. Others may write to
-/// the directory meanwhile: so each entry is opened once, without following a link, and everything is asked of what is open.
+/// Copies a directory's regular files, directories and links into a new tmpfs, with modes and owners. Others may write to the
+/// directory meanwhile, so each entry is opened once, without following links, and inspected through its file descriptor.
 fn copy_up(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     for name in skiff_sys::file::names(fd_path(from))? {
@@ -498,12 +503,12 @@ fn copy_up(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
         }
         let owner = (Uid::from_raw(found.st_uid), Gid::from_raw(found.st_gid));
         match rustix::fs::chownat(to, &name, Some(owner.0), Some(owner.1), AtFlags::SYMLINK_NOFOLLOW) {
-            // An owner that the user namespace does not know.
+            // The owner is not mapped in the user namespace.
             Err(rustix::io::Errno::PERM | rustix::io::Errno::INVAL) => (),
             done => done?,
         }
         if kind != FileType::Symlink {
-            // After the owner: changing that takes set-user-id bits away.
+            // After the chown, which clears set-user-ID bits.
             rustix::fs::chmodat(to, &name, mode, AtFlags::empty())?;
         }
     }
@@ -513,14 +518,14 @@ fn copy_up(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
 fn same_pid_namespace() -> bool {
     let own = std::fs::read_link("/proc/self/ns/pid");
     let first = std::fs::read_link("/proc/1/ns/pid");
-    // Without permission to look at process 1 it is somebody else's, so we are not in a namespace of our own.
+    // If we may not inspect PID 1, it is not ours, so we are not in a namespace of our own.
     match (own, first) {
         (Ok(own), Ok(first)) => own == first,
         _ => rustix::process::getpid().as_raw_nonzero().get() != 1,
     }
 }
 
-/// Opens a path of the host for a bind mount that must not follow a last link.
+/// Opens a path of the host for a bind mount that must not follow a final symlink.
 pub(super) fn host(path: &str) -> io::Result<OwnedFd> {
     open_path(Path::new(path))
 }

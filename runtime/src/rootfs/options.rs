@@ -1,11 +1,11 @@
-//! Mount options of an OCI configuration, parsed into what the kernel's mount calls take.
+//! Mount options of an OCI configuration, parsed into the arguments of the kernel's mount calls.
 
 use std::io;
 
 use rustix::mount::{MountFlags, MountPropagationFlags};
 use skiff_sys::mount as attr;
 
-/// Words that are not handed to the file system, for `features`.
+/// Options that are not passed to the file system, for `features`.
 pub(crate) const KNOWN: &[&str] = &[
     "async",
     "atime",
@@ -78,13 +78,13 @@ pub(crate) struct Options {
     pub bind: bool,
     /// `rbind`.
     pub bind_recursive: bool,
-    /// Change what is mounted there already.
+    /// Change an existing mount.
     pub remount: bool,
     /// Mount attributes to set on this mount.
     pub set: u64,
     /// Mount attributes to clear on it.
     pub clear: u64,
-    /// A word says how access times are kept (`atime` and the like only take such a word back).
+    /// An option selects an atime mode (`atime` and the like only undo such an option).
     pub atime_chosen: bool,
     /// Mount attributes to set on it and all below.
     pub set_recursive: u64,
@@ -104,7 +104,7 @@ pub(crate) struct Options {
     pub idmap_recursive: bool,
 }
 
-/// How mount events travel.
+/// A mount propagation type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Propagation {
     /// `MS_SHARED`, `MS_SLAVE`, `MS_PRIVATE`, `MS_UNBINDABLE`.
@@ -130,21 +130,21 @@ impl Propagation {
         Some(Propagation { kind, recursive })
     }
 
-    /// As mount(2) takes it.
+    /// Returns the flags for mount(2).
     pub fn flags(self) -> MountPropagationFlags {
         let bits = self.kind | if self.recursive { libc::MS_REC } else { 0 };
         MountPropagationFlags::from_bits_retain(bits as u32)
     }
 }
 
-/// All attributes but those of access times.
+/// All attributes except the atime ones.
 const ALL: u64 = LOCKED | attr::MOUNT_ATTR_NOSYMFOLLOW;
 
-/// Those that a user namespace can't take from a mount of its parent's. Source: mount_namespaces(7), "Restrictions".
+/// Attributes that a user namespace cannot clear on a mount of its parent's. Source: mount_namespaces(7), "Restrictions".
 const LOCKED: u64 =
     attr::MOUNT_ATTR_RDONLY | attr::MOUNT_ATTR_NOSUID | attr::MOUNT_ATTR_NODEV | attr::MOUNT_ATTR_NOEXEC;
 
-/// Words that are flags of a file system and not of one mount of it, and those that take them back. Source: Linux, uapi/linux/mount.h.
+/// Superblock options, which apply to a file system rather than to one mount, and their negations. Source: Linux, uapi/linux/mount.h.
 pub(super) const SUPERBLOCK: &[(&str, Option<&str>, u64)] = &[
     ("sync", Some("async"), libc::MS_SYNCHRONOUS),
     ("dirsync", None, libc::MS_DIRSYNC),
@@ -154,7 +154,7 @@ pub(super) const SUPERBLOCK: &[(&str, Option<&str>, u64)] = &[
     ("silent", Some("loud"), libc::MS_SILENT),
 ];
 
-/// One attribute word: bits to set and to clear.
+/// Returns the bits that one attribute option sets and clears.
 fn attribute(word: &str) -> Option<(u64, u64)> {
     // The atime settings are one field: choosing one clears the field first.
     let atime = attr::MOUNT_ATTR__ATIME;
@@ -179,7 +179,7 @@ fn attribute(word: &str) -> Option<(u64, u64)> {
 }
 
 impl Options {
-    /// Parses an option list; what is not a known word goes to the file system.
+    /// Parses an option list; unknown options go to the file system.
     pub fn parse(words: &[String]) -> Self {
         let mut options = Options::default();
         for word in words.iter().flat_map(|w| w.split(',')) {
@@ -188,14 +188,14 @@ impl Options {
         options
     }
 
-    /// The attributes that a new mount can be made with. Read-only is set when everything is in place.
-    pub fn at_birth(&self) -> u64 {
-        // It has no mounts below.
+    /// Returns the attributes with which to create a new mount. Read-only is set later, once everything is in place.
+    pub fn initial_attributes(&self) -> u64 {
+        // A new mount has no submounts.
         ((self.set & !self.clear_recursive) | self.set_recursive) & !attr::MOUNT_ATTR_RDONLY
     }
 
-    /// What is left to be changed of a mount that was made with those: it has no attribute that could be cleared.
-    pub fn beyond_birth(&self) -> Self {
+    /// Returns the changes that remain after creating a mount with [`Options::initial_attributes`]; it has no attribute to clear.
+    pub fn remaining_changes(&self) -> Self {
         Options {
             set: self.set & attr::MOUNT_ATTR_RDONLY,
             clear: 0,
@@ -205,9 +205,9 @@ impl Options {
         }
     }
 
-    /// All that is asked of a new mount as flags of mount(2); `None` when those can't say it.
+    /// Returns the options of a new mount as mount(2) flags; `None` if flags cannot express them.
     pub fn as_flags(&self) -> Option<MountFlags> {
-        // Read-only would be the whole file system, not this mount of it.
+        // The flag would make the superblock read-only, not only this mount.
         let rest = self.set_recursive | self.clear_recursive | (self.set & attr::MOUNT_ATTR_RDONLY);
         if rest != 0 || !self.propagation.is_empty() || self.copy_up {
             return None;
@@ -226,8 +226,8 @@ impl Options {
         Some(set.fold(whole, |all, (_, flag)| all | *flag))
     }
 
-    /// What these words mean for a bind mount, which has the attributes of its source: as mount(2) has it, who names one of them
-    /// asks for a mount that has no others. Access times stay as they are unless a word chooses.
+    /// Interprets the options for a bind mount, which inherits its source's attributes. As with mount(2), naming one attribute clears
+    /// all others. The atime mode stays unless an option selects one.
     pub fn replacing(&self) -> Self {
         const ATIME: u64 = attr::MOUNT_ATTR__ATIME | attr::MOUNT_ATTR_NODIRATIME;
         if self.set | self.clear == 0 {
@@ -242,10 +242,11 @@ impl Options {
         }
     }
 
-    /// The same where a user namespace may not take back what its parent has set: `now` (attributes) stays, and what may go goes.
+    /// Like [`Options::replacing`] in a user namespace, which cannot clear what its parent has set: the locked attributes in `now`
+    /// stay, and the others are cleared.
     ///
     /// # Errors
-    /// `EPERM` when the words say that something of it is to go.
+    /// `EPERM` if the options explicitly clear a locked attribute.
     pub fn adding_to(&self, now: u64) -> io::Result<Self> {
         const TIMES: u64 = attr::MOUNT_ATTR__ATIME | attr::MOUNT_ATTR_NODIRATIME;
         if self.set | self.clear == 0 {
@@ -294,7 +295,7 @@ impl Options {
             "idmap" => self.idmap = true,
             "ridmap" => (self.idmap, self.idmap_recursive) = (true, true),
             "tmpcopyup" => self.copy_up = true,
-            // Words of mount(8) that say nothing to the kernel.
+            // mount(8) options that mean nothing to the kernel.
             "defaults" | "nofail" | "auto" | "noauto" | "user" | "nouser" | "_netdev" | "" => (),
             data => self.data.push(data.to_owned()),
         }
@@ -319,13 +320,16 @@ mod tests {
 
     #[test]
     fn a_new_mount_is_changed_only_to_be_read_only() {
-        let o = parse("nosuid strictatime mode=755 slave").beyond_birth();
+        let o = parse("nosuid strictatime mode=755 slave").remaining_changes();
         assert_eq!((o.set, o.clear, o.set_recursive, o.clear_recursive), (0, 0, 0, 0));
         assert_eq!(o.propagation.len(), 1);
         let o = parse("nosuid noexec ro");
-        assert_eq!(o.at_birth(), attr::MOUNT_ATTR_NOSUID | attr::MOUNT_ATTR_NOEXEC);
-        assert_eq!(o.beyond_birth().set, attr::MOUNT_ATTR_RDONLY);
-        // What is said of it and all below, later or not, counts for it: there is nothing below.
+        assert_eq!(
+            o.initial_attributes(),
+            attr::MOUNT_ATTR_NOSUID | attr::MOUNT_ATTR_NOEXEC
+        );
+        assert_eq!(o.remaining_changes().set, attr::MOUNT_ATTR_RDONLY);
+        // Recursive options apply to the mount itself, in any order, because it has no submounts.
         for (words, has) in [
             ("nosuid rsuid", 0),
             ("rnoatime", attr::MOUNT_ATTR_NOATIME),
@@ -333,7 +337,7 @@ mod tests {
         ] {
             let o = parse(words);
             assert_eq!(
-                (o.at_birth(), o.beyond_birth().clear_recursive),
+                (o.initial_attributes(), o.remaining_changes().clear_recursive),
                 (has, 0),
                 "{words}"
             );

@@ -1,5 +1,5 @@
-//! Mounts that the creator of a container makes, since its first process, in a user namespace of its own, can't: id-mapped
-//! ones, which need a right over the file system, and bind mounts of what that namespace's root may not even reach.
+//! Mounts that the creator prepares because a first process in its own user namespace cannot: id-mapped mounts, which need privilege
+//! over the file system, and binds of paths that the namespace's root may be unable to reach.
 
 use std::{
     collections::HashMap,
@@ -23,7 +23,7 @@ use skiff_sys::{
 use super::{attach, mount_overlay, mounts::bind_source, open_path, open_tree, options::Options};
 use crate::{
     container::{
-        create::{put_down, ranges},
+        create::{kill_and_reap, ranges},
         fork::user_namespace,
     },
     error::{Context, Failure, invalid},
@@ -31,13 +31,13 @@ use crate::{
     wire,
 };
 
-/// Detached copies of bind mounts of a configuration, by place in the list: those to be id-mapped, and for root all of a
-/// container with a user namespace. `None` for what lies in the container's own `rootfs`: earlier mounts of the list may belong
-/// to it, so it is made when those are there, by [`late`].
+/// Returns detached bind mounts by index in the mount list: the id-mapped ones and, for root, all binds of a container with a user
+/// namespace. A source inside the container's `rootfs` gives `None`: it may depend on earlier mounts, so [`late`] creates it after
+/// them.
 ///
 /// # Errors
-/// The specification's cases (no mapping to be had; one of two mappings), and the kernel's: `EINVAL` when the file system
-/// can't be mapped, `EPERM` without CAP_SYS_ADMIN over it.
+/// The specification's cases (no mapping available; only one of the two mappings), and the kernel's: `EINVAL` if the file system
+/// cannot be id-mapped, `EPERM` without CAP_SYS_ADMIN over it.
 pub(crate) fn mounts(
     spec: &Spec,
     bundle: &Path,
@@ -60,14 +60,14 @@ pub(crate) fn mounts(
     Ok(prepared)
 }
 
-/// Makes one of those mounts as process `pid` sees its source.
+/// Creates a deferred mount, resolving its source as process `pid` sees it.
 pub(crate) fn late(spec: &Spec, bundle: &Path, at: usize, pid: u32) -> io::Result<OwnedFd> {
     let mount = spec.mounts().iter().flatten().nth(at);
     let mount = mount.ok_or_else(|| invalid("no such mount"))?;
     let namespace = format!("/proc/{pid}/ns/mnt");
     let namespace = rustix::fs::open(&namespace, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
         .context(|| format!("open {namespace}"))?;
-    elsewhere(|| {
+    mount_in_helper(|| {
         let options = Options::parse(mount.options().as_deref().unwrap_or_default());
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))
             .context(|| "enter the container's mount namespace".into())?;
@@ -75,8 +75,8 @@ pub(crate) fn late(spec: &Spec, bundle: &Path, at: usize, pid: u32) -> io::Resul
     })
 }
 
-/// The root file system of a container whose users are others outside, from `owner` on: to those in `users`, its namespace, belongs what
-/// belongs to the same ids in the layers. `at` is an existing directory.
+/// Mounts the root file system of a container whose ids are mapped to the host's from `owner` up. The layers are id-mapped, so that
+/// files have the same owners in the namespace `users` as on disk. `at` is an existing directory.
 ///
 /// # Errors
 /// `EINVAL` when the file system of a layer can't be mapped.
@@ -90,14 +90,14 @@ pub(crate) fn root(rootfs: &RootFs, at: &Path, users: &OwnedFd, owner: u32) -> i
             userxattr,
         } => (lower, upper, work, *userxattr),
     };
-    // What is written there is for these users only, and goes before they do.
+    // Files written there belong to these users only, and are removed before the ids are released.
     rustix::fs::chown(upper, Some(Uid::from_raw(owner)), Some(Gid::from_raw(owner)))
         .context(|| format!("change the owner of {upper:?}"))?;
-    elsewhere(|| {
+    mount_in_helper(|| {
         nix::sched::unshare(CloneFlags::CLONE_NEWNS).context(|| "create a mount namespace".into())?;
         let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
         rustix::mount::mount_change("/", slave).context(|| "set the propagation of /".into())?;
-        // In the places of the layers, by whose names others see what is in use.
+        // Mount over the layers' own paths, by which others detect that they are in use.
         for layer in lower {
             attach(mapped(layer, &Options::default(), users)?, open_path(layer)?)
                 .context(|| format!("mount {layer:?}"))?;
@@ -107,8 +107,8 @@ pub(crate) fn root(rootfs: &RootFs, at: &Path, users: &OwnedFd, owner: u32) -> i
     })
 }
 
-/// Has a process of its own make a mount: who enters a mount namespace loses its root and its directory.
-pub(crate) fn elsewhere(make: impl FnOnce() -> io::Result<OwnedFd>) -> io::Result<OwnedFd> {
+/// Creates a mount in a helper process, because entering a mount namespace resets the root and the working directory.
+pub(crate) fn mount_in_helper(make: impl FnOnce() -> io::Result<OwnedFd>) -> io::Result<OwnedFd> {
     let (ours, theirs) = wire::pair()?;
     let Forked::Parent(helper) = fork().context(|| "fork".into())? else {
         drop(ours);
@@ -120,7 +120,7 @@ pub(crate) fn elsewhere(make: impl FnOnce() -> io::Result<OwnedFd>) -> io::Resul
     };
     drop(theirs);
     let answer = wire::receive::<Result<(), Failure>>(&ours);
-    put_down(&helper);
+    kill_and_reap(&helper);
     let (made, fds) = answer?;
     made?;
     fds.into_iter()
@@ -128,7 +128,7 @@ pub(crate) fn elsewhere(make: impl FnOnce() -> io::Result<OwnedFd>) -> io::Resul
         .ok_or_else(|| io::Error::other("received no mount file descriptor"))
 }
 
-/// The creator has to make it.
+/// Whether the creator has to prepare this mount.
 fn is_prepared(spec: &Spec, mount: &Mount, options: &Options) -> bool {
     let mapped = |mappings: &Option<Vec<_>>| mappings.as_ref().is_some_and(|m| !m.is_empty());
     if options.idmap || mapped(mount.uid_mappings()) || mapped(mount.gid_mappings()) {
@@ -140,8 +140,8 @@ fn is_prepared(spec: &Spec, mount: &Mount, options: &Options) -> bool {
         .flatten()
         .any(|n| n.typ() == LinuxNamespaceType::User);
     let bind = options.bind || mount.typ().as_deref() == Some("bind");
-    // The way to the source may be barred to the users of the container's user namespace. An ordinary user's container reaches
-    // what the user does.
+    // The users of the container's user namespace may be unable to reach the source. A rootless container can reach whatever its user
+    // can.
     user && bind && !options.remount && mount.source().is_some() && rustix::process::geteuid().is_root()
 }
 
@@ -184,7 +184,7 @@ fn one(
     mapped(&bundle.join(source), options, &namespace)
 }
 
-/// A detached copy of the mount at `source`, with the ids that a user namespace has for those there.
+/// Returns a detached copy of the mount at `source`, id-mapped through `namespace`.
 fn mapped(source: &Path, options: &Options, namespace: &OwnedFd) -> io::Result<OwnedFd> {
     let tree = open_tree(source, options.bind_recursive).context(|| format!("open {source:?}"))?;
     let change = MountAttr {

@@ -1,7 +1,7 @@
-//! `/proc` and `/sys` of a container: real, in their place, and with nothing mounted over parts of them.
+//! Ensures that a container's `/proc` and `/sys` are genuine, at their own paths, and not partly mounted over.
 //!
-//! What is written below `/proc` later (labels, `oom_score_adj`) and what masks hide there must be the kernel's. An image
-//! or a volume that could put something of its own there would make both meaningless.
+//! Later writes below `/proc` (labels, `oom_score_adj`) and the masks there must reach the kernel's files. An image or a
+//! volume that could substitute its own would defeat both.
 
 use std::{
     io,
@@ -18,8 +18,8 @@ use crate::error::invalid;
 /// Source: Linux, uapi/linux/magic.h.
 const PROC_SUPER_MAGIC: i64 = 0x9fa0;
 
-/// Files below `/proc` that something may be mounted over: file systems that show a container its own share do that.
-const SHOWN_OTHERWISE: &[&str] = &[
+/// Files below `/proc` that may be mounted over, as file systems do that show a container its own share of the host.
+const MOUNTABLE_PROC_FILES: &[&str] = &[
     "cpuinfo",
     "diskstats",
     "loadavg",
@@ -31,21 +31,21 @@ const SHOWN_OTHERWISE: &[&str] = &[
     "uptime",
 ];
 
-/// The file is procfs's.
+/// Whether the file is on procfs.
 pub(crate) fn is_procfs(fd: impl AsFd) -> io::Result<bool> {
     Ok(rustix::fs::fstatfs(fd)?.f_type as i64 == PROC_SUPER_MAGIC)
 }
 
-/// Where a mount is to be attached.
+/// An open mount point.
 #[derive(Debug)]
 pub(super) struct Target {
     pub fd: OwnedFd,
-    /// Its path, when that is known because no link leads there.
+    /// Its path, if that is known because it contains no symlink.
     place: Option<PathBuf>,
 }
 
 impl Root<'_> {
-    /// Where a procfs or sysfs is to be mounted: a directory, to which no link leads.
+    /// Opens the mount point for procfs or sysfs, which must be a directory that is reached without symlinks.
     pub(super) fn plain_directory(&self, destination: &Path) -> io::Result<Target> {
         let refused = || invalid(format!("{destination:?} must be mounted on ordinary directory"));
         let found = match self.straight(destination, Kind::Directory) {
@@ -59,7 +59,7 @@ impl Root<'_> {
         }
     }
 
-    /// Opens the place where a mount is to be attached, and makes it if it is missing.
+    /// Opens a mount point, creating it if it is missing.
     pub(super) fn target(&self, destination: &Path, kind: Kind) -> io::Result<Target> {
         if let Ok(Some(found)) = self.straight(destination, kind) {
             return Ok(found);
@@ -68,7 +68,7 @@ impl Root<'_> {
         Ok(Target { fd, place: None })
     }
 
-    /// The same where no link leads there, which is the usual case; `None` for a path with a way back in it.
+    /// The fast path of [`Root::target`] for the usual path without symlinks; `None` for a path with `..`.
     fn straight(&self, destination: &Path, kind: Kind) -> io::Result<Option<Target>> {
         if destination.components().any(|c| c == Component::ParentDir) {
             return Ok(None);
@@ -97,8 +97,8 @@ impl Root<'_> {
         }))
     }
 
-    /// Refuses a mount that would hide the root, a part of `/proc`, or all of it behind something that is no procfs.
-    /// `is_procfs` tells of the mount whether it is one, if somebody has to know.
+    /// Rejects a mount that would cover the root or a part of `/proc`, or all of `/proc` with anything but procfs.
+    /// `is_procfs` is called only if needed, and returns whether the mount is a procfs.
     pub(super) fn check_target(
         &self,
         target: &Target,
@@ -121,7 +121,7 @@ impl Root<'_> {
                     refused("is not of type proc")
                 }
             }
-            Ok(below) if SHOWN_OTHERWISE.iter().any(|file| below == Path::new(file)) => Ok(()),
+            Ok(below) if MOUNTABLE_PROC_FILES.iter().any(|file| below == Path::new(file)) => Ok(()),
             Ok(_) => refused("is inside /proc"),
         }
     }

@@ -1,8 +1,8 @@
-//! A shorter filter with the same answers.
+//! Shortens a filter without changing its verdicts.
 //!
-//! libseccomp compares a call's number with each number that a profile names. Most calls that follow each other have one answer, whatever
-//! their arguments: a table of such ranges is a quarter as long, and the kernel, which translates a filter for each container anew, takes less
-//! than half the time. Only calls whose arguments count go on to what is left of the filter.
+//! libseccomp compares the system call number with each number in the profile. Most consecutive calls share one verdict regardless of
+//! their arguments. A table of such ranges is a quarter as long, and the kernel, which translates the filter again for each container,
+//! takes less than half the time. Only calls whose arguments matter continue to the rest of the filter.
 
 use std::collections::HashSet;
 
@@ -10,9 +10,9 @@ use super::program::{
     AND, ARCHITECTURE, IF_ANY_BIT, IF_EQUAL, IF_GREATER, IF_NOT_LESS, Instruction, JUMP, LOAD, NUMBER, RETURN,
 };
 
-/// The filter, made shorter; none when it does what we don't know of.
+/// Returns the shortened filter; `None` if it does something that this module does not understand.
 pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
-    // Between two neighbours of these no comparison of a number turns out differently.
+    // Every comparison has the same result for all numbers between two adjacent ones of these.
     let mut numbers: Vec<u32> = filter
         .iter()
         .flat_map(|i| [i.value, i.value.wrapping_add(1)])
@@ -25,7 +25,7 @@ pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
         filter,
         needed: vec![false; filter.len()],
     };
-    // No architecture has number 0: it meets each that is asked for, and stands for all that are not.
+    // No architecture has number 0, so it reaches every architecture comparison and stands for all unlisted ones.
     let (mut architectures, mut others) = (Vec::new(), Vec::new());
     for &number in &numbers {
         others.push(filter.answer(0, number, |asked| architectures.push(asked))?);
@@ -33,7 +33,7 @@ pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
     architectures.sort_unstable();
     architectures.dedup();
     others.dedup();
-    let [Answer::Always(others)] = others[..] else {
+    let [Verdict::Always(others)] = others[..] else {
         return None;
     };
 
@@ -50,7 +50,7 @@ pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
         all.extend(section);
     }
     all.push(Instruction::plain(RETURN, others));
-    // Where the rest begins is known only now.
+    // The offset of the rest is known only at this point.
     let rest = all.len();
     for (at, i) in all.iter_mut().enumerate().filter(|(_, i)| i.code == TO_THE_REST) {
         *i = Instruction::plain(JUMP, (rest - at - 1) as u32);
@@ -59,30 +59,30 @@ pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
     Some(all)
 }
 
-/// Stands for a jump until its length is known.
+/// Placeholder for a jump whose length is not yet known.
 const TO_THE_REST: u16 = u16::MAX;
 
-/// What a filter says to a call.
+/// A filter's verdict on a system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answer {
+enum Verdict {
     Always(u32),
-    /// By the call's arguments.
+    /// The verdict depends on the arguments.
     Depends,
 }
 
 struct Filter<'a> {
     filter: &'a [Instruction],
-    /// Instructions that calls reach whose arguments count.
+    /// Marks the instructions that argument-dependent calls can reach.
     needed: Vec<bool>,
 }
 
 impl Filter<'_> {
-    /// The answers for an architecture: each holds from its number to the next one's.
-    fn table(&mut self, architecture: u32, numbers: &[u32]) -> Option<Vec<(u32, Answer)>> {
-        let mut table: Vec<(u32, Answer)> = Vec::new();
+    /// Returns the verdicts for an architecture; each applies from its number up to the next entry's.
+    fn table(&mut self, architecture: u32, numbers: &[u32]) -> Option<Vec<(u32, Verdict)>> {
+        let mut table: Vec<(u32, Verdict)> = Vec::new();
         for &number in numbers {
             let answer = self.answer(architecture, number, |_| ())?;
-            if answer == Answer::Depends {
+            if answer == Verdict::Depends {
                 self.need(architecture, number)?;
             }
             if table.last().is_none_or(|(_, last)| *last != answer) {
@@ -92,8 +92,8 @@ impl Filter<'_> {
         Some(table)
     }
 
-    /// Follows a call until its arguments count. `asked` is told each architecture that it is compared with.
-    fn answer(&self, architecture: u32, number: u32, mut asked: impl FnMut(u32)) -> Option<Answer> {
+    /// Evaluates a call until its arguments matter. Calls `asked` with each architecture that it is compared with.
+    fn answer(&self, architecture: u32, number: u32, mut asked: impl FnMut(u32)) -> Option<Verdict> {
         let (mut at, mut loaded, mut is_architecture) = (0, 0, false);
         loop {
             let i = self.filter.get(at)?;
@@ -101,9 +101,9 @@ impl Filter<'_> {
             match i.code {
                 LOAD if i.value == ARCHITECTURE => (loaded, is_architecture) = (architecture, true),
                 LOAD if i.value == NUMBER => (loaded, is_architecture) = (number, false),
-                LOAD => return Some(Answer::Depends),
+                LOAD => return Some(Verdict::Depends),
                 JUMP => at += i.value as usize,
-                RETURN => return Some(Answer::Always(i.value)),
+                RETURN => return Some(Verdict::Always(i.value)),
                 _ => {
                     match (is_architecture, i.code) {
                         (true, IF_EQUAL) => asked(i.value),
@@ -116,10 +116,10 @@ impl Filter<'_> {
         }
     }
 
-    /// Takes note of what a call needs whose arguments may be any.
+    /// Marks the instructions that a call can reach with any arguments.
     fn need(&mut self, architecture: u32, number: u32) -> Option<()> {
         let mut seen = HashSet::new();
-        // With what was loaded last; none for an argument.
+        // Each position comes with the accumulator's value; `None` for an argument.
         let mut open = vec![(0, Some(0))];
         while let Some((at, loaded)) = open.pop() {
             if !seen.insert((at, loaded)) {
@@ -148,7 +148,7 @@ impl Filter<'_> {
         Some(())
     }
 
-    /// What is needed of the filter.
+    /// Returns the reachable part of the filter.
     fn rest(&self) -> Vec<Instruction> {
         let places = self.needed.iter().scan(0, |place, needed| {
             let here = *place;
@@ -159,7 +159,7 @@ impl Filter<'_> {
         let kept = self.filter.iter().enumerate().filter(|(at, _)| self.needed[*at]);
         let moved = kept.map(|(at, i)| {
             let distance = |far: usize| places[at + 1 + far] - places[at] - 1;
-            // It only gets shorter. Where nobody jumps to, nothing may be left.
+            // Jumps only get shorter. The target of a branch that is never taken may have been removed.
             let short = |far: u8, other: u8| {
                 let far = if self.needed[at + 1 + usize::from(far)] {
                     far
@@ -182,22 +182,22 @@ impl Filter<'_> {
     }
 }
 
-/// Finds the range that a call's number is in, by halves, and gives its answer.
+/// A binary search that finds the range of a call's number and returns its verdict.
 struct Search {
-    /// Where the upper half begins, and what is next below it and in it.
+    /// The start of the upper half, and the next step for the lower and for the upper half.
     steps: Vec<(u32, Next, Next)>,
 }
 
 #[derive(Clone, Copy)]
 enum Next {
     Step(usize),
-    Answer(Answer),
+    Verdict(Verdict),
 }
 
 impl Search {
-    /// None if a comparison can't jump as far as it would have to.
-    fn instructions(ranges: &[(u32, Answer)]) -> Option<Vec<Instruction>> {
-        let mut answers: Vec<Answer> = Vec::new();
+    /// Returns `None` if a conditional jump would be too long.
+    fn instructions(ranges: &[(u32, Verdict)]) -> Option<Vec<Instruction>> {
+        let mut answers: Vec<Verdict> = Vec::new();
         for (_, answer) in ranges {
             if !answers.contains(answer) {
                 answers.push(*answer);
@@ -205,10 +205,10 @@ impl Search {
         }
         let mut search = Self { steps: Vec::new() };
         search.add(ranges)?;
-        // The steps, and then each answer once.
+        // The steps, and then each verdict once.
         let place = |next| match next {
             Next::Step(at) => Some(at),
-            Next::Answer(answer) => {
+            Next::Verdict(answer) => {
                 Some(search.steps.len() + answers.iter().position(|known| *known == answer)?)
             }
         };
@@ -223,17 +223,17 @@ impl Search {
             ));
         }
         all.extend(answers.iter().map(|answer| match answer {
-            Answer::Always(answer) => Instruction::plain(RETURN, *answer),
-            Answer::Depends => Instruction::plain(TO_THE_REST, 0),
+            Verdict::Always(answer) => Instruction::plain(RETURN, *answer),
+            Verdict::Depends => Instruction::plain(TO_THE_REST, 0),
         }));
         Some(all)
     }
 
-    fn add(&mut self, ranges: &[(u32, Answer)]) -> Option<Next> {
+    fn add(&mut self, ranges: &[(u32, Verdict)]) -> Option<Next> {
         let (below, from) = ranges.split_at(ranges.len() / 2);
         let (first, answer) = *from.first()?;
         if below.is_empty() {
-            return Some(Next::Answer(answer));
+            return Some(Next::Verdict(answer));
         }
         let at = self.steps.len();
         self.steps.push((first, Next::Step(at), Next::Step(at)));

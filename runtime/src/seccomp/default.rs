@@ -1,6 +1,6 @@
 //! The default profile: calls an ordinary application needs, and with a capability those it unlocks.
 //!
-//! An allow list, so that a call a new kernel brings is refused until somebody has looked at it. It follows what Docker,
+//! An allow list, so that a call a new kernel brings is refused until it has been reviewed. It follows what Docker,
 //! containerd and Podman allow, so that images behave as they do there.
 
 use oci_spec::runtime::{
@@ -8,7 +8,7 @@ use oci_spec::runtime::{
     LinuxSeccompArgBuilder, LinuxSeccompBuilder, LinuxSeccompOperator, LinuxSyscall, LinuxSyscallBuilder,
 };
 
-/// Allowed for everybody, by subject.
+/// Calls that are always allowed, by subject.
 const ALLOWED: &[&str] = &[
     // Files and directories.
     "access",

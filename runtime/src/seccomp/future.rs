@@ -1,9 +1,8 @@
-//! System calls of kernels to come.
+//! Returns `ENOSYS` for system calls that are newer than a profile.
 //!
-//! A profile lists calls that its author knew. One that is newer than all of them gets the default answer of the profile,
-//! "not permitted" mostly, and a C library that has a fallback for kernels without the call never tries it. So calls with
-//! higher numbers than any in the profile are answered with `ENOSYS`, by instructions in front of the compiled filter, as
-//! runc does.
+//! A profile lists the calls that its author knew. A newer call gets the profile's default action, usually `EPERM`, so a
+//! C library never tries its fallback for kernels without the call. As in runc, a prologue therefore returns `ENOSYS` for
+//! numbers above the highest one in the profile.
 
 use libseccomp::{ScmpArch, ScmpSyscall};
 use oci_spec::runtime::{Arch, LinuxSeccomp, LinuxSeccompAction};
@@ -17,8 +16,8 @@ const X32: u32 = 0x4000_0000;
 
 const RETURN_ERRNO: u32 = 0x0005_0000;
 
-/// Instructions to put in front of the filter of a profile; none where the default lets calls through, or a tracer knows
-/// what to do with them.
+/// Returns the instructions to prepend to a profile's filter; none if the default action allows calls or hands them to a
+/// tracer.
 pub(super) fn prologue(profile: &LinuxSeccomp) -> Vec<Instruction> {
     use LinuxSeccompAction as Action;
     let lets_through = matches!(
@@ -56,14 +55,14 @@ fn last_call(profile: &LinuxSeccomp, arch: Arch) -> Option<u32> {
     let names = profile.syscalls().iter().flatten().flat_map(|rule| rule.names());
     names
         .filter_map(|name| ScmpSyscall::from_name_by_arch(name, known).ok())
-        // Calls that this architecture has not have a negative number.
+        // Calls that this architecture lacks have a negative number.
         .filter_map(|call| u32::try_from(i32::from(call)).ok())
         .max()
 }
 
 /// `last`: audit number of an architecture, and its highest call.
 fn instructions(last: &[(u32, u32)]) -> Vec<Instruction> {
-    // x32 is told from x86-64 by the number only.
+    // x32 differs from x86-64 by the number only.
     let x86_64 = Arch::ScmpArchX86_64 as u32;
     let x32 = last
         .iter()
@@ -108,7 +107,7 @@ fn instructions(last: &[(u32, u32)]) -> Vec<Instruction> {
 mod tests {
     use super::*;
 
-    /// What the instructions make of a call: `None`, it goes on to the filter.
+    /// Interprets the prologue for a call; `None` if it continues to the filter.
     fn run(program: &[Instruction], arch: u32, number: u32) -> Option<u32> {
         let mut data = [0; 16];
         (data[0], data[1]) = (number, arch);

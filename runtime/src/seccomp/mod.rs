@@ -24,10 +24,10 @@ pub use self::default::{default_seccomp, default_seccomp_for};
 use self::program::Instruction;
 use crate::error::{Context, invalid};
 
-/// Before the text of a profile: what it is compiled to changes with it.
+/// Prefix of the cache key. Change it whenever the compiled output changes.
 const FORMAT: &[u8] = b"4";
 
-/// What this process has compiled, and what it was forked with, by [`text`].
+/// Filters that this process has compiled or inherited through fork, keyed by [`text`].
 static COMPILED: Mutex<Vec<(Vec<u8>, Filter)>> = Mutex::new(Vec::new());
 
 /// A compiled filter.
@@ -54,7 +54,7 @@ impl Filter {
             None => {
                 let bpf = bpf(profile)?;
                 if let Some(path) = &path {
-                    // The cache is a convenience: without it the next container compiles again.
+                    // Best effort: without the cache, the next container compiles again.
                     let _ = path.parent().map(fs::create_dir_all);
                     let _ = crate::state::replace(path, &[&text[..], &bpf].concat());
                 }
@@ -69,7 +69,7 @@ impl Filter {
         Ok(filter)
     }
 
-    /// The kernel's flags it is loaded with, but for that of a listener.
+    /// Returns the flags for seccomp(2), except the listener flag.
     pub fn flags(&self) -> u64 {
         self.flags & !libc::SECCOMP_FILTER_FLAG_NEW_LISTENER
     }
@@ -93,27 +93,27 @@ impl Filter {
         (self.flags & LISTENER != 0).then(|| (part(true, self.flags), part(false, self.flags & !LISTENER)))
     }
 
-    /// Loads it into this process. When calls are to be decided by an agent, the descriptor for it comes back.
+    /// Loads the filter into this process. Returns the listener if the filter notifies an agent.
     pub fn load(&self) -> io::Result<Option<OwnedFd>> {
         skiff_sys::seccomp::load_filter(&self.bpf, self.flags).context(|| "load the seccomp filter".into())
     }
 }
 
-/// By which a profile is known.
+/// Returns the cache key of a profile.
 fn text(profile: &LinuxSeccomp) -> io::Result<Vec<u8>> {
     let mut text = FORMAT.to_vec();
     serde_json::to_writer(&mut text, profile)?;
     Ok(text)
 }
 
-/// The file for a profile in the cache. Another profile may have the same: who writes one on purpose gains nothing, since the text is compared.
+/// Returns the cache file name of a profile. A collision, even a deliberate one, is harmless because the full key is compared.
 fn name(text: &[u8]) -> String {
     let mut hasher = std::hash::DefaultHasher::new();
     hasher.write(text);
     format!("{:016x}.bpf", hasher.finish())
 }
 
-/// The filter in a file of the cache, if that begins with this text.
+/// Reads the filter from a cache file, if the file starts with this key.
 fn kept(path: &Path, text: &[u8]) -> Option<Vec<u8>> {
     let mut found = fs::read(path).ok()?;
     let length = found.strip_prefix(text)?.len();
@@ -126,7 +126,7 @@ fn flags(profile: &LinuxSeccomp) -> io::Result<u64> {
     if notifies(profile) {
         bits |= libc::SECCOMP_FILTER_FLAG_NEW_LISTENER;
     }
-    // As with runc: who says nothing need not pay for a protection that filters have no use of.
+    // As in runc, a profile without flags does not pay for a mitigation that filters do not need.
     if profile.flags().is_none() {
         bits |= libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
     }
@@ -134,7 +134,7 @@ fn flags(profile: &LinuxSeccomp) -> io::Result<u64> {
         bits |= match flag {
             LinuxSeccompFilterFlag::SeccompFilterFlagLog => libc::SECCOMP_FILTER_FLAG_LOG,
             LinuxSeccompFilterFlag::SeccompFilterFlagSpecAllow => libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW,
-            // A process has one thread when it is loaded.
+            // The process is single-threaded when the filter is loaded.
             LinuxSeccompFilterFlag::SeccompFilterFlagTsync => 0,
             LinuxSeccompFilterFlag::SeccompFilterFlagWaitKillableRecv if notifies(profile) => {
                 libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV
@@ -146,7 +146,7 @@ fn flags(profile: &LinuxSeccomp) -> io::Result<u64> {
     Ok(bits)
 }
 
-/// Some calls are to be decided by an agent.
+/// Whether the profile sends some calls to an agent.
 fn notifies(profile: &LinuxSeccomp) -> bool {
     let notify = LinuxSeccompAction::ScmpActNotify;
     profile.default_action() == notify
@@ -157,7 +157,7 @@ fn notifies(profile: &LinuxSeccomp) -> bool {
             .any(|rule| rule.action() == notify)
 }
 
-/// Calls between the filter and the agent's first answer, through which the agent gets its descriptor.
+/// Calls that pass the listener to the agent, and so run before the agent can answer.
 const NEEDED_TO_NOTIFY: &[&str] = &["write", "sendmsg"];
 
 fn check_listener(profile: &LinuxSeccomp) -> io::Result<()> {
@@ -199,7 +199,7 @@ fn bpf(profile: &LinuxSeccomp) -> io::Result<Vec<u8>> {
     Ok(program::to_bytes(&short.unwrap_or(whole)))
 }
 
-/// The filter as libseccomp makes it, with our own beginning.
+/// Compiles the filter with libseccomp and prepends our prologue.
 fn whole(profile: &LinuxSeccomp) -> io::Result<Vec<Instruction>> {
     let default = action(profile.default_action(), profile.default_errno_ret())?;
     let mut filter = ScmpFilterContext::new(default).map_err(failed)?;
@@ -215,7 +215,7 @@ fn whole(profile: &LinuxSeccomp) -> io::Result<Vec<Instruction>> {
             continue;
         }
         for name in rule.names() {
-            // A call this libseccomp does not know is no call of this machine.
+            // A call that this libseccomp does not know is taken not to exist on this machine.
             let Ok(call) = ScmpSyscall::from_name(name) else {
                 continue;
             };

@@ -1,4 +1,4 @@
-//! Programs of classic BPF, as far as filters of system calls use it.
+//! The subset of classic BPF that seccomp filters use.
 //!
 //! Source: linux/bpf_common.h, linux/seccomp.h, seccomp(2).
 
@@ -38,7 +38,7 @@ impl Instruction {
         }
     }
 
-    /// Whether the jump is made, by what was loaded last; none for what is no comparison.
+    /// Whether the jump is taken for the accumulator `loaded`; `None` if this is not a comparison.
     pub fn holds(self, loaded: u32) -> Option<bool> {
         match self.code {
             IF_EQUAL => Some(loaded == self.value),
@@ -50,7 +50,7 @@ impl Instruction {
     }
 }
 
-/// As the kernel takes it.
+/// Encodes a program for the kernel.
 pub fn to_bytes(program: &[Instruction]) -> Vec<u8> {
     let bytes = program.iter().flat_map(|i| {
         let [a, b] = i.code.to_ne_bytes();
@@ -60,7 +60,7 @@ pub fn to_bytes(program: &[Instruction]) -> Vec<u8> {
     bytes.collect()
 }
 
-/// The contrary.
+/// Decodes the output of [`to_bytes`].
 pub fn from_bytes(bytes: &[u8]) -> Vec<Instruction> {
     let instructions = bytes
         .as_chunks()
@@ -73,7 +73,8 @@ pub fn from_bytes(bytes: &[u8]) -> Vec<Instruction> {
     instructions.collect()
 }
 
-/// What the kernel makes of a call: `data` are the words of `struct seccomp_data`. None when the program ends without an answer.
+/// Interprets a program as the kernel does; `data` holds the words of `struct seccomp_data`. `None` if it ends without a
+/// verdict.
 #[cfg(test)]
 pub fn run(program: &[Instruction], data: &[u32; 16]) -> Option<u32> {
     let (mut at, mut loaded) = (0, 0);

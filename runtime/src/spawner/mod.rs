@@ -29,7 +29,7 @@ use crate::{
 /// The spawner's name and whole command line.
 const TITLE: &CStr = c"skiff-spawner";
 
-/// The agent's end of the spawner. Clone-free; share it behind an `Arc`. All calls block for milliseconds at most.
+/// The agent's handle on the spawner. It is not `Clone`; share it behind an `Arc`. All calls block for milliseconds at most.
 #[derive(Debug)]
 pub struct Spawner {
     socket: Mutex<OwnedFd>,
@@ -44,8 +44,8 @@ impl Spawner {
     /// in the user namespace in which the caller was executed can read the caller's memory and environment from them;
     /// [`Spawner::launch`] prevents that.
     ///
-    /// In a delegated cgroup v2 subtree this also moves the calling process into a leaf of it
-    /// ([`crate::cgroups_available`]), so that spawner and supervisors are born there.
+    /// In a delegated cgroup v2 subtree this also moves the calling process into a leaf of it ([`crate::cgroups_available`]), so
+    /// that spawner and supervisors start there.
     ///
     /// # Errors
     /// When the fork fails or threads are running already.
@@ -53,7 +53,7 @@ impl Spawner {
         Self::start_without(&[])
     }
 
-    /// The same; the spawner does not keep these descriptors of its maker's open.
+    /// Like [`Spawner::start`], but closes the file descriptors `others` in the spawner.
     ///
     /// # Errors
     /// As [`Spawner::start`].
@@ -86,7 +86,7 @@ impl Spawner {
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         wire::send(&*socket, sandbox, &[])?;
         let (hello, fds) = wire::receive::<Result<Hello, Failure>>(&*socket)?;
-        Pod::made(&sandbox.dir, hello?, fds)
+        Pod::from_spawner(&sandbox.dir, hello?, fds)
     }
 
     /// The spawner's process id.
@@ -94,14 +94,14 @@ impl Spawner {
         self.child.pid
     }
 
-    /// Becomes readable when the spawner has ended. It can't be replaced in a process that has threads by now: whoever
-    /// owns it must start anew.
+    /// Returns a pidfd that becomes readable when the spawner exits. A process that has started threads cannot replace the
+    /// spawner, so its owner must restart.
     pub fn pidfd(&self) -> BorrowedFd<'_> {
         self.child.pidfd.as_fd()
     }
 }
 
-/// Where a pod's supervisor keeps its socket and state: `<run dir>/pods/<pod uid>`.
+/// The directory in which a pod's supervisor keeps its socket and state: `<run dir>/pods/<pod uid>`.
 pub type PodDir = PathBuf;
 
 /// The spawner process. Ends when the agent's socket is closed.
@@ -111,8 +111,8 @@ fn serve(socket: &OwnedFd) -> io::Result<()> {
     let _ = rustix::process::setsid();
     // Supervisors that end are reaped by the kernel.
     skiff_sys::process::ignore_signal(libc::SIGCHLD);
-    // What nearly every container uses is compiled once, here, while the agent is still starting; supervisors are forked
-    // with the result.
+    // Compile the default profile once, while the agent is still starting. Nearly every container uses it, and supervisors inherit
+    // the result.
     let _ = Filter::compile(&crate::default_seccomp(), None);
     let mut spare = None;
     let mut last = None;
@@ -122,7 +122,7 @@ fn serve(socket: &OwnedFd) -> io::Result<()> {
             .is_some_and(|spare: &Supervisor| is_alive(&spare.child))
         {
             if is_idle(socket, last.take())? {
-                spare = Supervisor::make(USUAL).ok();
+                spare = Supervisor::make(DEFAULT_NAMESPACES).ok();
             }
             skiff_sys::process::trim_heap();
         }
@@ -147,8 +147,8 @@ fn serve(socket: &OwnedFd) -> io::Result<()> {
     }
 }
 
-/// Waits until the `last` supervisor hangs up, which it does when its pod's first container runs: a spare one that was made before
-/// would take a processor from that. Returns false when there is a request first.
+/// Waits until the `last` supervisor hangs up, which it does once its pod's first container runs; creating a spare earlier would
+/// compete with it for CPU. Returns false if a request arrives first.
 fn is_idle(requests: &OwnedFd, last: Option<OwnedFd>) -> io::Result<bool> {
     let Some(last) = last else { return Ok(true) };
     let mut polled = [
@@ -167,7 +167,7 @@ fn is_idle(requests: &OwnedFd, last: Option<OwnedFd>) -> io::Result<bool> {
 }
 
 /// The namespaces that nearly every pod has.
-const USUAL: u64 = (libc::CLONE_NEWNET | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS) as u64;
+const DEFAULT_NAMESPACES: u64 = (libc::CLONE_NEWNET | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS) as u64;
 
 /// A supervisor that has its namespaces and no pod yet. It ends when this is dropped.
 #[derive(Debug)]
@@ -186,7 +186,7 @@ impl Supervisor {
     }
 }
 
-/// Those that a pod has from its beginning.
+/// Returns the `CLONE_NEW*` flags of the namespaces that a pod starts with.
 pub(crate) fn namespaces(sandbox: &Sandbox) -> u64 {
     let mut namespaces = 0;
     if sandbox.net {
@@ -201,17 +201,17 @@ pub(crate) fn namespaces(sandbox: &Sandbox) -> u64 {
     namespaces
 }
 
-/// Takes the spare supervisor, whose namespaces take longest of all, if it fits and is still there. Returns who the pod's is,
-/// the descriptors for [`Pod::made`], and the connection for [`is_idle`].
+/// Starts a pod's supervisor. Uses the spare one if it matches and is alive, because creating namespaces is the slowest step.
+/// Returns the supervisor's identity, the file descriptors for [`Pod::from_spawner`], and the connection for [`is_idle`].
 fn spawn(sandbox: &Sandbox, spare: &mut Option<Supervisor>) -> io::Result<(Hello, Vec<OwnedFd>, OwnedFd)> {
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(&sandbox.dir)
         .context(|| format!("create {:?}", sandbox.dir))?;
-    // Those that a user namespace is to own, the supervisor makes with it.
+    // With a user namespace, the supervisor creates the other namespaces together with it, so that it owns them.
     let wanted = sandbox.users.map_or_else(|| namespaces(sandbox), |_| 0);
-    let fits = spare.take_if(|spare| wanted == USUAL && is_alive(&spare.child));
+    let fits = spare.take_if(|spare| wanted == DEFAULT_NAMESPACES && is_alive(&spare.child));
     let chosen = fits.map_or_else(|| Supervisor::make(wanted), Ok)?;
     match supervisor::prepared(&chosen.socket, sandbox) {
         Ok((hello, mut fds)) => {

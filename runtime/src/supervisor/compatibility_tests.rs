@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{
     Event, Pod, Sandbox, check, clean,
     protocol::{Hello, Reply, Request, SOCKET, STATE, VERSION},
-    saved::{self, Saved},
+    saved::{self, StateFile},
     users,
 };
 use crate::{container::exec::start_time, error::Failure, wire};
@@ -22,7 +22,8 @@ use crate::{container::exec::start_time, error::Failure, wire};
 const REQUESTS: &str = include_str!("../../tests/golden/v1/requests.jsonl");
 const STATE_FILE: &str = include_str!("../../tests/golden/v1/state.json");
 
-/// Makes a message comparable: capability sets have no order, and 0.1.0 ignores the `protocol` that is announced now.
+/// Makes a message comparable: capability sets have no order, and 0.1.0 ignores the `protocol` that later versions
+/// announce.
 fn normalize(value: &mut Value) {
     match value {
         Value::Array(items) => {
@@ -161,7 +162,7 @@ fn a_request_is_not_sent_to_a_supervisor_that_is_too_old_for_it() {
 fn the_state_file_of_version_1_is_read_whole_and_written_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join(STATE), STATE_FILE).unwrap();
-    let Saved::State(state) = saved::read(dir.path()).unwrap() else {
+    let StateFile::State(state) = saved::read(dir.path()).unwrap() else {
         panic!("the file was not read");
     };
     assert_eq!(state.protocol, 1);

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::saved::{self, Saved};
+use super::saved::{self, StateFile};
 use crate::{Version, cgroup::Cgroup};
 
 /// The directories with the statistics of one cgroup.
@@ -49,7 +49,7 @@ pub struct InspectedContainer {
 /// # Errors
 /// As [`check`](super::check).
 pub fn inspect(dir: &Path) -> io::Result<Option<Inspection>> {
-    let Saved::State(state) = saved::read(dir)? else {
+    let StateFile::State(state) = saved::read(dir)? else {
         return Ok(None);
     };
     let running = state

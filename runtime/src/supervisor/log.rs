@@ -13,9 +13,9 @@ use std::{
 use crate::error::Context;
 
 /// Longer lines are split, as containerd does.
-const LONGEST_LINE: usize = 16 * 1024;
+const MAX_LINE_BYTES: usize = 16 * 1024;
 
-/// Where a container's output goes.
+/// A container's log file.
 #[derive(Debug)]
 pub(crate) struct Log {
     path: PathBuf,
@@ -26,7 +26,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Opens `path` for appending, made with its directory when missing. `max_bytes` 0: never rotated.
+    /// Opens `path` for appending, creating it and its directory if needed. A `max_bytes` of 0 disables rotation.
     pub fn open(path: &Path, max_bytes: u64, files: u32) -> io::Result<Self> {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir).context(|| format!("create {dir:?}"))?;
@@ -55,7 +55,7 @@ impl Log {
         }
     }
 
-    /// `log` → `log.1` → `log.2` …; the oldest goes. When that fails the log goes on growing.
+    /// Rotates `log` → `log.1` → `log.2` … and drops the oldest. On failure the log keeps growing.
     fn rotate(&mut self) {
         let name = |n: u32| {
             let mut name = self.path.clone().into_os_string();
@@ -84,7 +84,7 @@ fn append(path: &Path) -> io::Result<File> {
         .context(|| format!("open log {path:?}"))
 }
 
-/// Makes entries of the bytes of one stream.
+/// Splits the bytes of one stream into log entries.
 #[derive(Debug)]
 pub(crate) struct Lines {
     stream: &'static str,
@@ -103,7 +103,7 @@ impl Lines {
     /// Appends the entries that `bytes` complete to `entries`. `now` is the time stamp.
     pub fn feed(&mut self, mut bytes: &[u8], now: &str, entries: &mut Vec<u8>) {
         while !bytes.is_empty() {
-            let room = LONGEST_LINE - self.unfinished.len();
+            let room = MAX_LINE_BYTES - self.unfinished.len();
             let (line, rest, tag) = match bytes.iter().take(room + 1).position(|b| *b == b'\n') {
                 Some(end) => (&bytes[..end], &bytes[end + 1..], b'F'),
                 None if bytes.len() >= room => (&bytes[..room], &bytes[room..], b'P'),
@@ -117,7 +117,7 @@ impl Lines {
         }
     }
 
-    /// The stream has ended: what is left is a line without an end.
+    /// Flushes the unterminated last line at the end of the stream.
     pub fn finish(&mut self, now: &str, entries: &mut Vec<u8>) {
         if !self.unfinished.is_empty() {
             self.entry(b"", b'P', now, entries);
@@ -164,17 +164,17 @@ mod tests {
     #[test]
     fn a_line_over_16_kib_comes_in_parts() {
         let mut lines = Lines::new("stderr");
-        let long = vec![b'x'; LONGEST_LINE + 10];
+        let long = vec![b'x'; MAX_LINE_BYTES + 10];
         let mut got = feed(&mut lines, &long);
         got += &feed(&mut lines, b"\n");
-        let x = "x".repeat(LONGEST_LINE);
+        let x = "x".repeat(MAX_LINE_BYTES);
         assert_eq!(got, format!("T stderr P {x}\nT stderr F xxxxxxxxxx\n"));
-        // Exactly as long as the longest is whole when its end comes with it.
-        let mut exact = vec![b'y'; LONGEST_LINE];
+        // A line of exactly the maximum length is not split if its newline arrives with it.
+        let mut exact = vec![b'y'; MAX_LINE_BYTES];
         exact.push(b'\n');
         assert_eq!(
             feed(&mut lines, &exact),
-            format!("T stderr F {}\n", "y".repeat(LONGEST_LINE))
+            format!("T stderr F {}\n", "y".repeat(MAX_LINE_BYTES))
         );
     }
 

@@ -5,11 +5,11 @@
 //! namespace list is read like this: `network`, `ipc` and `uts` without a path are the pod's; `pid` follows the
 //! [`Sandbox`]; `mount` is always new; `cgroup` and `user` are new when listed; a path is joined.
 //!
-//! With [`Sandbox::users`] all this is in a user namespace of the pod, which owns the other namespaces. Its containers have the owners of
-//! files that their images and bind mounts have outside; a file system that can't map ids makes them fail.
+//! With [`Sandbox::users`], the pod has a user namespace that owns its other namespaces. Images and bind mounts are id-mapped, so
+//! files have the same owners inside as outside; a container fails if a file system does not support that.
 //!
-//! What could not be done as the configuration asks but leaves a working container (an rlimit above ours, a negative
-//! `oom_score_adj` without the right) is told in [`ContainerState::notes`].
+//! Deviations from the configuration that leave a working container (an rlimit above ours, a negative `oom_score_adj` without the
+//! privilege) are reported in [`ContainerState::notes`].
 
 #[cfg(test)]
 mod compatibility_tests;
@@ -38,10 +38,10 @@ use std::{os::fd::OwnedFd, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// How many ids a pod has that has its own: all that images and programs commonly know.
+/// Number of ids in a pod's user namespace, which covers all that images and programs commonly use.
 pub const USERS: u32 = 1 << 16;
 
-/// What a pod needs before its first container.
+/// The settings of a pod that are needed before its first container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Sandbox {
     /// Run directory of the pod, `<run dir>/pods/<uid>`; created. Holds the socket and the state file.
@@ -58,8 +58,8 @@ pub struct Sandbox {
     pub shared_pid: bool,
     /// The host's PID namespace for all containers (`hostPID`).
     pub host_pid: bool,
-    /// The first of [`USERS`] ids of the host that users and groups 0, 1, … of the pod are, and of nobody else; `None`: they are the same
-    /// as outside.
+    /// The first of [`USERS`] host ids, exclusive to this pod, to which its users and groups 0, 1, … map; `None`: no user namespace of
+    /// its own.
     pub users: Option<u32>,
     /// sysctls set in the new namespaces.
     pub sysctls: Vec<(String, String)>,
@@ -126,25 +126,25 @@ pub struct Exec {
     pub process: oci_spec::runtime::Process,
 }
 
-/// Our ends of a process's streams.
+/// The caller's ends of a process's standard streams.
 #[derive(Debug)]
 pub struct Streams {
     /// Write end of its stdin.
     pub stdin: Option<OwnedFd>,
-    /// Read end of its stdout. With a terminal: the terminal's controlling end, for reading and writing.
+    /// Read end of its stdout. With a terminal: the terminal's master, for reading and writing.
     pub stdout: Option<OwnedFd>,
     /// Read end of its stderr.
     pub stderr: Option<OwnedFd>,
 }
 
-/// How a process ended.
+/// The exit status of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
     /// Exit code, 128 + signal number when killed by a signal.
     pub code: i32,
     /// Signal number when killed by one.
     pub signal: Option<i32>,
-    /// The kernel's OOM killer took a process of the container's cgroup.
+    /// The kernel's OOM killer killed a process of the container's cgroup.
     pub oom_killed: bool,
     /// Nanoseconds since the epoch.
     pub finished_at: i64,
@@ -163,12 +163,12 @@ pub struct ContainerState {
     pub exit: Option<Exit>,
     /// As given at creation.
     pub labels: std::collections::BTreeMap<String, String>,
-    /// What was done differently than the configuration asks, a sentence each.
+    /// Deviations from the configuration, one sentence each.
     #[serde(default)]
     pub notes: Vec<String>,
 }
 
-/// What a supervisor tells without being asked.
+/// An asynchronous notification from a supervisor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     /// A container's first process has exited.
@@ -177,7 +177,7 @@ pub enum Event {
     ExecExited {
         /// As returned by [`Pod::exec`].
         exec: u64,
-        /// How.
+        /// Its exit status.
         exit: Exit,
     },
 }

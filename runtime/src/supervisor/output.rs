@@ -1,4 +1,4 @@
-//! Output of a container: into its log, and to those attached.
+//! Copies a container's output to its log and to attached clients.
 
 use std::{
     io,
@@ -7,13 +7,14 @@ use std::{
 
 use super::log::{Lines, Log};
 
-/// Bytes one attached reader may be behind before it is dropped: it must not hold up the container or our memory.
-const BEHIND: usize = 256 * 1024;
+/// Bytes that an attached client may lag before it is dropped, so that it neither blocks the container nor grows our
+/// memory.
+const MAX_BACKLOG_BYTES: usize = 256 * 1024;
 
 /// One stream of a container.
 #[derive(Debug)]
 pub(super) struct Stream {
-    /// We read here; for a terminal its controlling end.
+    /// The read end; for a terminal, its master.
     pub fd: OwnedFd,
     /// stderr rather than stdout.
     pub stderr: bool,
@@ -32,14 +33,14 @@ impl Stream {
     }
 }
 
-/// Somebody attached.
+/// An attached client.
 #[derive(Debug)]
 pub(super) struct Sink {
-    /// We write here.
+    /// The write end.
     pub fd: OwnedFd,
-    /// Which stream it wants.
+    /// Whether it receives stderr rather than stdout.
     pub stderr: bool,
-    /// Registered in epoll under this number.
+    /// Its epoll token.
     pub token: u64,
     waiting: Vec<u8>,
 }
@@ -56,16 +57,16 @@ impl Sink {
         })
     }
 
-    /// Something waits to be written.
+    /// Whether output is buffered.
     pub fn is_behind(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Writes what can be written now; false when the sink is to be dropped.
+    /// Writes as much as possible without blocking. Returns false if the sink must be dropped.
     pub fn write(&mut self, bytes: &[u8]) -> bool {
         if !self.waiting.is_empty() {
             self.waiting.extend_from_slice(bytes);
-            return self.flush() && self.waiting.len() <= BEHIND;
+            return self.flush() && self.waiting.len() <= MAX_BACKLOG_BYTES;
         }
         let mut left = bytes;
         while !left.is_empty() {
@@ -77,28 +78,28 @@ impl Sink {
             }
         }
         self.waiting.extend_from_slice(left);
-        self.waiting.len() <= BEHIND
+        self.waiting.len() <= MAX_BACKLOG_BYTES
     }
 
-    /// Writes what was waiting; false when the sink is to be dropped.
+    /// Writes buffered output. Returns false if the sink must be dropped.
     pub fn flush(&mut self) -> bool {
         let waiting = std::mem::take(&mut self.waiting);
         self.write(&waiting)
     }
 }
 
-/// What reading a stream came to.
+/// The outcome of reading a stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Read {
     /// Nothing more for now.
     Empty,
     /// The stream has ended.
     End,
-    /// There is more, but others are to have their turn.
+    /// More data is available, but other streams get their turn first.
     More,
 }
 
-/// Moves what a stream has to the log and the sinks; sinks that fail are dropped. `rounds` bounds the work.
+/// Copies a stream's available data to the log and the sinks; sinks that fail are dropped. `rounds` bounds the work.
 pub(super) fn pump(
     stream: &mut Stream,
     log: &mut Option<Log>,
@@ -110,7 +111,7 @@ pub(super) fn pump(
     let mut result = Read::More;
     for _ in 0..rounds {
         match rustix::io::read(&stream.fd, &mut *buffer) {
-            // A terminal whose last process end is closed gives EIO.
+            // A terminal whose last slave is closed gives EIO.
             Ok(0) | Err(rustix::io::Errno::IO) => {
                 result = Read::End;
                 break;
@@ -147,7 +148,7 @@ pub(super) fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?)
 }
 
-/// A second descriptor of the same.
+/// Duplicates a file descriptor.
 pub(super) fn duplicate(fd: impl AsFd) -> io::Result<OwnedFd> {
     Ok(rustix::io::fcntl_dupfd_cloexec(fd, 3)?)
 }

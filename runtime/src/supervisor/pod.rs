@@ -1,4 +1,4 @@
-//! The agent's end.
+//! The agent's client for a supervisor.
 
 use std::{
     fs, io,
@@ -16,7 +16,7 @@ use rustix::{
 use super::{
     Container, ContainerState, Event, Exec, Streams,
     protocol::{self, Hello, Reply, Request, SOCKET, STATE, StreamKinds},
-    saved::{self, Saved},
+    saved::{self, StateFile},
 };
 use crate::{container::exec, error::Context, wire};
 
@@ -33,7 +33,7 @@ pub struct Pod {
     events: Mutex<OwnedFd>,
 }
 
-/// A path a Unix socket address has room for: a short link to the directory while `dir` is open.
+/// Returns a socket address that fits `sun_path`, through a link that is valid while the returned directory is open.
 pub(super) fn socket_address(dir: &Path) -> io::Result<(OwnedFd, rustix::net::SocketAddrUnix)> {
     let fd = rustix::fs::open(
         dir,
@@ -77,10 +77,10 @@ impl Pod {
             protocol,
         }) = ask(&requests, &Request::Hello)?.0
         else {
-            return Err(surprise());
+            return Err(unexpected_reply());
         };
         protocol::accept(protocol, &dir.join(SOCKET))?;
-        let number = Pid::from_raw(pid as i32).ok_or_else(surprise)?;
+        let number = Pid::from_raw(pid as i32).ok_or_else(unexpected_reply)?;
         let pidfd = rustix::process::pidfd_open(number, PidfdFlags::empty())
             .context(|| format!("open process {pid}"))?;
         if exec::start_time(pid)? != start_time {
@@ -101,10 +101,10 @@ impl Pod {
         })
     }
 
-    /// The pod of a supervisor that has just been made, with what came with its answer: a connection for requests, one for
-    /// events, and its pidfd.
-    pub(crate) fn made(dir: &Path, hello: Hello, fds: Vec<OwnedFd>) -> io::Result<Self> {
-        let [requests, events, pidfd] = <[OwnedFd; 3]>::try_from(fds).map_err(|_| surprise())?;
+    /// Builds the handle for a new supervisor from the spawner's reply: a connection for requests, one for events, and its
+    /// pidfd.
+    pub(crate) fn from_spawner(dir: &Path, hello: Hello, fds: Vec<OwnedFd>) -> io::Result<Self> {
+        let [requests, events, pidfd] = <[OwnedFd; 3]>::try_from(fds).map_err(|_| unexpected_reply())?;
         Ok(Pod {
             dir: dir.to_owned(),
             pid: hello.pid,
@@ -134,14 +134,14 @@ impl Pod {
     fn done(&self, request: &Request) -> io::Result<()> {
         match self.ask(request)?.0 {
             Reply::Done => Ok(()),
-            _ => Err(surprise()),
+            _ => Err(unexpected_reply()),
         }
     }
 
     fn state(&self, request: &Request) -> io::Result<ContainerState> {
         match self.ask(request)?.0 {
             Reply::State(state) => Ok(state),
-            _ => Err(surprise()),
+            _ => Err(unexpected_reply()),
         }
     }
 
@@ -160,7 +160,7 @@ impl Pod {
         let path = format!("/proc/{}/ns/net", self.pid);
         let ns = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
             .context(|| format!("open {path}"))?;
-        // The number could have been given to another process just before: ours must still be there now.
+        // The PID may have been reused just before the open, so check that the supervisor is still alive.
         skiff_sys::process::pidfd_signal(self.pidfd.as_fd(), 0)
             .context(|| "the supervisor is gone".into())?;
         Ok(ns)
@@ -169,18 +169,19 @@ impl Pod {
     /// Creates a container: everything up to the exec of its process.
     ///
     /// # Errors
-    /// `NotFound` with the text `exec: "foo": executable file not found in $PATH` and `PermissionDenied` with `exec: …:
-    /// permission denied` speak of the container's program; `AlreadyExists` of its id. After an error nothing is left of it.
+    /// `NotFound` with the text `exec: "foo": executable file not found in $PATH` and `PermissionDenied` with
+    /// `exec: …: permission denied` refer to the container's program; `AlreadyExists` to its id. After an error nothing is
+    /// left of the container.
     pub fn create(&self, container: &Container) -> io::Result<ContainerState> {
         self.state(&Request::Create(Box::new(container.clone())))
     }
 
-    /// Lets a created container run.
+    /// Starts a created container.
     pub fn start(&self, id: &str) -> io::Result<ContainerState> {
         self.state(&Request::Start(id.to_owned()))
     }
 
-    /// Creates a container and lets it run: one question instead of two.
+    /// Creates and starts a container in one round trip.
     ///
     /// # Errors
     /// As [`Pod::create`] and [`Pod::start`]. Nothing is left of the container then.
@@ -218,20 +219,20 @@ impl Pod {
         self.done(&Request::UpdatePod(resources.clone()))
     }
 
-    /// All containers.
+    /// Lists all containers.
     pub fn list(&self) -> io::Result<Vec<ContainerState>> {
         match self.ask(&Request::List)?.0 {
             Reply::List(list) => Ok(list),
-            _ => Err(surprise()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    /// Runs a process in a container; its end comes as [`Event::ExecExited`] with the returned number. The second
-    /// number is its host pid. Without a terminal all three streams are there: drop stdin to close it.
+    /// Runs a process in a container. Returns its exec id, its host PID and its streams; its exit is reported as
+    /// [`Event::ExecExited`] with that id. Without a terminal all three streams are present: drop stdin to close it.
     pub fn exec(&self, exec: &Exec) -> io::Result<(u64, u32, Streams)> {
         match self.ask(&Request::Exec(Box::new(exec.clone())))? {
             (Reply::Exec { exec, pid, streams }, fds) => Ok((exec, pid, assign(streams, fds)?)),
-            _ => Err(surprise()),
+            _ => Err(unexpected_reply()),
         }
     }
 
@@ -245,7 +246,7 @@ impl Pod {
     pub fn attach(&self, id: &str) -> io::Result<Streams> {
         match self.ask(&Request::Attach(id.to_owned()))? {
             (Reply::Streams(kinds), fds) => assign(kinds, fds),
-            _ => Err(surprise()),
+            _ => Err(unexpected_reply()),
         }
     }
 
@@ -259,7 +260,7 @@ impl Pod {
         })
     }
 
-    /// A descriptor that becomes readable when [`Pod::next_event`] has something (for epoll).
+    /// Returns a file descriptor that becomes readable when [`Pod::next_event`] has an event (for epoll).
     pub fn events(&self) -> io::Result<OwnedFd> {
         let events = self
             .events
@@ -268,11 +269,11 @@ impl Pod {
         Ok(rustix::io::fcntl_dupfd_cloexec(&*events, 3)?)
     }
 
-    /// The next event, `None` when there is none now.
+    /// Returns the next event, or `None` if none is pending. Does not block.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the supervisor is gone, or when so many events were not fetched that it has hung up:
-    /// [`Pod::adopt`] tells which, and [`Pod::list`] then has the state.
+    /// `UnexpectedEof` if the supervisor is gone, or has hung up because too many events were unread. [`Pod::adopt`]
+    /// distinguishes the two, and [`Pod::list`] then has the state.
     pub fn next_event(&self) -> io::Result<Option<Event>> {
         let events = self
             .events
@@ -282,7 +283,7 @@ impl Pod {
         let peek = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         match rustix::net::recv(&*events, &mut header[..], peek) {
             Ok((0, _)) => Err(io::ErrorKind::UnexpectedEof.into()),
-            // Events are sent whole: behind the first byte the rest is there.
+            // Events are sent whole, so the rest has arrived with the first byte.
             Ok(_) => Ok(Some(wire::receive::<Event>(&*events)?.0)),
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => Ok(None),
             Err(rustix::io::Errno::CONNRESET) => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -290,11 +291,11 @@ impl Pod {
         }
     }
 
-    /// Kills what still runs, removes the cgroups and ends the supervisor. Idempotent.
+    /// Kills all remaining processes, removes the cgroups and ends the supervisor. Idempotent.
     pub fn stop(&self) -> io::Result<()> {
         match self.done(&Request::Stop) {
             Ok(()) => Ok(()),
-            // It is gone, whatever ended it: what it may have left is removed like after any crash.
+            // The supervisor is gone, for whatever reason: clean up as after a crash.
             Err(e) if gone(&e) => clean(&self.dir),
             Err(e) => Err(e),
         }
@@ -316,7 +317,7 @@ fn ask(socket: impl AsFd, request: &Request) -> io::Result<(Reply, Vec<OwnedFd>)
     }
 }
 
-fn surprise() -> io::Error {
+fn unexpected_reply() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         "unexpected response from the pod's supervisor",
@@ -327,7 +328,7 @@ fn assign(kinds: StreamKinds, fds: Vec<OwnedFd>) -> io::Result<Streams> {
     let mut fds = fds.into_iter();
     let mut take = |there: bool| -> io::Result<Option<OwnedFd>> {
         if there {
-            fds.next().map(Some).ok_or_else(surprise)
+            fds.next().map(Some).ok_or_else(unexpected_reply)
         } else {
             Ok(None)
         }
@@ -339,27 +340,27 @@ fn assign(kinds: StreamKinds, fds: Vec<OwnedFd>) -> io::Result<Streams> {
     })
 }
 
-/// [`Sandbox::users`](super::Sandbox::users) of the pod with this run directory, until nothing of it is left.
+/// Returns [`Sandbox::users`](super::Sandbox::users) of the pod with this run directory, until the pod is cleaned up.
 pub fn users(dir: &Path) -> io::Result<Option<u32>> {
     Ok(match saved::read(dir)? {
-        Saved::State(state) => state.sandbox.users,
-        Saved::Absent | Saved::Torn => None,
+        StateFile::State(state) => state.sandbox.users,
+        StateFile::Absent | StateFile::Torn => None,
     })
 }
 
-/// Removes what a dead supervisor left: processes, cgroups, its socket and state. Does nothing to a living one and
-/// nothing when there is nothing; `dir` itself goes when it is empty then.
+/// Cleans up after a dead supervisor: processes, cgroups, its socket and its state. Leaves a live supervisor alone, and
+/// succeeds if there is nothing to do. Removes `dir` if it is then empty.
 ///
 /// # Errors
-/// `AddrInUse` when the supervisor is alive; those of [`check`](super::check); otherwise what could not be removed.
+/// `AddrInUse` when the supervisor is alive; those of [`check`](super::check); otherwise the error of a failed removal.
 pub fn clean(dir: &Path) -> io::Result<()> {
     let state = match saved::read(dir)? {
-        Saved::State(state) => state,
-        Saved::Absent => {
+        StateFile::State(state) => state,
+        StateFile::Absent => {
             let _ = fs::remove_dir(dir);
             return Ok(());
         }
-        Saved::Torn => {
+        StateFile::Torn => {
             remove_files(dir);
             return Ok(());
         }
@@ -396,7 +397,7 @@ pub fn clean(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes the supervisor's own files away, and the directory when nothing else is in it.
+/// Removes the supervisor's own files, and the directory if it is then empty.
 pub(super) fn remove_files(dir: &Path) {
     let _ = fs::remove_file(dir.join(SOCKET));
     let _ = fs::remove_dir(dir.join(super::tasks::MOUNTPOINT));

@@ -176,7 +176,7 @@ pub(crate) enum Reply {
     Failed(Failure),
 }
 
-/// Which streams the attached descriptors are, in this order.
+/// Identifies the streams among the attached file descriptors, which come in this order.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StreamKinds {
     pub stdin: bool,

@@ -12,7 +12,7 @@ use crate::{error::Context, state::PodState};
 
 /// The state file of a pod's run directory.
 #[derive(Debug)]
-pub(super) enum Saved {
+pub(super) enum StateFile {
     Absent,
     /// Not JSON, and no supervisor is running. The file is not synced, so a power loss can leave it like this; the processes
     /// and cgroups that it named ended with the machine.
@@ -32,11 +32,11 @@ struct Header {
 ///
 /// # Errors
 /// As [`check`].
-pub(super) fn read(dir: &Path) -> io::Result<Saved> {
+pub(super) fn read(dir: &Path) -> io::Result<StateFile> {
     let path = dir.join(STATE);
     let bytes = match fs::read(&path) {
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            return Ok(Saved::Absent);
+            return Ok(StateFile::Absent);
         }
         read => read.context(|| format!("read {path:?}"))?,
     };
@@ -45,7 +45,7 @@ pub(super) fn read(dir: &Path) -> io::Result<Saved> {
         io::Error::new(io::ErrorKind::InvalidData, text)
     };
     let header: Header = match serde_json::from_slice(&bytes) {
-        Err(error) if !error.is_data() && !is_listening(dir) => return Ok(Saved::Torn),
+        Err(error) if !error.is_data() && !is_listening(dir) => return Ok(StateFile::Torn),
         parsed => parsed.map_err(corrupt)?,
     };
     if header.version != PodState::VERSION {
@@ -58,7 +58,9 @@ pub(super) fn read(dir: &Path) -> io::Result<Saved> {
         return Err(io::Error::new(io::ErrorKind::Unsupported, text));
     }
     protocol::accept(header.protocol, &path)?;
-    serde_json::from_slice(&bytes).map(Saved::State).map_err(corrupt)
+    serde_json::from_slice(&bytes)
+        .map(StateFile::State)
+        .map_err(corrupt)
 }
 
 /// Checks that this version can take over the pod with this run directory, without changing anything or waiting for its

@@ -1,4 +1,4 @@
-//! The supervisor process: one epoll loop over requests, output and the ends of processes.
+//! The supervisor process: one epoll loop over requests, output and process exits.
 
 use std::{
     collections::BTreeMap,
@@ -29,8 +29,8 @@ use crate::{
     wire,
 };
 
-/// Becomes a supervisor that is told by `spawner` later which pod is its own, and ends with the spawner if it never is. Runs in
-/// the new process, which has a network namespace of its own or not, and never returns.
+/// Runs the supervisor in the new process and never returns. `spawner` assigns its pod later; without one it exits with the
+/// spawner. `net` says whether it has its own network namespace.
 pub(crate) fn run(spawner: OwnedFd, net: bool) -> ! {
     let code = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| serve(&spawner, net))) {
         Ok(Ok(())) => 0,
@@ -43,7 +43,7 @@ pub(crate) fn run(spawner: OwnedFd, net: bool) -> ! {
     skiff_sys::process::exit(code)
 }
 
-/// Gives a prepared supervisor its pod; returns who it is, with a connection for requests and one for events.
+/// Assigns a pod to a prepared supervisor. Returns its identity, a connection for requests and one for events.
 pub(crate) fn prepared(supervisor: &OwnedFd, sandbox: &Sandbox) -> io::Result<(Hello, Vec<OwnedFd>)> {
     wire::send(supervisor, sandbox, &[])?;
     let (hello, fds) = wire::receive::<Result<Hello, Failure>>(supervisor)?;
@@ -58,12 +58,12 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
     }
     let sandbox = match wire::receive::<Sandbox>(spawner) {
         Ok((sandbox, _)) => sandbox,
-        // The spawner is gone, or wants it no more.
+        // The spawner has exited or dropped this supervisor.
         Err(_) => return Ok(()),
     };
     skiff_sys::title::set(c"skiff-pod")?;
     let (users, listener) = prepare(&sandbox).inspect_err(|error| {
-        // In the place of a living one everything is its own, its state above all: without it nobody would find it again.
+        // If a live supervisor has the directory, leave its files alone: without its state it could not be found again.
         if error.kind() != io::ErrorKind::AddrInUse {
             remove_files(&sandbox.dir);
         }
@@ -84,12 +84,12 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
     server.serve()
 }
 
-/// Lets go of everything that was inherited.
+/// Releases everything that was inherited.
 fn detach(ready: &OwnedFd) -> io::Result<()> {
     let keep: Vec<_> = [ready.as_fd()].into_iter().chain(files::top()).collect();
     skiff_sys::process::close_inherited(&keep)?;
     skiff_sys::process::reset_signals();
-    // An attached reader that has gone away is an error of a write, not our end.
+    // A client that has disconnected must fail the write, not kill us.
     skiff_sys::process::ignore_signal(libc::SIGPIPE);
     let _ = rustix::process::setsid();
     rustix::process::chdir("/")?;
@@ -102,7 +102,7 @@ fn detach(ready: &OwnedFd) -> io::Result<()> {
     nix::unistd::dup2_stdin(&null)?;
     nix::unistd::dup2_stdout(&null)?;
     nix::unistd::dup2_stderr(&null)?;
-    // Processes that a container of the host's PID namespace leaves behind come to us.
+    // Adopt the orphans of containers in the host's PID namespace.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     Ok(())
 }
@@ -118,7 +118,7 @@ pub(super) fn set_up(sandbox: &Sandbox) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets up the pod's namespaces, which are ours already unless its users have one, and listens.
+/// Sets up the pod's namespaces, which we are already in unless the pod has a user namespace, and listens.
 fn prepare(sandbox: &Sandbox) -> io::Result<(Option<OwnedFd>, OwnedFd)> {
     let users = match sandbox.users {
         Some(first) => {
@@ -162,7 +162,7 @@ fn prepare(sandbox: &Sandbox) -> io::Result<(Option<OwnedFd>, OwnedFd)> {
     Ok((users, listener))
 }
 
-/// What a number in epoll stands for.
+/// The event source behind an epoll token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Listener,
@@ -172,11 +172,11 @@ pub(super) enum Source {
     Output(String),
     /// A reader attached to this container.
     Sink(String),
-    /// What somebody attached types for this container's terminal.
+    /// Input from a client that is attached to this container's terminal.
     Input(String),
 }
 
-/// The epoll set and what its numbers stand for.
+/// The epoll set and the source of each token.
 #[derive(Debug)]
 pub(super) struct Poll {
     epoll: OwnedFd,
@@ -193,7 +193,7 @@ impl Poll {
         })
     }
 
-    /// Watches a descriptor; returns its number.
+    /// Watches a descriptor; returns its token.
     pub fn add(&mut self, fd: impl AsFd, source: Source, flags: EventFlags) -> io::Result<u64> {
         let token = self.next;
         epoll::add(&self.epoll, fd, EventData::new_u64(token), flags)?;
@@ -202,7 +202,7 @@ impl Poll {
         Ok(token)
     }
 
-    /// Watches for something else.
+    /// Changes the events to watch for.
     pub fn change(&self, fd: impl AsFd, token: u64, flags: EventFlags) -> io::Result<()> {
         Ok(epoll::modify(&self.epoll, fd, EventData::new_u64(token), flags)?)
     }
@@ -226,11 +226,11 @@ struct Client {
     subscribed: bool,
 }
 
-/// What to do with a client after its request.
-enum After {
+/// The action to take on a client after its request.
+enum ClientAction {
     Keep,
     Hang,
-    /// The pod is gone: answer, then end.
+    /// The pod is gone: reply, then exit.
     End,
 }
 
@@ -243,14 +243,14 @@ struct Server<'a> {
     tasks: Tasks<'a>,
     pid: u32,
     start_time: u64,
-    /// Something was done since memory was last given back.
+    /// Whether work was done since memory was last released.
     worked: bool,
-    /// Waits until we have done the first that is asked of us.
+    /// The spawner, which waits until we have served our first request.
     spawner: Option<&'a OwnedFd>,
 }
 
-/// How long nothing happens before memory is given back.
-const IDLE: rustix::event::Timespec = rustix::event::Timespec {
+/// Idle time after which memory is released.
+const IDLE_TIMEOUT: rustix::event::Timespec = rustix::event::Timespec {
     tv_sec: 0,
     tv_nsec: 200_000_000,
 };
@@ -286,9 +286,8 @@ impl<'a> Server<'a> {
         self.worked = true;
         loop {
             ready.clear();
-            // After large work memory is given back once there is nothing to do for a while: a pod that starts has
-            // several requests in a row.
-            let idle = self.worked.then_some(IDLE);
+            // Release memory only after an idle period, because a starting pod sends several requests in a row.
+            let idle = self.worked.then_some(IDLE_TIMEOUT);
             let woken = epoll::wait(
                 &self.poll.epoll,
                 rustix::buffer::spare_capacity(&mut ready),
@@ -299,7 +298,7 @@ impl<'a> Server<'a> {
                 done => done?,
             };
             if ready.is_empty() && self.worked {
-                self.let_spawner_go();
+                self.release_spawner();
                 self.worked = false;
                 self.tasks.shrink();
                 let _ = skiff_sys::process::forget_unused_pages();
@@ -316,9 +315,9 @@ impl<'a> Server<'a> {
                     Source::Listener => self.accept(),
                     Source::Signals => self.reap(),
                     Source::Client => match self.client(token) {
-                        After::Keep => (),
-                        After::Hang => self.hang_up(token),
-                        After::End => return Ok(()),
+                        ClientAction::Keep => (),
+                        ClientAction::Hang => self.hang_up(token),
+                        ClientAction::End => return Ok(()),
                     },
                     Source::Output(id) => self.tasks.output(&mut self.poll, &id, token, flags),
                     Source::Sink(id) => self.tasks.sink(&mut self.poll, &id, token, flags),
@@ -331,18 +330,18 @@ impl<'a> Server<'a> {
     fn accept(&mut self) {
         let flags = rustix::net::SocketFlags::CLOEXEC;
         while let Ok(socket) = rustix::net::accept_with(&self.listener, flags) {
-            let _ = self.welcome(socket, false);
+            let _ = self.add_client(socket, false);
         }
     }
 
-    /// The other end of a connection that nobody had to ask for.
+    /// Registers a new client connection without an accept, and returns the client's end.
     fn connection(&mut self, subscribed: bool) -> io::Result<OwnedFd> {
         let (ours, theirs) = wire::pair()?;
-        self.welcome(ours, subscribed)?;
+        self.add_client(ours, subscribed)?;
         Ok(theirs)
     }
 
-    fn welcome(&mut self, socket: OwnedFd, subscribed: bool) -> io::Result<()> {
+    fn add_client(&mut self, socket: OwnedFd, subscribed: bool) -> io::Result<()> {
         let flags = EventFlags::IN | EventFlags::RDHUP;
         let token = self.poll.add(&socket, Source::Client, flags)?;
         let client = Client {
@@ -360,27 +359,27 @@ impl<'a> Server<'a> {
         }
     }
 
-    fn client(&mut self, token: u64) -> After {
+    fn client(&mut self, token: u64) -> ClientAction {
         let Some(client) = self.clients.get_mut(&token) else {
-            return After::Keep;
+            return ClientAction::Keep;
         };
         let mut chunk = [0; 16 * 1024];
         match wire::receive_some(&client.socket, &mut chunk, &mut Vec::new(), RecvFlags::DONTWAIT) {
-            Ok(0) => return After::Hang,
+            Ok(0) => return ClientAction::Hang,
             Ok(n) => client.input.extend_from_slice(&chunk[..n]),
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
-                return After::Keep;
+                return ClientAction::Keep;
             }
-            Err(_) => return After::Hang,
+            Err(_) => return ClientAction::Hang,
         }
         loop {
             let Some(client) = self.clients.get_mut(&token) else {
-                return After::Keep;
+                return ClientAction::Keep;
             };
             let len = match wire::complete(&client.input) {
                 Ok(Some(len)) => len,
-                Ok(None) => return After::Keep,
-                Err(_) => return After::Hang,
+                Ok(None) => return ClientAction::Keep,
+                Err(_) => return ClientAction::Hang,
             };
             let parsed = serde_json::from_slice::<Request>(&client.input[4..len]);
             client.input.drain(..len);
@@ -404,24 +403,24 @@ impl<'a> Server<'a> {
                 }
             };
             let Some(client) = self.clients.get(&token) else {
-                return After::Keep;
+                return ClientAction::Keep;
             };
             let fds: Vec<_> = fds.iter().map(AsFd::as_fd).collect();
             let sent = wire::send(&client.socket, &reply, &fds);
             if end {
-                return After::End;
+                return ClientAction::End;
             }
             self.tasks.save_later();
-            self.let_spawner_go();
+            self.release_spawner();
             if sent.is_err() {
-                return After::Hang;
+                return ClientAction::Hang;
             }
-            // What happened in between (a process that ended while it was started) comes after the answer.
+            // Events that occurred meanwhile (a process that exited while starting) follow the reply.
             self.publish();
         }
     }
 
-    fn let_spawner_go(&mut self) {
+    fn release_spawner(&mut self) {
         if let Some(spawner) = self.spawner.take() {
             let _ = rustix::net::shutdown(spawner, rustix::net::Shutdown::Both);
         }
@@ -483,13 +482,13 @@ impl<'a> Server<'a> {
     }
 
     fn reap(&mut self) {
-        // One signal may stand for several ends.
+        // One signal may stand for several exits.
         while let Ok(Some(_)) = self.signals.read_signal() {}
         self.tasks.reap(&mut self.poll);
         self.publish();
     }
 
-    /// Sends what has happened to all subscribers.
+    /// Sends pending events to all subscribers.
     fn publish(&mut self) {
         for event in self.tasks.take_events() {
             self.send_event(&event);
@@ -503,7 +502,8 @@ impl<'a> Server<'a> {
             .clients
             .iter()
             .filter(|(_, client)| client.subscribed)
-            // Who does not fetch his events is cut off, sees that, and asks for the state when he comes back.
+            // A subscriber that does not read its events is disconnected. It notices, and requests the state when it
+            // reconnects.
             .filter(|(_, client)| rustix::net::send(&client.socket, &bytes, flags) != Ok(bytes.len()))
             .map(|(token, _)| *token)
             .collect();

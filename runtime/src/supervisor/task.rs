@@ -1,4 +1,4 @@
-//! One container: its streams, its log, and those attached.
+//! One container: its streams, its log, and its attached clients.
 
 use std::{
     collections::BTreeMap,
@@ -33,11 +33,11 @@ pub(super) struct Task {
     pub child: Option<Child>,
     /// Set until it is started.
     pub gate: Option<OwnedFd>,
-    /// It does not wait there: it has been told to go on.
-    pub told: bool,
+    /// It was told to start at once, and so does not wait at the gate.
+    pub started_at_once: bool,
     pub cgroup: Option<Cgroup>,
     pub seccomp: Option<Filter>,
-    /// Who is told of its first process's system calls, when that is started.
+    /// The seccomp agent of its first process, notified at the start.
     pub agent: Option<Agent>,
     /// Name of its session keyring, for exec.
     pub keyring: String,
@@ -52,9 +52,9 @@ pub(super) struct Task {
     pub stdin_once: bool,
     pub log: Option<Log>,
     pub sinks: Vec<Sink>,
-    /// Ends of attached terminals, by number.
+    /// Input sockets of attached terminal clients, by epoll token.
     pub inputs: BTreeMap<u64, OwnedFd>,
-    /// Typed, but not yet taken by the terminal.
+    /// Input that the terminal has not accepted yet.
     pub typed: Vec<u8>,
 }
 
@@ -94,8 +94,8 @@ impl Task {
         }
     }
 
-    /// Gives the terminal what was typed; while it takes no more, nobody is listened to.
-    pub fn type_on(&mut self, poll: &mut Poll) {
+    /// Writes buffered input to the terminal. While the terminal is full, no client is read.
+    pub fn flush_input(&mut self, poll: &mut Poll) {
         let Some((token, stream)) = self.streams.first() else {
             self.typed.clear();
             return;
@@ -125,14 +125,14 @@ impl Task {
         }
     }
 
-    /// Stops listening to one of those attached.
+    /// Stops reading from an attached client.
     pub fn drop_input(&mut self, poll: &mut Poll, token: u64) {
         if let Some(fd) = self.inputs.remove(&token) {
             poll.remove(fd.as_fd(), token);
         }
     }
 
-    /// Attaches somebody.
+    /// Attaches a client.
     pub fn attach(&mut self, poll: &mut Poll) -> io::Result<(StreamKinds, Vec<OwnedFd>)> {
         let id = self.state.id.clone();
         if self.child.is_none() {
@@ -140,7 +140,7 @@ impl Task {
         }
         let name = id;
         if self.terminal {
-            // Both directions over one socket: what we read there is typed, what the terminal shows is written there.
+            // One socket carries both directions: we read input from it and write the terminal's output to it.
             let (ours, theirs) = crate::wire::pair()?;
             let input = duplicate(&ours)?;
             rustix::io::ioctl_fionbio(&input, true)?;
@@ -167,12 +167,12 @@ impl Task {
             kinds.stdin = true;
         }
         if kinds.stdin && self.stdin_once {
-            // From now on only those attached hold it open.
+            // From here on, only attached clients hold stdin open.
             self.stdin = None;
         }
         for stderr in [false, true] {
             let (read, write) = pipe()?;
-            // Nothing to wait for but the reader's end (EPOLLERR, which is always told).
+            // Wait only for the reader to close (EPOLLERR, which is always reported).
             let token = poll.add(&write, Source::Sink(name.clone()), EventFlags::empty())?;
             self.sinks.push(Sink::new(write, stderr, token)?);
             fds.push(read);
@@ -181,7 +181,7 @@ impl Task {
         Ok((kinds, fds))
     }
 
-    /// An attached reader can take more, or is gone.
+    /// Handles an attached reader that has become writable or has disconnected.
     pub fn sink(&mut self, poll: &mut Poll, token: u64, flags: EventFlags) {
         let Some(at) = self.sinks.iter().position(|s| s.token == token) else {
             return;
@@ -202,7 +202,7 @@ impl Task {
         }
     }
 
-    /// Somebody attached to a terminal types, or is gone.
+    /// Handles input from an attached terminal client, or its disconnect.
     pub fn input(&mut self, poll: &mut Poll, token: u64) {
         let Some(fd) = self.inputs.get(&token) else { return };
         let mut bytes = [0; 4096];
@@ -210,14 +210,14 @@ impl Task {
             Ok(0) => self.drop_input(poll, token),
             Ok(n) => {
                 self.typed.extend_from_slice(&bytes[..n]);
-                self.type_on(poll);
+                self.flush_input(poll);
             }
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => (),
             Err(_) => self.drop_input(poll, token),
         }
     }
 
-    /// Stops watching everything of it.
+    /// Removes all of the container's file descriptors from epoll.
     pub fn close(&mut self, poll: &mut Poll) {
         for (token, stream) in self.streams.drain(..) {
             poll.remove(stream.fd.as_fd(), token);
@@ -232,27 +232,27 @@ impl Task {
 }
 
 /// Our ends of a process's streams.
-pub(super) struct Ours {
+pub(super) struct SupervisorEnds {
     pub stdin: Option<OwnedFd>,
     pub stdout: Option<OwnedFd>,
     pub stderr: Option<OwnedFd>,
 }
 
-/// Streams for a new process: its ends and ours. `owner` is the host's name for the pod's root, who could not give them to others if they
-/// were not its own.
+/// Creates the streams of a new process: its ends and ours. `owner` is the host UID of the pod's root, which must own them in order to
+/// chown them to other users.
 pub(super) fn streams(
     terminal: bool,
     stdin: bool,
     size: Option<oci_spec::runtime::Box>,
     owner: Option<u32>,
-) -> io::Result<(Stdio, Ours)> {
+) -> io::Result<(Stdio, SupervisorEnds)> {
     if terminal {
         let size = size
             .map(|s| (s.width() as u16, s.height() as u16))
             .filter(|s| *s != (0, 0));
         return Ok((
             Stdio::Terminal { size, relayed: false },
-            Ours {
+            SupervisorEnds {
                 stdin: None,
                 stdout: None,
                 stderr: None,
@@ -278,7 +278,7 @@ pub(super) fn streams(
             stdout: Some(theirs_out),
             stderr: Some(theirs_err),
         },
-        Ours {
+        SupervisorEnds {
             stdin: ours_in,
             stdout: Some(ours_out),
             stderr: Some(ours_err),

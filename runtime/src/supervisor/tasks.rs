@@ -46,7 +46,7 @@ const ROUNDS: usize = 4;
 const CHUNK: usize = 16 * 1024;
 
 /// A process started in a container.
-struct Started {
+struct ExecProcess {
     child: Child,
     console: Option<OwnedFd>,
     container: String,
@@ -59,7 +59,7 @@ struct Pause {
     namespace: OwnedFd,
 }
 
-/// All of them.
+/// The containers and exec processes of a pod.
 pub(super) struct Tasks<'a> {
     sandbox: &'a Sandbox,
     /// The pod's user namespace, if it has one.
@@ -69,11 +69,11 @@ pub(super) struct Tasks<'a> {
     cgroup: Option<Cgroup>,
     pause: Option<Pause>,
     tasks: BTreeMap<String, Task>,
-    execs: BTreeMap<u64, Started>,
+    execs: BTreeMap<u64, ExecProcess>,
     next_exec: u64,
     events: Vec<Event>,
     buffer: Vec<u8>,
-    /// There is a container that the state file does not name.
+    /// Whether a container is missing from the state file.
     unsaved: bool,
 }
 
@@ -91,7 +91,7 @@ fn not_found(id: &str) -> io::Error {
 }
 
 impl<'a> Tasks<'a> {
-    /// Makes the pod's cgroup and, when asked for, its shared PID namespace.
+    /// Creates the pod's cgroup and, when asked for, its shared PID namespace.
     pub fn new(sandbox: &'a Sandbox, users: Option<OwnedFd>, pid: u32, start_time: u64) -> io::Result<Self> {
         let cgroup = sandbox.cgroup.as_deref().map(Cgroup::create).transpose()?;
         let mut tasks = Tasks {
@@ -137,7 +137,7 @@ impl<'a> Tasks<'a> {
         self.save()
     }
 
-    /// Gives back what is only needed while something happens.
+    /// Frees buffers that are not needed while idle.
     pub fn shrink(&mut self) {
         self.buffer = Vec::new();
     }
@@ -184,7 +184,7 @@ impl<'a> Tasks<'a> {
         self.make(poll, container, false)
     }
 
-    /// Creates a container that goes on by itself if it is to be started `at_once`.
+    /// Creates a container. With `at_once`, it starts without waiting for a start message.
     fn make(&mut self, poll: &mut Poll, container: Container, at_once: bool) -> io::Result<ContainerState> {
         let Container {
             id,
@@ -275,7 +275,7 @@ impl<'a> Tasks<'a> {
             start_time,
             child: Some(created.child),
             gate: Some(created.gate),
-            told: created.started,
+            started_at_once: created.started,
             cgroup,
             seccomp,
             agent: Agent::of(&spec, || {
@@ -303,8 +303,8 @@ impl<'a> Tasks<'a> {
                 task.streams.push((token, stream));
             }
         }
-        // Whoever cleans up after us finds its processes in the pod's cgroup: the caller need not wait. Elsewhere only those are gone
-        // with us that ran no set-user-ID program.
+        // Cleanup finds processes in the pod's cgroup, so the caller need not wait for the save. Outside it, only processes that ran
+        // no set-user-ID program die with us.
         let is_found = match (&self.cgroup, &task.cgroup) {
             (Some(pod), Some(own)) => pod.holds(own),
             _ => false,
@@ -318,15 +318,15 @@ impl<'a> Tasks<'a> {
         Ok(state)
     }
 
-    /// Writes down what was left for after the answer.
+    /// Saves state whose write was deferred until after the reply.
     pub fn save_later(&mut self) {
         if self.unsaved {
-            // What can't be written now is with the next change.
+            // On failure, the next change saves it.
             let _ = self.save();
         }
     }
 
-    /// What all pods of the node share: of `<run dir>/pods/<uid>`, `<run dir>`.
+    /// Returns the directory that all pods of the node share: `<run dir>` for `<run dir>/pods/<uid>`.
     fn node(&self) -> Option<&Path> {
         self.sandbox.dir.parent()?.parent()
     }
@@ -342,7 +342,7 @@ impl<'a> Tasks<'a> {
         Filter::compile(profile, cache.as_deref()).map(Some)
     }
 
-    /// Which namespaces a container gets, by the pod's settings and its own list.
+    /// Selects a container's namespaces from the pod's settings and its own list.
     fn namespaces(&self, plan: &mut Plan) -> io::Result<()> {
         let listed = plan
             .spec
@@ -353,7 +353,7 @@ impl<'a> Tasks<'a> {
         let mut own_pid = !self.sandbox.shared_pid && !self.sandbox.host_pid;
         for ns in &listed {
             let Some(path) = ns.path() else {
-                // The others are the pod's: ours. Cgroup and time are made by the process itself.
+                // The others are the pod's, which are ours. The process creates its cgroup and time namespaces itself.
                 if ns.typ() == LinuxNamespaceType::User {
                     plan.new |= libc::CLONE_NEWUSER as u64;
                 }
@@ -380,7 +380,7 @@ impl<'a> Tasks<'a> {
         Ok(())
     }
 
-    /// Creates a container and starts it; of one that can't be started nothing is left.
+    /// Creates and starts a container, and removes it if the start fails.
     pub fn run(&mut self, poll: &mut Poll, container: Container) -> io::Result<ContainerState> {
         let id = container.id.clone();
         // Before the start there is nothing to do, unless a hook runs then.
@@ -391,7 +391,7 @@ impl<'a> Tasks<'a> {
         })
     }
 
-    /// Starts a created container. What was written down at its creation is all that a cleaner needs.
+    /// Starts a created container. The state saved at its creation is sufficient for cleanup.
     pub fn start(&mut self, poll: &mut Poll, id: &str) -> io::Result<ContainerState> {
         let bundle = self.sandbox.dir.clone();
         let task = self.get(id)?;
@@ -406,7 +406,7 @@ impl<'a> Tasks<'a> {
         let started_at = now();
         let agent = task.agent.take();
         let agent = agent.as_ref().map(|agent| (agent, task.state.pid));
-        let started = if task.told {
+        let started = if task.started_at_once {
             container::started(&gate, agent)
         } else {
             container::start(&gate, agent)
@@ -445,8 +445,8 @@ impl<'a> Tasks<'a> {
         signal(task.child.as_ref(), number)
             .context(|| format!("send signal {number} to container {id:?}"))?;
         if all {
-            // Without a cgroup the others known to us are those started by exec; the kernel ends the rest with the
-            // first process of their PID namespace.
+            // Without a cgroup, we know only the exec processes. The kernel kills the rest with the first process of their PID
+            // namespace.
             for exec in self.execs.values().filter(|e| e.container == id) {
                 let _ = signal(Some(&exec.child), number);
             }
@@ -496,8 +496,8 @@ impl<'a> Tasks<'a> {
         });
     }
 
-    /// Collects children, all of them: the first process of a PID namespace ends only when the others in it have been
-    /// collected, and those started by exec are ours. Only for something that SIGKILL makes happen.
+    /// Reaps all children until `done`. The first process of a PID namespace exits only after the others are reaped, and exec
+    /// processes are our children. Use it only for conditions that SIGKILL guarantees.
     fn wait_until(&mut self, poll: &mut Poll, done: impl Fn(&Self) -> bool) {
         while !done(self) {
             match rustix::process::wait(WaitOptions::empty()) {
@@ -545,7 +545,7 @@ impl<'a> Tasks<'a> {
             keep_groups: container::keeps_groups(&task.annotations),
             agent: None,
         })?;
-        // What an exec does differently is seen in what it does: nobody keeps a state of it.
+        // An exec has no state in which to keep notes; its deviations show in its behaviour.
         let _ = running.notes;
         let number = self.next_exec;
         self.next_exec += 1;
@@ -553,7 +553,7 @@ impl<'a> Tasks<'a> {
         let pid = running.child.pid;
         self.execs.insert(
             number,
-            Started {
+            ExecProcess {
                 child: running.child,
                 console,
                 container,
@@ -580,7 +580,7 @@ impl<'a> Tasks<'a> {
         signal(Some(&exec.child), number)
     }
 
-    /// Attaches somebody.
+    /// Attaches a client.
     pub fn attach(&mut self, poll: &mut Poll, id: &str) -> io::Result<(StreamKinds, Vec<OwnedFd>)> {
         self.get(id)?.attach(poll)
     }
@@ -608,13 +608,13 @@ impl<'a> Tasks<'a> {
         Ok(rustix::termios::tcsetwinsize(terminal, size)?)
     }
 
-    /// A stream has something.
+    /// Handles a readable stream.
     pub fn output(&mut self, poll: &mut Poll, id: &str, token: u64, flags: EventFlags) {
         let Some(task) = self.tasks.get_mut(id) else {
             return;
         };
         if flags.contains(EventFlags::OUT) {
-            task.type_on(poll);
+            task.flush_input(poll);
         }
         if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) {
             self.buffer.resize(CHUNK, 0);
@@ -622,21 +622,21 @@ impl<'a> Tasks<'a> {
         }
     }
 
-    /// An attached reader can take more, or is gone.
+    /// Handles an attached reader that has become writable or has disconnected.
     pub fn sink(&mut self, poll: &mut Poll, id: &str, token: u64, flags: EventFlags) {
         if let Some(task) = self.tasks.get_mut(id) {
             task.sink(poll, token, flags);
         }
     }
 
-    /// Somebody attached to a terminal types, or is gone.
+    /// Handles input from an attached terminal client, or its disconnect.
     pub fn input(&mut self, poll: &mut Poll, id: &str, token: u64) {
         if let Some(task) = self.tasks.get_mut(id) {
             task.input(poll, token);
         }
     }
 
-    /// Collects ended children.
+    /// Reaps exited children.
     pub fn reap(&mut self, poll: &mut Poll) {
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             self.ended(poll, pid.as_raw_nonzero().get() as u32, status);
@@ -665,7 +665,7 @@ impl<'a> Tasks<'a> {
         else {
             return;
         };
-        // What it wrote last belongs before its end.
+        // Drain its last output before reporting the exit.
         self.buffer.resize(CHUNK, 0);
         let tokens: Vec<u64> = task.streams.iter().map(|(token, _)| *token).collect();
         for token in tokens {
@@ -677,7 +677,7 @@ impl<'a> Tasks<'a> {
         task.stdin = None;
         task.state.pid = 0;
         task.state.exit = Some(exit(status, oom));
-        // Readers that have everything are told the end; the others when they have.
+        // Close readers that have received everything; the others are closed once they catch up.
         task.sinks.retain(|sink| {
             if !sink.is_behind() {
                 poll.remove(sink.fd.as_fd(), sink.token);
@@ -697,7 +697,7 @@ impl<'a> Tasks<'a> {
         let _ = self.save();
     }
 
-    /// Ends everything.
+    /// Stops the whole pod.
     pub fn stop(&mut self, poll: &mut Poll) -> io::Result<()> {
         let ids: Vec<String> = self.tasks.keys().cloned().collect();
         let mut first_error = None;
@@ -740,7 +740,7 @@ fn exit(status: WaitStatus, oom_killed: bool) -> Exit {
     }
 }
 
-/// While a cgroup is emptied: children of ours that were orphans in it.
+/// Reaps the orphans that we have adopted from a cgroup while it is being emptied.
 fn reap_orphans() {
     while let Ok(Some(_)) = rustix::process::wait(WaitOptions::NOHANG) {}
 }
@@ -757,9 +757,9 @@ fn change_limits(cgroup: Option<&Cgroup>, of: &str, resources: serde_json::Value
     }
 }
 
-/// Makes the first process of a shared PID namespace, which does nothing but collect orphans. The pod's containers see it, and one
-/// with CAP_SYS_PTRACE may look into it: it has no rights, no open file, and for its root the directory `empty`. The pod's user namespace
-/// owns that one too.
+/// Starts PID 1 of a shared PID namespace, which only reaps orphans. The pod's containers see it, and one with CAP_SYS_PTRACE can
+/// inspect it, so it has no capabilities, no open files, and the directory `empty` as its root. The pod's user namespace owns this PID
+/// namespace too.
 fn pause(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> {
     let (ours, theirs) = wire::pair()?;
     let namespaces = (libc::CLONE_NEWPID | libc::CLONE_NEWNS) as u64;
@@ -773,7 +773,7 @@ fn pause(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> {
             skiff_sys::title::set(c"pause")?;
             // The standard streams too: they are the host's /dev/null, whose mode could be changed through /proc/1/fd.
             skiff_sys::process::close_from(0, &[theirs.as_fd()])?;
-            container::be_nobody(empty)
+            container::drop_all_privileges(empty)
         });
         let _ = wire::send(&theirs, &done.map_err(Failure::from), &[]);
         drop(theirs);
@@ -786,7 +786,7 @@ fn pause(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> {
     };
     drop(theirs);
     let prepare = || {
-        // Only now: without the rights of the host's root we may not look into it later.
+        // Open it first: later, only the host's root may inspect the process.
         let path = format!("/proc/{}/ns/pid", child.pid);
         let namespace = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
             .context(|| format!("open {path}"))?;
@@ -801,7 +801,7 @@ fn pause(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> {
             namespace,
         }),
         Err(e) => {
-            create::put_down(&child);
+            create::kill_and_reap(&child);
             Err(e)
         }
     }

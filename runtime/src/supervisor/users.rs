@@ -1,4 +1,4 @@
-//! The user namespace of a pod whose users are others on the host ([`Sandbox::users`]).
+//! The user namespace of a pod whose ids are mapped to other host ids ([`Sandbox::users`]).
 
 use std::{
     io,
@@ -18,8 +18,8 @@ use crate::{
     spawner::namespaces,
 };
 
-/// Makes it, with the pod's other namespaces as its own, so that the rights of its root hold there; enters those, and returns it. Some
-/// settings of theirs only that root may change.
+/// Creates the user namespace as the owner of the pod's other namespaces, so that its root has privileges over them; only that root
+/// may change some of their settings. Enters the other namespaces and returns the user namespace.
 pub(super) fn enter(sandbox: &Sandbox, first: u32) -> io::Result<OwnedFd> {
     let ids = [IdRange {
         inside: 0,
@@ -41,13 +41,13 @@ pub(super) fn enter(sandbox: &Sandbox, first: u32) -> io::Result<OwnedFd> {
     })
 }
 
-/// Moves the calling process into it.
+/// Moves the calling process into the user namespace.
 pub(super) fn join(users: &OwnedFd) -> io::Result<()> {
     move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User))
         .context(|| "join the pod's user namespace".into())
 }
 
-/// Has a container join it, and find the owners of files that are bound as they are outside.
+/// Makes a container join the user namespace, and id-maps its bind mounts so that files keep their host owners.
 pub(super) fn adopt(spec: &mut Spec, users: &OwnedFd) {
     let mut namespace = LinuxNamespace::default();
     namespace.set_typ(LinuxNamespaceType::User);

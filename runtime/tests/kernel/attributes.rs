@@ -1,4 +1,4 @@
-//! `skiff oci`: what a configuration asks of process, namespaces, devices and system calls.
+//! `skiff oci`: process, namespace, device and seccomp settings.
 
 use std::{
     fs,
@@ -48,7 +48,7 @@ fn run(world: &World, script: &str, edit: impl FnOnce(&mut Value)) -> anyhow::Re
     ok(&mut world.oci(&["run", "--bundle", &path, "a"]))
 }
 
-/// Runs what must be refused; returns why.
+/// Runs a container that must be rejected, and returns the error.
 fn refused(world: &World, edit: impl FnOnce(&mut Value)) -> anyhow::Result<String> {
     let path = bundle(world, &["true"], edit)?;
     let done = output(&mut world.oci(&["run", "--bundle", &path, "a"]))?;
@@ -235,7 +235,7 @@ fn devices(world: &World) -> Outcome {
     );
     ensure!(lines[2] == lines[1].replace("1:3", "1:7"), "{out}");
     ensure!(lines[3] == "written" && lines[4] == "5", "{out}");
-    // Another file at the path is not taken for the device, nor put away for it.
+    // A different file at the path is neither accepted as the device nor replaced.
     let text = refused(world, |v| {
         v["linux"]["devices"] = json!([{"path": "/etc/passwd", "type": "c", "major": 1, "minor": 3}]);
     })?;
@@ -281,7 +281,7 @@ fn controllers(world: &World) -> Outcome {
             v["linux"]["resources"] = json!({"unified": {"memory.high": "1000000"}});
         })?;
         if skiff_runtime::cgroups_available().version == skiff_runtime::Version::None {
-            // No limit is left out without a word.
+            // No limit is ignored silently.
             let text = refused(world, |v| {
                 v["linux"]["resources"] = json!({"memory": {"limit": 100_000_000}});
             })?;
@@ -312,7 +312,7 @@ fn controllers(world: &World) -> Outcome {
         ),
     ] {
         if is_v2 && name.starts_with("net_") {
-            // v2 has nothing in its place.
+            // v2 has no equivalent.
             let path = bundle(world, &["true"], |v| v["linux"]["resources"] = resources)?;
             let done = output(&mut world.oci(&["--debug", "run", "--bundle", &path, "a"]))?;
             let told = String::from_utf8_lossy(&done.stderr);
@@ -345,7 +345,7 @@ fn network_devices(world: &World) -> Outcome {
     let text = refused(world, |v| v["linux"]["netDevices"] = give("lo"))?;
     ensure!(text.contains("already has a network device"), "{text}");
     ensure!(pair.address()?.contains("169.254.77.1/32"));
-    // Nor does it go with a container that is not made for another reason.
+    // It also stays if the creation fails for another reason.
     refused(world, |v| {
         v["linux"]["netDevices"] = give("ctr0");
         v["process"]["args"] = json!(["/nope"]);
@@ -391,7 +391,8 @@ fn ip(args: &[&str]) -> anyhow::Result<String> {
 fn later_processes(world: &World) -> Outcome {
     let path = bundle(world, &["sleep", "1000"], |v| {
         v["linux"]["personality"] = json!({"domain": "LINUX32"});
-        // Nobody may set it any more then. What the runtime needs until the program runs need not be allowed, and leaves it no right.
+        // The filter forbids setting it later. Calls that the runtime needs before the exec need not be allowed, and loading the
+        // filter leaves the program no capability.
         v["process"]["noNewPrivileges"] = false.into();
         let names = [
             "personality",
@@ -422,7 +423,7 @@ fn later_processes(world: &World) -> Outcome {
         "/proc/self/status",
     ]))?;
     ensure!(out == "CapPrm:\t0000000020000420\n".repeat(2), "{out}");
-    // Somebody who was confined to one processor does not confine the container.
+    // A caller that is pinned to one CPU does not pin the container.
     let all = fs::read_to_string("/proc/self/status")?;
     let all = all
         .lines()
@@ -436,7 +437,7 @@ fn later_processes(world: &World) -> Outcome {
     nix::sched::sched_setaffinity(nix::unistd::Pid::from_raw(0), &own)?;
     ensure!(out?.trim() == all);
     detached(&mut world.oci(&["delete", "--force", "a"]))?;
-    // The right to load a filter is the runtime's, and is not handed on.
+    // The runtime's capability for loading a filter is not inherited.
     let out = run(world, "grep ^CapAmb /proc/self/status", |v| {
         v["process"]["noNewPrivileges"] = false.into();
         for set in ["bounding", "inheritable", "ambient"] {
@@ -449,7 +450,7 @@ fn later_processes(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// What `run` starts in the foreground it stops and looks at first, for which the kernel could take these rights away.
+/// A foreground `run` first stops and inspects the process, which could make the kernel drop its set-user-ID privileges.
 fn set_user_id(world: &World) -> Outcome {
     if world.rootless {
         return Ok(Some("a user namespace may have no second user".into()));
@@ -484,7 +485,7 @@ fn hooks_inside(world: &World) -> Outcome {
         text.contains("error running startContainer hook #2:") && text.contains("bad system call"),
         "{text}"
     );
-    // Those of the host start in the bundle, those of the container's namespaces in its root.
+    // Host hooks start in the bundle; hooks in the container's namespaces start in its root.
     run(world, "true", |v| {
         v["hooks"] = json!({"createRuntime": [hook("test -e config.json")], "createContainer": [hook("test -e bin/busybox")],
             "poststop": [hook("test -e config.json")]});
@@ -492,7 +493,7 @@ fn hooks_inside(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Receives what the runtime tells an agent.
+/// Receives the runtime's message to a seccomp agent.
 fn agent(listener: &UnixListener) -> anyhow::Result<(Value, OwnedFd)> {
     let (stream, _) = listener.accept()?;
     let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -579,7 +580,7 @@ fn notify(world: &World) -> Outcome {
         );
         detached(&mut world.oci(&["delete", "--force", "a"]))?;
     }
-    // Nobody there to ask: the container does not run.
+    // Without an agent the container does not run.
     let text = refused(world, |v| {
         v["linux"]["seccomp"] = json!({
             "defaultAction": "SCMP_ACT_ALLOW", "listenerPath": world.dir.path().join("nobody.sock"),
@@ -607,7 +608,7 @@ fn keyring(world: &World) -> Outcome {
     let path = bundle(world, &["cat", "/proc/keys"], |v| {
         v["linux"]["maskedPaths"] = json!([]);
     })?;
-    // Keys of others who are root are seen too.
+    // Keys of other root processes are visible too.
     let [with, without] = ["with", "without"].map(|word| format!("{word}-{}", std::process::id()));
     let out = ok(&mut world.oci(&["run", "--bundle", &path, &with]))?;
     ensure!(out.contains(&format!("_ses.{with}")), "{out}");
@@ -650,7 +651,7 @@ fn failing_hooks(world: &World) -> Outcome {
         let _ = fs::remove_file(&record);
         text
     };
-    // Before the start: an error, and the hooks after the end run.
+    // Before the start: an error, and the poststop hooks run.
     for kind in ["prestart", "createRuntime", "createContainer"] {
         let text = refused(world, |v| {
             v["hooks"] =
@@ -673,7 +674,7 @@ fn failing_hooks(world: &World) -> Outcome {
         (state(world, "a").ok()?["status"] == "stopped").then_some(())
     })?;
     detached(&mut world.oci(&["delete", "a"]))?;
-    // After the start: the process is killed. At the end: the others run all the same.
+    // After the start: the process is killed. In poststop: the other hooks still run.
     let path = bundle(world, &["sleep", "1000"], |v| {
         v["hooks"] = json!({"poststart": [fails], "poststop": [fails, write("stop")]});
     })?;
@@ -684,7 +685,7 @@ fn failing_hooks(world: &World) -> Outcome {
     })?;
     ok(&mut world.oci(&["delete", "a"]))?;
     ensure!(recorded() == "stop\n");
-    // Environment, arguments and place of a hook are its own.
+    // A hook gets its own environment, arguments and path.
     let script = format!("echo \"$0 $A\" > {}; cat >> {0}", record.display());
     let out = run(world, "true", |v| {
         v["hooks"] =

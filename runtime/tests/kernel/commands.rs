@@ -29,7 +29,7 @@ pub const TESTS: &[Test] = &[
     ("oci_commands_refuse_in_the_words_of_runc", refusals),
 ];
 
-/// Why there is no limiting and freezing here.
+/// Returns the reason to skip if limits and the freezer are unavailable.
 pub fn without_cgroups() -> Option<String> {
     let available = skiff_runtime::cgroups_available();
     (available.version == skiff_runtime::Version::None).then(|| available.reason.unwrap_or_default())
@@ -59,7 +59,7 @@ fn pause(world: &World) -> Outcome {
         return Ok(Some(reason));
     }
     let pid = state(world, "a")?["pid"].as_u64().context("a pid")?;
-    // What the process has used: it stands still while it is paused.
+    // The process's usage does not grow while it is paused.
     let used = || -> anyhow::Result<u64> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let rest = stat.rsplit_once(')').context("stat")?.1;
@@ -89,7 +89,7 @@ fn pause(world: &World) -> Outcome {
     })?;
     refused(world, &["pause", "a"], "container not running")?;
     detached(&mut world.oci(&["delete", "a"]))?;
-    // Also one that waits for its start, and goes on waiting.
+    // So can a created container, which keeps waiting for its start.
     detached(&mut world.oci(&["create", "--bundle", &path, "b"]))?;
     detached(&mut world.oci(&["pause", "b"]))?;
     ensure!(state(world, "b")?["status"] == "paused");
@@ -113,7 +113,7 @@ fn keeps_soft_limits() -> anyhow::Result<bool> {
     Ok(kept?.trim() == "1048576")
 }
 
-/// What a limit of the configuration is in the files of v1, where this machine has them. `tests/oci/v2` does the same for v2.
+/// Checks each configured limit against the v1 files that this machine has. `tests/oci/v2` does the same for v2.
 fn each_limit(world: &World) -> Outcome {
     if skiff_runtime::cgroups_available().version != skiff_runtime::Version::V1 {
         return Ok(Some(
@@ -122,7 +122,7 @@ fn each_limit(world: &World) -> Outcome {
     }
     let disk = fs::read_dir("/sys/class/block")?.flatten().find_map(|entry| {
         let path = entry.path();
-        // A whole disk, of which alone the kernel counts the bytes.
+        // The kernel counts bytes only for whole disks.
         let whole = !path.join("partition").exists() && path.join("device").exists();
         fs::read_to_string(path.join("dev")).ok().filter(|_| whole)
     });
@@ -165,7 +165,7 @@ fn each_limit(world: &World) -> Outcome {
         let pid = state(world, "a")?["pid"].as_u64().context("a pid")?;
         let held = |controller: &str, file: &str| limit(pid, controller, file, "");
         for (at, (controller, file, value)) in files.iter().enumerate() {
-            // Not all kernels have every file; what they have not must be refused, below.
+            // Not every kernel has every file; limits for missing ones must be rejected, below.
             if held(controller, file).is_ok_and(|held| held.lines().any(|line| line == *value)) {
                 seen.push(at);
             }
@@ -217,7 +217,7 @@ fn each_limit(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// What a file of the container's cgroup says; names of v1 and v2.
+/// Reads a file of the container's cgroup, given its v1 and v2 names.
 pub fn limit(pid: u64, controller: &str, v1: &str, v2: &str) -> anyhow::Result<String> {
     let member = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
     for line in member.lines() {
@@ -255,7 +255,7 @@ fn update(world: &World) -> Outcome {
     detached(&mut world.oci(&["update", "--memory", "64m", "--pids-limit", "33", "a"]))?;
     ensure!(memory()? == (64 << 20).to_string(), "{}", memory()?);
     ensure!(pids()? == "33");
-    // More, less, and no limit at all; what is not named stays.
+    // More, less, and no limit at all; unspecified limits stay.
     let mut child = world
         .oci(&["update", "--resources", "-", "a"])
         .stdin(Stdio::piped())
@@ -331,7 +331,7 @@ fn oom(world: &World) -> Outcome {
         let mounts = v["mounts"].as_array_mut().expect("mounts");
         mounts.push(json!({"destination": "/fifo", "type": "bind", "source": fifo, "options": ["bind"]}));
     })?;
-    // The place for the mount; the root is read-only.
+    // The mount point; the root is read-only.
     fs::write(world.layer().join("fifo"), "")?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "a"]))?;
     let mut events = world
@@ -350,14 +350,14 @@ fn oom(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Of processes that each make another one and end, none is there for long.
+/// Each process forks a successor and exits, so none lives for long.
 fn moving(world: &World) -> Outcome {
     if let Some(reason) = without_cgroups() {
         return Ok(Some(reason));
     }
     fs::write(world.layer().join("hop"), "sh /hop & exit")?;
     let path = bundle(world, &["sh", "-c", "for i in 1 2 3 4; do sh /hop & done"], |v| {
-        // With one of its own they would end with the first.
+        // In their own PID namespace they would exit with the first process.
         let namespaces = v["linux"]["namespaces"].as_array_mut().expect("namespaces");
         namespaces.retain(|n| n["type"] != "pid");
     })?;
@@ -405,7 +405,7 @@ fn occupied(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// The file by which the cgroup of a process is frozen.
+/// Returns the freezer file of a process's cgroup.
 fn freezer(pid: u64) -> anyhow::Result<PathBuf> {
     let (hierarchy, mount, file) = match skiff_runtime::cgroups_available().version {
         skiff_runtime::Version::V2 => ("0::", "", "cgroup.freeze"),
@@ -515,7 +515,7 @@ fn preserve_fds(world: &World) -> Outcome {
     let listen = "exec 3< \"$1\"; shift; export LISTEN_FDS=1; export LISTEN_PID=$$; exec \"$@\"";
     let out = run(listen, &[])?;
     ensure!(out == "through\n5\n1 1\n", "{out}");
-    // Those that are not open are not made up for.
+    // Closed descriptors stay closed.
     let out = run(
         "exec 3< \"$1\" 4<&-; shift; exec \"$@\"",
         &["--preserve-fds", "5"],
@@ -552,7 +552,7 @@ fn formats(world: &World) -> Outcome {
     let json: Value = serde_json::from_str(&ok(&mut world.oci(&["list", "-f", "json"]))?)?;
     ensure!(json[0] == state, "{json}");
     ensure!(ok(&mut world.oci(&["list", "-q"]))? == "a\n");
-    // One that is half gone.
+    // A partly deleted container.
     detached(&mut world.oci(&["create", "--bundle", &path, "b"]))?;
     fs::remove_file(world.dir.path().join("state/b/config.json"))?;
     let json: Value = serde_json::from_str(&ok(&mut world.oci(&["list", "-f", "json"]))?)?;
@@ -650,11 +650,11 @@ fn refusals(world: &World) -> Outcome {
         "cannot start a container that has stopped",
     )?;
     refused(world, &["kill", "a"], "container not running")?;
-    // Whoever is left: nobody.
+    // No process is left to kill.
     detached(&mut world.oci(&["kill", "--all", "a", "KILL"]))?;
     refused(world, &["exec", "a", "true"], "stopped container")?;
     detached(&mut world.oci(&["delete", "a"]))?;
-    // Nothing to create from, and a terminal with nobody to give it to.
+    // A missing configuration, and a terminal without a console socket.
     let empty = world.dir.path().join("empty");
     fs::create_dir(&empty)?;
     refused(

@@ -1,4 +1,4 @@
-//! Bundles and images that mean harm: the public vulnerabilities of runc since 2019, which must not happen here.
+//! Malicious bundles and images: the public vulnerabilities of runc since 2019, which must not happen here.
 //! `docs/internals/runtime-security.md` lists them with the names of these tests.
 
 use std::{
@@ -115,7 +115,7 @@ fn own_program(world: &World) -> Outcome {
         let text = refused(world, &path)?;
         ensure!(text.contains("permission denied"), "{entry:?}: {text}");
     }
-    // From inside, a process that joins is nobody whose program could be opened.
+    // From inside, the binary of a joining process cannot be opened.
     let (path, _) = writable(world, &["sleep", "1000"], |_| ())?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "a"]))?;
     for program in ["/entry", "/proc/self/exe", "/bin/again"] {
@@ -130,9 +130,9 @@ fn own_program(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// CVE-2019-5736 once more: the program is looked at, and becomes a script whose interpreter is the runtime before it is executed.
+/// CVE-2019-5736 again: between the check and the exec, the program becomes a script whose interpreter is the runtime.
 fn exchanged_program(world: &World) -> Outcome {
-    // Of its own: what tests execute all the time nobody can write anyway.
+    // A private copy, because the binary that tests execute all the time cannot be written anyway.
     let runtime = world.dir.path().join("runtime");
     fs::copy(std::env::current_exe()?, &runtime)?;
     let length = fs::metadata(&runtime)?.len();
@@ -158,7 +158,7 @@ fn exchanged_program(world: &World) -> Outcome {
         nix::unistd::mkfifo(&root.join(pipe), nix::sys::stat::Mode::S_IRWXU)?;
     }
     let exchange = || rustix::fs::renameat_with(CWD, &entry, CWD, &hostile, RenameFlags::EXCHANGE);
-    // No command runs the file any more when what was executed goes on.
+    // By the time the executed program continues, no command is running the file.
     let was_hostile = || -> anyhow::Result<bool> {
         fs::write(root.join("go"), "\n")?;
         Ok(fs::read_to_string(root.join("said"))? == "hostile\n")
@@ -171,7 +171,7 @@ fn exchanged_program(world: &World) -> Outcome {
     ensure!(untouched()?, "written after create and start");
     detached(&mut oci(&["delete", "--force", "a"]))?;
 
-    // With `exec` there is only a moment for it.
+    // With `exec` the race window is short.
     let until_met = |attempt: &dyn Fn() -> anyhow::Result<bool>| {
         let goes_on = AtomicBool::new(true);
         std::thread::scope(|scope| {
@@ -194,7 +194,7 @@ fn exchanged_program(world: &World) -> Outcome {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .status()?;
-        // It is refused when the first look finds the script.
+        // It is rejected if the first check finds the script.
         Ok(status.success() && was_hostile()?)
     })?;
     ensure!(untouched()?, "written after exec");
@@ -244,7 +244,8 @@ fn foreground_binary(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// What a hostile program does when it is the runtime's own file: it keeps that open, and becomes another, which writes it.
+/// Acts as a hostile program that runs as the runtime's binary: keeps the file open and executes another program, which writes to
+/// it.
 pub fn hold() -> ExitCode {
     let own = fs::File::open("/proc/self/exe").expect("our own program");
     rustix::io::fcntl_setfd(&own, rustix::io::FdFlags::empty()).expect("keep it open");
@@ -256,12 +257,12 @@ pub fn hold() -> ExitCode {
     panic!("execute a shell: {error}")
 }
 
-/// CVE-2016-9962, CVE-2019-5736: what a process that is not yet the program has open, and its program file, through `/proc`.
+/// CVE-2016-9962, CVE-2019-5736: reaching the open files and the binary of a process through `/proc` before its exec.
 fn waiting(world: &World) -> Outcome {
     let path = bundle(world, &["sleep", "1000"], |_| ())?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "a"]))?;
     let pid = state(world, "a")?["pid"].clone();
-    // The second sees as its first process what a hook of its image runs beside.
+    // A hook from the second container's image runs beside the waiting first process and tries to inspect it.
     let look = "test $PPID = 1 && ! readlink /proc/1/exe && ! readlink /proc/1/fd/0 && ! cat /proc/1/environ";
     let path = bundle(world, &["cat", "/proc/self/oom_score_adj"], |v| {
         v["process"]["oomScoreAdj"] = 900.into();
@@ -292,7 +293,7 @@ fn waiting(world: &World) -> Outcome {
     let look =
         format!("cd /proc/{inside} && ! readlink exe && ! readlink fd/0 && ! ls root/ && ! cat environ");
     ok(&mut world.oci(&["exec", "a", "sh", "-c", &look]))?;
-    // Nor is there anything to find for who may look all the same.
+    // Even a process that may inspect it finds nothing.
     if !world.rootless {
         let mut open = Vec::new();
         for entry in fs::read_dir(format!("{second}/fd"))? {
@@ -339,7 +340,7 @@ fn proc_mounts(world: &World) -> Outcome {
         );
     })?;
     refused(world, &path)?;
-    // What shows a container its own share of the machine may be mounted.
+    // Files that show a container its own share of the machine may be mounted.
     let shown = world.dir.path().join("meminfo");
     fs::write(&shown, "MemTotal: 7 kB\n")?;
     let (path, _) = writable(world, &["cat", "/proc/meminfo"], |v| {
@@ -352,7 +353,7 @@ fn proc_mounts(world: &World) -> Outcome {
     // A link where the directory should be.
     for name in ["proc", "sys"] {
         if name == "sys" && world.rootless {
-            // The host's, bound: a link in the image leads to another place in it.
+            // /sys is bound from the host, so a link in the image only leads to another path in the image.
             continue;
         }
         let moved = root.join(format!("{name}-elsewhere"));
@@ -427,7 +428,7 @@ fn swapped_links(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// What `tmpcopyup` copies is a volume that others write to: a directory becomes a link to the host's while its files are copied.
+/// `tmpcopyup` copies a volume that others write to: a directory becomes a link to the host's while its files are copied.
 fn swapped_copies(world: &World) -> Outcome {
     let outside = world.dir.path().join("outside");
     let (path, root) = writable(world, &["sh", "-c", "cat /volume/there/*"], |v| {
@@ -463,7 +464,7 @@ fn swapped_copies(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// CVE-2021-43784: lengths that overflow a message of a fixed layout turn the rest into settings. Ours are not of one.
+/// CVE-2021-43784: a length that overflows a fixed-layout message turns the rest into settings. Our messages have no fixed layout.
 fn lengths(world: &World) -> Outcome {
     let long = format!("/{}", "x".repeat(70_000));
     let (path, _) = writable(world, &["true"], |v| {
@@ -534,7 +535,7 @@ fn hierarchies(world: &World) -> Outcome {
         })?;
         let shown = ok(&mut world.oci(&["run", "--bundle", &path, "a"]))?;
         ensure!(shown.ends_with("shown\n") || !v1, "{shown:?}");
-        // The test is worth something only if the container can do what it must not reach.
+        // The test is meaningful only if the container really has the privilege.
         ensure!(shown.starts_with("made\n") == may_mount || !v1, "{shown:?}");
         ensure!(!std::path::Path::new(&new).exists(), "made on the host");
     }
@@ -543,7 +544,7 @@ fn hierarchies(world: &World) -> Outcome {
 
 /// CVE-2024-21626: a descriptor of the host, and a working directory behind it.
 fn leaked(world: &World) -> Outcome {
-    // One that a careless caller leaves open.
+    // A file descriptor that a careless caller leaves open.
     let host = fs::File::open("/")?;
     rustix::io::fcntl_setfd(&host, rustix::io::FdFlags::empty())?;
     let (path, _) = writable(world, &["ls", "/proc/self/fd"], |_| ())?;
@@ -666,7 +667,7 @@ fn null_owner(world: &World) -> Outcome {
     }
     ensure!((before.uid(), before.gid(), before.mode()) == (after.uid(), after.gid(), after.mode()));
     if !world.rootless {
-        // What is there by now need not be the device, and nobody waits for it.
+        // The container may have replaced the device, and the runtime must not block on it.
         ok(&mut world.oci(&["exec", "b", "sh", "-c", "rm /dev/null; mkfifo /dev/null"]))?;
         let done = output(&mut world.oci(&["exec", "b", "true"]))?;
         let text = String::from_utf8_lossy(&done.stderr);

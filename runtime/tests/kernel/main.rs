@@ -1,4 +1,4 @@
-//! What needs a kernel: containers with real namespaces, as root and as an ordinary user.
+//! Tests that need a kernel: containers with real namespaces, as root and as an ordinary user.
 //!
 //! Each test runs in a process of its own with one thread. As root the same tests run a second time as an ordinary user
 //! in a user namespace with the range of /etc/subuid; that user is made when there is none. Afterwards nothing may be left: processes, cgroups, mounts.
@@ -7,7 +7,7 @@
 
 mod attributes;
 mod commands;
-mod fire;
+mod crashes;
 mod hostile;
 mod keyrings;
 mod mounts;
@@ -45,7 +45,7 @@ fn all() -> Vec<Test> {
         commands::TESTS,
         attributes::TESTS,
         mounts::TESTS,
-        fire::TESTS,
+        crashes::TESTS,
         hostile::TESTS,
         keyrings::TESTS,
         peers::TESTS,
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
         Some("__hold") => hostile::hold(),
         Some("__test") => world::run_one(&all(), &args[1..]),
         Some("--list") => {
-            // What `cargo test -- --list` and editors ask for.
+            // `cargo test -- --list` and editors request this.
             all().iter().for_each(|(name, _)| println!("{name}: test"));
             ExitCode::SUCCESS
         }
@@ -188,7 +188,7 @@ fn run(args: &[OsString]) -> ExitCode {
     }
 }
 
-/// What tests might leave: processes with our mark in their environment or our name, cgroups, mounts.
+/// Lists leftovers of tests: processes with our mark in their environment or our name, cgroups, mounts.
 fn leftovers(mark: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").expect("/proc").flatten() {
@@ -217,7 +217,7 @@ fn leftovers(mark: &str) -> Vec<String> {
     found
 }
 
-/// The cgroups that tests here make; others on this machine may use the runtime meanwhile.
+/// Collects the cgroups that these tests create; other users of this machine may run the runtime meanwhile.
 fn tests_of(top: &Path, found: &mut Vec<String>) {
     for entry in fs::read_dir(top).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

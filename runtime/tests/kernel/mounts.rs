@@ -54,7 +54,7 @@ fn idmapped(world: &World) -> Outcome {
     let script = "stat -c '%u %g' /mnt/file";
     if world.rootless {
         let done = run(world, script, mount(json!(["bind"]), Some(map(7000))), |_| ());
-        // Only who owns the file system may map it.
+        // Only the owner of the file system may id-map it.
         ensure!(done.is_err_and(|e| e.to_string().contains("id-mapped mount at")));
         return Ok(None);
     }
@@ -73,7 +73,7 @@ fn idmapped(world: &World) -> Outcome {
         |_| (),
     )?;
     ensure!(done == "7000 7000\n", "{done}");
-    // Without mappings of its own it takes the container's: what is root's outside is root's inside.
+    // Without mappings of its own it takes the container's: root's files outside belong to root inside.
     let own = |v: &mut Value| {
         let namespaces = v["linux"]["namespaces"].as_array_mut().expect("namespaces");
         namespaces.push(json!({"type": "user"}));
@@ -98,10 +98,10 @@ fn idmapped(world: &World) -> Outcome {
 /// The options of the mounts at and below `/mnt`, by mount point.
 const OPTIONS: &str = "grep -E ' /mnt(/sub)? ' /proc/self/mountinfo | cut -d' ' -f5,6";
 
-/// Is taken away again.
-struct Mounted(PathBuf);
+/// A mount that is unmounted on drop.
+struct MountGuard(PathBuf);
 
-impl Drop for Mounted {
+impl Drop for MountGuard {
     fn drop(&mut self) {
         if let Err(error) = nix::mount::umount(&self.0) {
             println!("{:?} stays mounted: {error}", self.0);
@@ -135,7 +135,7 @@ fn recursive(world: &World) -> Outcome {
         none,
         None::<&str>,
     )?;
-    let _mounted = Mounted(source.join("sub"));
+    let _mounted = MountGuard(source.join("sub"));
     let both = |options: &[&str]| {
         run(
             world,
@@ -187,7 +187,7 @@ fn dev_of_others(world: &World) -> Outcome {
 fn tmpfs(world: &World) -> Outcome {
     fs::set_permissions(world.layer().join("tmp"), fs::Permissions::from_mode(0o1777))?;
     fs::set_permissions(world.layer().join("etc/group"), fs::Permissions::from_mode(0o640))?;
-    // What is asked for counts, and not what was there.
+    // The requested options override the existing directory's.
     fs::create_dir(world.layer().join("new"))?;
     let out = run(
         world,
@@ -205,7 +205,7 @@ fn tmpfs(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Words of the specification that no file system knows, in a single call and in the longer way.
+/// Options of the specification that no file system knows, on both the mount(2) path and the new mount API.
 fn words(world: &World) -> Outcome {
     let tmpfs = |name: &str, options: &str| {
         let options: Vec<_> = options.split(',').collect();
@@ -236,7 +236,7 @@ fn words(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// The file system is read-only, not just the mount: of a disk that can't be written to no other is mounted.
+/// The superblock is read-only, not just the mount: a write-protected disk cannot be mounted otherwise.
 fn disk(world: &World) -> Outcome {
     if world.rootless {
         return Ok(Some("an ordinary user may mount no disk".into()));
@@ -284,7 +284,7 @@ fn binds(world: &World) -> Outcome {
         |_| (),
     );
     ensure!(done.is_err_and(|e| e.to_string().contains("/no/such")));
-    // Engines know by these words what to tell their users.
+    // Engines match on this text to choose a message for their users.
     for (source, destination) in [(dir.join("d"), "/etc/passwd"), (dir.join("file"), "/etc")] {
         let mount =
             json!([{"destination": destination, "type": "bind", "source": source, "options": ["bind"]}]);
@@ -292,7 +292,7 @@ fn binds(world: &World) -> Outcome {
         let text = done.err().context("it is mounted")?.to_string();
         ensure!(text.contains("not a directory"), "{text}");
     }
-    // What is no option of a bind mount is told and ignored.
+    // Options that do not apply to a bind mount are logged and ignored.
     let path = bundle(world, &["cat", "/deep/er/f"], |v| {
         let mounts = v["mounts"].as_array_mut().expect("mounts");
         mounts.push(
@@ -421,7 +421,7 @@ fn shared(world: &World) -> Outcome {
     ok(&mut world.oci(&["delete", "--force", "a"]))?;
     ensure!(fs::read_to_string("/proc/self/mountinfo")? == before);
 
-    // And with one that can't be made, or that ends by itself.
+    // The same holds for a container that fails to be created or exits by itself.
     let path = bundle(world, &["no-such-program"], shares_mounts)?;
     ensure!(
         !output(&mut world.oci(&["run", "--bundle", &path, "a"]))?
@@ -433,7 +433,8 @@ fn shared(world: &World) -> Outcome {
     ok(&mut world.oci(&["run", "--bundle", &path, "a"]))?;
     ensure!(fs::read_to_string("/proc/self/mountinfo")? == before);
 
-    // Or whose creation is cut short when all is mounted and no state is written: its hook kills who creates it.
+    // And for a creation that is interrupted after the mounts and before the state is written: its hook kills the
+    // creator.
     let group = format!("/skiff-test-shared-{}", std::process::id());
     let path = bundle(world, &["sleep", "1000"], |v| {
         shares_mounts(v);

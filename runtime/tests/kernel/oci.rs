@@ -146,7 +146,7 @@ fn lifecycle(world: &World) -> Outcome {
         "{list}"
     );
     ensure!(ok(&mut world.oci(&["ps", "a"]))?.contains("sleep 1000"));
-    // The first process of a PID namespace does not mind SIGTERM; SIGKILL is not refused.
+    // The first process of a PID namespace ignores SIGTERM, but not SIGKILL.
     detached(&mut world.oci(&["kill", "a", "KILL"]))?;
     eventually("it stops", || {
         (state(world, "a").ok()?["status"] == "stopped").then_some(())
@@ -439,7 +439,7 @@ fn join(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Nobody could type into a terminal in the foreground, and what reads from it would wait for ever.
+/// Without a terminal of ours, a foreground container's terminal gets no input, and its reader would block forever.
 fn without_terminal(world: &World) -> Outcome {
     nix::unistd::setsid()?;
     let path = bundle(world, &["cat"], |v| v["process"]["terminal"] = true.into())?;
@@ -459,7 +459,7 @@ fn without_terminal(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Who only writes to the terminal while that waits to be read, waits for ever.
+/// A relay that only writes to the terminal while the terminal waits to be read would deadlock.
 fn terminal(world: &World) -> Outcome {
     take_terminal()?;
     let path = bundle(world, &["sh", "-c", "head -n 5000; echo done"], |v| {
@@ -486,7 +486,7 @@ fn no_pivot(world: &World) -> Outcome {
         out.contains("bin\n") && !out.contains("lost+found") && !out.contains("usr\n"),
         "{out}"
     );
-    // Nothing of the host's is left by which a user namespace inside could have a procfs with all that is hidden.
+    // No host mount remains that would let a nested user namespace mount a procfs without the masks.
     let script = "unshare -mrpf mount -t proc none /proc";
     let path = bundle(world, &["sh", "-c", script], |v| {
         for set in ["bounding", "permitted"] {
@@ -564,7 +564,7 @@ fn limits(world: &World) -> Outcome {
     let available = skiff_runtime::cgroups_available();
     if !available.has("memory") {
         let reason = available.reason.clone().unwrap_or_default();
-        // No container without the limits it asks for; without limits it runs, and the log says that it has no cgroup.
+        // A container with limits is rejected. Without limits it runs, and the log says that it has no cgroup.
         let log = world.dir.path().join("log");
         let path = bundle(world, &["true"], |v| {
             v["linux"]["resources"] = json!({"memory": {"limit": 1 << 24}})

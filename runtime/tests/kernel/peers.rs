@@ -1,4 +1,4 @@
-//! `skiff oci`: what other runtimes' own test suites ask of a runtime, beyond what the specification says in so many words.
+//! `skiff oci`: behaviour that other runtimes' test suites require beyond the letter of the specification.
 
 use std::{
     fs,
@@ -53,7 +53,7 @@ pub const TESTS: &[Test] = &[
     ("oci_cgroup_v2_belongs_to_who_may_write_there", delegated),
 ];
 
-/// Gives a configuration of root's a user namespace. The way to the bundle stays root's alone.
+/// Adds a user namespace to a rootful configuration. The bundle's path stays accessible only to root.
 pub fn with_users(world: &World, v: &mut Value) -> anyhow::Result<()> {
     if !world.rootless {
         let namespaces = v["linux"]["namespaces"].as_array_mut().expect("namespaces");
@@ -138,7 +138,7 @@ fn contradictory(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// The host's root, and still no host: what the kernel allows only there fails.
+/// The host's root is mapped, but operations that need the initial user namespace still fail.
 fn all_users(world: &World) -> Outcome {
     if world.rootless {
         return Ok(Some("an ordinary user has not all ids".into()));
@@ -186,7 +186,7 @@ fn nested_cgroups(world: &World) -> Outcome {
         !done.status.success() && text.contains("unable to remove container's cgroup"),
         "{text}"
     );
-    // It is still known, and goes when it can.
+    // It stays listed, and is deleted once that is possible.
     detached(&mut world.oci(&["delete", "a"]))?;
     Ok(None)
 }
@@ -221,7 +221,7 @@ fn process_file(world: &World) -> Outcome {
             .arg("a")
             .args(rest))
     };
-    // What the file does not say is as for the container's first process.
+    // Fields that the file omits come from the container's first process.
     let out = exec(&[], &[])?;
     ensure!(
         out == "/ file file\n77\n0027\n700\nCapAmb:\t0000000000000020\n",
@@ -275,7 +275,7 @@ fn foreign_network(world: &World) -> Outcome {
     failed?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "a"]))?;
     let pid = state(world, "a")?["pid"].as_u64().context("a pid")?;
-    // Ours: the users of the container have no right over it.
+    // Our own namespace, over which the container's users have no privilege.
     let path = bundle(
         world,
         &[
@@ -314,7 +314,7 @@ fn hook_env(world: &World) -> Outcome {
             "startContainer": hook("test $ONE = two && test -n \"$HOME\""),
         });
     })?;
-    // One with an environment of its own has no other; what a failed hook has said is in the error.
+    // A hook with its own environment inherits none. A failed hook's output is in the error.
     let done = run(world, "true", |v| {
         let env = v["process"]["env"].as_array_mut().expect("an environment");
         env.push("ONE=two".into());
@@ -424,10 +424,10 @@ fn unexecuted(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Is taken away again, with all below.
-struct Mounted(PathBuf);
+/// A mount that is unmounted recursively on drop.
+struct MountGuard(PathBuf);
 
-impl Drop for Mounted {
+impl Drop for MountGuard {
     fn drop(&mut self) {
         if let Err(error) = nix::mount::umount2(&self.0, nix::mount::MntFlags::MNT_DETACH) {
             println!("{:?} stays mounted: {error}", self.0);
@@ -460,17 +460,17 @@ fn attributes(world: &World) -> Outcome {
     fs::create_dir(&source)?;
     let none = None::<&str>;
     mount(Some("tmpfs"), &source, Some("tmpfs"), Ms::empty(), none)?;
-    let _mounted = Mounted(source.clone());
+    let _mounted = MountGuard(source.clone());
     let remount = |flags: Ms| mount(none, &source, none, Ms::MS_REMOUNT | Ms::MS_BIND | flags, none);
     for (now, options, expected, with_users) in [
-        // Without a word, as the source is.
+        // Without an option, the source's attributes apply.
         (
             Ms::MS_RDONLY | Ms::MS_NOEXEC,
             "bind",
             "ro,noexec,relatime",
             Some("ro,noexec,relatime"),
         ),
-        // With one, that and no others, but where the container's users may not take them away.
+        // With an option, only that one applies, except for attributes that the container's user namespace cannot clear.
         (
             Ms::MS_RDONLY | Ms::MS_NOEXEC,
             "bind,dev",
@@ -490,7 +490,7 @@ fn attributes(world: &World) -> Outcome {
             "rw,noatime",
             None,
         ),
-        // Access times are kept as they are unless a word chooses.
+        // The atime mode stays unless an option selects one.
         (Ms::MS_NOATIME, "bind,atime,ro", "ro,noatime", Some("ro,noatime")),
         (Ms::MS_NOATIME, "bind,relatime", "rw,relatime", None),
         (Ms::MS_NOATIME, "bind,nodiratime", "rw,nodiratime,relatime", None),
@@ -533,8 +533,8 @@ fn order(world: &World) -> Outcome {
                 prepared = with_users(world, v);
             }
             let bind = |source: PathBuf, destination: PathBuf| json!({"source": source, "destination": destination, "type": "bind", "options": ["rbind", "rprivate"]});
-            // The last one shows what the others have mounted in the root, which is not there outside; it names its place as the
-            // host does.
+            // The last mount binds what the others have mounted in the root, which does not exist outside. Its destination is a
+            // host path.
             let mounts = v["mounts"].as_array_mut().expect("mounts");
             mounts.push(bind(source.join("a"), "/mnt".into()));
             mounts.push(bind(source.join("b"), "/mnt/x".into()));
@@ -556,7 +556,8 @@ fn ptmx(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// With half a processor for the parent, 3 of 10 ms follow 500 of 1000: neither number can change by itself in any order.
+/// With the parent limited to half a CPU, changes 500 of 1000 ms to 3 of 10 ms: quota and period cannot be written in arbitrary
+/// order.
 fn shorter_period(world: &World) -> Outcome {
     if skiff_runtime::cgroups_available().version != skiff_runtime::Version::V1 {
         return Ok(Some(
@@ -590,7 +591,7 @@ fn shorter_period(world: &World) -> Outcome {
     )?;
     ok(world.oci(&["update", "-r"]).arg(&file).arg("a"))?;
     ensure!(limit(pid, "pids", "pids.max", "")? == "9");
-    // They stay as they were made.
+    // The device rules are unchanged.
     ensure!(limit(pid, "devices", "devices.list", "")? == devices);
     detached(&mut world.oci(&["delete", "-f", "a"]))?;
     detached(&mut world.oci(&["delete", "-f", "parent"]))?;
@@ -608,7 +609,7 @@ fn cgroup_name(world: &World) -> Outcome {
     let pid = state(world, &id)?["pid"].as_u64().context("a pid")?;
     let member = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
     detached(&mut world.oci(&["delete", "-f", &id]))?;
-    // On a hybrid host that of v2 is nobody's; named hierarchies are service managers'.
+    // On a hybrid host the v2 hierarchy is unused; named hierarchies belong to service managers.
     let is_hybrid = member.lines().count() > 1;
     let mut known = member
         .lines()
@@ -653,7 +654,7 @@ fn keep_groups(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Given to the user through the terminal itself: there need be no /proc, and one that is there is the container's.
+/// The terminal is chowned through its file descriptor: /proc may be missing, and otherwise is the container's.
 fn exec_terminal(world: &World) -> Outcome {
     if world.rootless {
         return Ok(Some("there is one user only".into()));

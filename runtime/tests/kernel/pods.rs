@@ -382,7 +382,7 @@ fn shared_pid(world: &World) -> Outcome {
         &world.shell("b", "cat /proc/1/comm; cat /proc/*/cmdline | tr '\\0' ' '"),
     )?;
     ensure!(log.contains("pause") && log.contains("sleep 1001"), "{log}");
-    // Who may trace others finds no right and nothing of the host's in the first process.
+    // A process that may trace others finds no capabilities and nothing of the host's in the first process.
     let script = "ls /proc/1/root/ /proc/1/cwd/; grep CapPrm /proc/1/status
         for file in /proc/1/fd/*; do echo open: $(readlink $file); done";
     let mut tracer = world.shell("c", script);
@@ -574,7 +574,7 @@ fn users(world: &World) -> Outcome {
             "{log} {:?}",
             state.notes
         );
-        // Outside, files are whose they are inside; processes are not.
+        // On the host, files have the same owners as inside, but processes do not.
         let written = fs::metadata(source.join(id))?;
         ensure!(std::os::unix::fs::MetadataExt::uid(&written) == 1000);
         let status = fs::read_to_string(format!("/proc/{}/status", state.pid))?;
@@ -595,7 +595,7 @@ fn users(world: &World) -> Outcome {
             out.contains(&FIRST.to_string()) && out.ends_with("\n0\nnamed\n"),
             "{out}"
         );
-        // Rather not at all than with other owners.
+        // Fail rather than run with the wrong owners.
         let mut refused = world.shell("unmapped", "true");
         let mounts = refused.spec.mounts_mut().as_mut().context("mounts")?;
         mounts.push(serde_json::from_value(
@@ -650,8 +650,8 @@ fn small(world: &World) -> Outcome {
             .find_map(|l| l.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
             .unwrap_or(0)
     };
-    // Given back after a moment without work. Code is shared with the agent and all other supervisors: what each pod costs
-    // in addition is what is private.
+    // Memory is released after an idle period. Code is shared with the agent and all other supervisors, so a pod costs
+    // only its private memory.
     let mut last = String::new();
     let given_back = eventually("memory is given back", || {
         last = read();
@@ -713,7 +713,7 @@ fn limits(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// `skiff image remove` looks for them.
+/// Layers appear in mountinfo, where `skiff image remove` looks for them.
 fn layers(world: &World) -> Outcome {
     let (_spawner, pod) = start(world)?;
     let mut container = world.shell("a", "head -n1 /proc/self/mountinfo");
@@ -762,7 +762,7 @@ fn unified(world: &World) -> Outcome {
         ));
     }
     if fs::exists("/sys/fs/cgroup/unified/cgroup.procs")? {
-        // A hybrid host: show ourselves the unified hierarchy where it is on a v2 host.
+        // A hybrid host: mount the unified hierarchy where it is on a v2 host.
         use nix::mount::{MsFlags, mount};
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
         mount(
@@ -851,7 +851,7 @@ fn degrades(world: &World) -> Outcome {
     container.spec.set_process(serde_json::from_value(process)?);
     let (state, log) = world.run(&pod, &container)?;
     ensure!(state.exit.as_ref().is_some_and(|e| e.code == 0), "{state:?}");
-    // What the host allows is done; what not is told.
+    // Settings that the host allows are applied; the others are reported.
     if !log.ends_with("-999\n") {
         ensure!(
             state.notes.iter().any(|n| n.contains("oom_score_adj")),
@@ -893,7 +893,7 @@ fn quick(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// One supervisor without a pod, whose death is no harm, and which ends with the spawner.
+/// There is one spare supervisor. Its death is harmless, and it exits with the spawner.
 fn spare(world: &World) -> Outcome {
     let spawner = Spawner::start()?;
     let children = format!("/proc/{0}/task/{0}/children", spawner.pid());
@@ -921,7 +921,7 @@ fn spare(world: &World) -> Outcome {
     let started = pod.run(&world.shell("b", "exit 3"))?;
     ensure!(started.started_at > 0);
     ensure!(exited(&pod, "b")?.exit.is_some_and(|exit| exit.code == 3));
-    // Of one that can't be started nothing is left.
+    // A container that fails to start leaves nothing behind.
     ensure!(pod.run(&world.container("c", &["no-such-program"])).is_err());
     ensure!(pod.list()?.iter().all(|c| c.id != "c"));
     pod.stop()?;

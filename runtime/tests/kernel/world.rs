@@ -1,4 +1,4 @@
-//! What every test starts from: a directory, a root file system made of busybox, a user namespace when rootless.
+//! The fixture of every test: a directory, a root file system made of busybox, a user namespace when rootless.
 
 use std::{
     ffi::OsString,
@@ -20,7 +20,7 @@ use skiff_sys::{
 
 use crate::Test;
 
-/// One test's surroundings; all of it goes when it is dropped.
+/// One test's environment, removed on drop.
 pub struct World {
     /// Temporary directory.
     pub dir: tempfile::TempDir,
@@ -47,7 +47,7 @@ fn run_here(test: fn(&World) -> crate::Outcome, rootless: bool) -> ExitCode {
         .prefix("skiff-rt-")
         .tempdir_in("/tmp")
         .expect("a temporary directory");
-    // `list` refuses a place that is not there.
+    // `list` rejects a missing root directory.
     fs::create_dir(dir.path().join("state")).expect("a place for containers");
     let world = World {
         dir,
@@ -72,7 +72,7 @@ fn run_here(test: fn(&World) -> crate::Outcome, rootless: bool) -> ExitCode {
     }
 }
 
-/// What the agent does at its start: user 0 inside is us, the rest comes from /etc/subuid.
+/// Runs `test` in a user namespace like the agent's: we are user 0, and the other ids come from /etc/subuid.
 fn in_user_namespace(test: impl FnOnce() -> ExitCode) -> ExitCode {
     let (uid, gid) = (nix::unistd::getuid().as_raw(), nix::unistd::getgid().as_raw());
     let (go_read, go_write) = nix::unistd::pipe().expect("a pipe");
@@ -85,7 +85,7 @@ fn in_user_namespace(test: impl FnOnce() -> ExitCode) -> ExitCode {
                 skiff_sys::process::exit(1);
             }
             let code = test();
-            // ExitCode tells nothing; its exit does.
+            // An ExitCode does not expose its number.
             std::process::exit(if code == ExitCode::SUCCESS {
                 0
             } else if code == ExitCode::from(77) {
@@ -178,7 +178,7 @@ impl World {
         }
     }
 
-    /// Where containers log.
+    /// Returns a container's log path.
     pub fn log(&self, id: &str) -> PathBuf {
         self.dir.path().join("logs").join(id)
     }
@@ -246,7 +246,7 @@ impl World {
         self.oci_from(&std::env::current_exe().expect("our own path"), args)
     }
 
-    /// The same, from a copy of it.
+    /// Like [`World::oci`], from a copy of the program.
     pub fn oci_from(&self, program: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(program);
         command
@@ -264,7 +264,7 @@ pub fn take_terminal() -> anyhow::Result<()> {
     nix::unistd::setsid()?;
     let terminal = nix::pty::openpty(None, None)?;
     rustix::process::ioctl_tiocsctty(&terminal.slave)?;
-    // Its end would be ours.
+    // Closing the master would hang us up.
     std::mem::forget(terminal.master);
     Ok(())
 }
@@ -297,7 +297,7 @@ pub fn event<T>(pod: &Pod, wanted: impl Fn(&Event) -> Option<T>) -> anyhow::Resu
     }
 }
 
-/// Waits until `condition` gives something.
+/// Waits until `condition` returns a value.
 pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> anyhow::Result<T> {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
@@ -311,7 +311,7 @@ pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> an
     }
 }
 
-/// A process exists and is no zombie.
+/// Whether a process exists and is not a zombie.
 pub fn alive(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|s| {
         !s.rsplit_once(')')

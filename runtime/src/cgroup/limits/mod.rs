@@ -1,4 +1,4 @@
-//! Limits: OCI resources as the files of v1 and v2 want them.
+//! Translates OCI resources into the files of cgroup v1 and v2.
 
 mod v1;
 
@@ -15,7 +15,7 @@ use oci_spec::runtime::{LinuxMemory, LinuxNetwork, LinuxRdma, LinuxResources};
 use super::{Cgroup, Version, enable, systemd};
 use crate::error::{Context, invalid};
 
-/// Limits that v2 has nothing for: told and ignored, as with runc.
+/// Returns a note on limits that v2 lacks. They are ignored, as in runc.
 fn unknown_to_v2(resources: &LinuxResources) -> Option<String> {
     let memory = resources.memory().unwrap_or_default();
     let cpu = resources.cpu().clone().unwrap_or_default();
@@ -45,8 +45,8 @@ fn unknown_to_v2(resources: &LinuxResources) -> Option<String> {
     (!ignored.is_empty()).then(|| format!("not known to cgroup v2 and ignored: {}", ignored.join(", ")))
 }
 
-/// What goes into which file of v2 for memory; -1 is `max`. Swap is counted apart there. (`libcgroups` has no words for no swap
-/// at all, nor for swap alone.)
+/// Returns the v2 memory files and their values; -1 is `max`. v2 counts swap separately. (`libcgroups` can express neither zero
+/// swap nor a swap limit alone.)
 fn memory_files(memory: &LinuxMemory) -> io::Result<Vec<(&'static str, i64)>> {
     let given = [memory.limit(), memory.swap(), memory.reservation()];
     let [limit, both, reservation] = given.map(Option::unwrap_or_default);
@@ -72,7 +72,7 @@ fn memory_files(memory: &LinuxMemory) -> io::Result<Vec<(&'static str, i64)>> {
         .collect())
 }
 
-/// Rather than to leave them out without a word.
+/// Rejects leaf weights rather than ignoring them silently.
 fn refuse_leaf_weights(resources: &LinuxResources) -> io::Result<()> {
     let Some(io) = resources.block_io() else {
         return Ok(());
@@ -90,14 +90,14 @@ fn refuse_leaf_weights(resources: &LinuxResources) -> io::Result<()> {
 }
 
 impl Cgroup {
-    /// Sets limits; returns what could not be done as asked. Inner cgroups of v2 (pods) hand their controllers down too
-    /// when `inner`.
+    /// Sets limits and returns notes on those that could not be applied. With `inner`, a v2 cgroup (a pod's) also enables its
+    /// controllers for its children.
     pub fn apply(&self, resources: &LinuxResources, inner: bool) -> io::Result<Vec<String>> {
-        self.apply_known(resources, inner, None)
+        self.apply_with_filter_cache(resources, inner, None)
     }
 
-    /// The same, with the file in which it is written down which device filters the kernel has ([`super::devices`]).
-    pub fn apply_known(
+    /// Like [`Cgroup::apply`], with the cache file of loaded device filters ([`super::devices`]).
+    pub fn apply_with_filter_cache(
         &self,
         resources: &LinuxResources,
         inner: bool,
@@ -153,7 +153,7 @@ impl Cgroup {
         let dir = &self.directories[0].1;
         let before = systemd::limits(dir);
         self.write_limits(resources)?;
-        unit.tell(&before, dir)
+        unit.sync_limits(&before, dir)
     }
 
     fn write_limits(&self, resources: &LinuxResources) -> io::Result<()> {
@@ -179,7 +179,7 @@ impl Cgroup {
         }
         if let Some(cpu) = resources.cpu_mut() {
             cpu.set_realtime_period(None).set_realtime_runtime(None);
-            // As with runc, 0 says nothing.
+            // As in runc, 0 means unset.
             cpu.set_quota(cpu.quota().filter(|quota| *quota != 0));
             cpu.set_period(cpu.period().filter(|period| *period != 0));
         }
@@ -220,8 +220,8 @@ impl Cgroup {
         Ok(())
     }
 
-    /// The weight of block devices in v2 (`libcgroups` counts it in too few bits). Without BFQ the scale is another one:
-    /// 10 to 1000 becomes 1 to 10000.
+    /// Sets the v2 block I/O weight (`libcgroups` computes it with too few bits). Without BFQ the scale differs: 10 to 1000
+    /// maps to 1 to 10000.
     fn weigh(&self, weight: u16) -> io::Result<()> {
         match self.write("io.bfq.weight", &weight.to_string()) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
@@ -232,7 +232,7 @@ impl Cgroup {
         }
     }
 
-    /// Writes to a file of v2 that is there.
+    /// Writes to an existing v2 file.
     fn write(&self, file: &str, text: &str) -> io::Result<()> {
         let path = self.directories[0].1.join(file);
         fs::OpenOptions::new()
@@ -242,7 +242,7 @@ impl Cgroup {
             .context(|| format!("write {text:?} to {path:?}"))
     }
 
-    /// `libcgroups` does not know this controller.
+    /// Sets the RDMA limits; `libcgroups` does not support this controller.
     fn limit_rdma(&self, limits: &HashMap<String, LinuxRdma>) -> io::Result<()> {
         for (device, limit) in limits {
             let path = self
@@ -264,7 +264,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// With `checkBeforeUpdate`, a memory limit below what is in use is refused rather than paid for with processes.
+    /// With `checkBeforeUpdate`, rejects a memory limit below the current usage instead of letting processes be killed.
     fn check_usage(&self, resources: &LinuxResources) -> io::Result<()> {
         let Some(memory) = resources.memory() else {
             return Ok(());
@@ -279,7 +279,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Memory in use, and at most so far, in bytes.
+    /// Returns the current and the peak memory usage in bytes.
     fn memory_usage(&self) -> [u64; 2] {
         let files = match self.version {
             Version::V2 => ["memory.current", "memory.peak"],
@@ -292,7 +292,7 @@ impl Cgroup {
     }
 }
 
-/// That a limit is below what is in use, as runc says it.
+/// Builds runc's error for a limit below the current usage.
 fn in_use(limit: &str, [usage, peak]: [u64; 2]) -> io::Error {
     io::Error::other(format!(
         "unable to set memory limit to {limit} (current usage: {usage}, peak usage: {peak})"

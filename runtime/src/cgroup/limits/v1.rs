@@ -1,6 +1,6 @@
-//! Limits as the files of v1 want them.
+//! Translates OCI resources into the files of cgroup v1.
 //!
-//! `libcgroups` would with each change of them write rules for devices too, and look through all mounts once per controller.
+//! `libcgroups` would rewrite the device rules on every update, and scan all mounts once per controller.
 
 use std::{borrow::Cow, io};
 
@@ -10,7 +10,7 @@ use rustix::fs::Access;
 use super::super::{Cgroup, files};
 use crate::error::{Context, invalid};
 
-/// Files, which begin with the name of their controller, and what goes into them.
+/// File names, each prefixed with its controller, and their values.
 struct Settings(Vec<(Cow<'static, str>, String)>);
 
 impl Settings {
@@ -18,7 +18,7 @@ impl Settings {
         self.0.extend(value.map(|value| (file.into(), value.to_string())));
     }
 
-    /// `weight` is the file for weights of block devices, if a scheduler has them.
+    /// `weight` is the block I/O weight file, if an I/O scheduler provides one.
     fn new(resources: &LinuxResources, weight: Option<&'static str>) -> io::Result<Self> {
         let mut all = Self(Vec::new());
         if let Some(memory) = resources.memory() {
@@ -67,7 +67,7 @@ impl Settings {
         let limit = memory.limit().filter(|limit| *limit != 0);
         let swap = memory.swap().filter(|limit| *limit != 0);
         self.add("memory.limit_in_bytes", limit);
-        // Whoever has all memory has all swap.
+        // Unlimited memory implies unlimited swap.
         self.add(
             "memory.memsw.limit_in_bytes",
             swap.or(limit.filter(|limit| *limit == -1)),
@@ -81,7 +81,7 @@ impl Settings {
     }
 
     fn cpu(&mut self, cpu: &LinuxCpu) {
-        // As with runc, 0 says nothing.
+        // As in runc, 0 means unset.
         let said = |number: Option<u64>| number.filter(|number| *number != 0);
         let signed = |number: Option<i64>| number.filter(|number| *number != 0);
         self.add("cpu.idle", cpu.idle());
@@ -134,8 +134,8 @@ impl Settings {
 }
 
 impl Cgroup {
-    /// Of two limits that depend on each other either may have to be the first: the kernel refuses a period that with the old quota is more
-    /// than the parent has, and memory beyond the old limit of memory and swap. What is refused is tried once more after the rest.
+    /// Writes the limits, and retries rejected ones once after the rest. Interdependent limits may need either order: the kernel
+    /// rejects a period that exceeds the parent's share with the old quota, and a memory limit above the old memory+swap limit.
     pub(super) fn limit_v1(&self, resources: &LinuxResources) -> io::Result<()> {
         let mut weights = ["blkio.weight", "blkio.bfq.weight"].into_iter();
         let weight = weights.find(|file| {
@@ -157,7 +157,7 @@ impl Cgroup {
                 "cannot set {file}: the {controller} controller is not available"
             ))
         })?;
-        // A kernel that does not count swap, or huge pages when they are reserved, has no file for it.
+        // A kernel without swap accounting or hugetlb reservation accounting lacks the file.
         let dispensable = file.contains(".rsvd.") || (file.contains(".memsw.") && value == "-1");
         match files::write(&path, value) {
             Err(e) if e.kind() == io::ErrorKind::NotFound && dispensable => Ok(()),

@@ -1,4 +1,5 @@
-//! `skiff oci` killed at any moment, called at once, and with damaged state: `delete --force` removes what is left.
+//! `skiff oci` killed at any moment, called concurrently, and with damaged state: `delete --force` removes what is
+//! left.
 
 use std::{
     fs,
@@ -32,7 +33,7 @@ pub const TESTS: &[Test] = &[
 
 const ROUNDS: u32 = 12;
 
-/// A small generator of numbers; its seed is printed, so that a failure can be seen again.
+/// A small random number generator. Its seed is printed, so that a failure can be reproduced.
 struct Random(u64);
 
 impl Random {
@@ -53,7 +54,7 @@ impl Random {
     }
 }
 
-/// Runs a command and kills it after some part of `longest`.
+/// Runs a command and kills it after a random fraction of `longest`.
 fn kill_within(command: &mut Command, longest: Duration, random: &mut Random) -> anyhow::Result<()> {
     let mut child = command
         .stdin(Stdio::null())
@@ -69,8 +70,8 @@ fn kill_within(command: &mut Command, longest: Duration, random: &mut Random) ->
     Ok(())
 }
 
-/// Processes of this test (those with its mark in their environment, which also children of the runtime have) beside
-/// this one and its parents.
+/// Lists the processes with this test's mark in their environment, which the runtime's children inherit, except this
+/// one and its parents.
 fn marked(world: &World, word: &str) -> Vec<u32> {
     let mut pids = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -87,14 +88,14 @@ fn marked(world: &World, word: &str) -> Vec<u32> {
     pids
 }
 
-/// Where the cgroup of a container is, from the top of each hierarchy.
+/// Returns a container's cgroup path, relative to the root of each hierarchy.
 fn group_of(world: &World, id: &str) -> anyhow::Result<Option<String>> {
     let file = world.dir.path().join("state").join(id).join("state.json");
     let saved: Value = serde_json::from_slice(&fs::read(file)?)?;
     Ok(saved["cgroup"]["path"].as_str().map(str::to_owned))
 }
 
-/// Nothing of a container is left: no state, no process, no cgroup.
+/// Checks that nothing of a container is left: no state, no process, no cgroup.
 fn nothing_left(world: &World, id: &str, group: Option<&str>) -> anyhow::Result<()> {
     let dir = world.dir.path().join("state").join(id);
     ensure!(!dir.exists(), "{dir:?} is left");
@@ -118,7 +119,7 @@ fn nothing_left(world: &World, id: &str, group: Option<&str>) -> anyhow::Result<
 fn killed_create(world: &World) -> Outcome {
     let mut random = Random::new();
     let path = bundle(world, &["sleep", "1000"], |_| ())?;
-    // How long it takes here and now.
+    // Measure how long it takes on this machine.
     let started = Instant::now();
     detached(&mut world.oci(&["create", "--bundle", &path, "fire"]))?;
     let whole = started.elapsed();
@@ -127,7 +128,8 @@ fn killed_create(world: &World) -> Outcome {
     detached(&mut world.oci(&["delete", "--force", "fire"]))?;
     nothing_left()?;
     for round in 0..2 * ROUNDS {
-        // The process of `run` starts by itself, maybe when nobody can publish its state any more.
+        // The process of `run` starts by itself, possibly after the command that would publish its state has been
+        // killed.
         let command = if round % 2 == 0 { "create" } else { "run" };
         kill_within(
             &mut world.oci(&[command, "--bundle", &path, "fire"]),
@@ -159,7 +161,7 @@ fn killed_exec_and_delete(world: &World) -> Outcome {
             whole,
             &mut random,
         )?;
-        // What was killed half-way does not hurt the container.
+        // The interrupted exec does not harm the container.
         ensure!(state(world, "fire")?["status"] == "running");
     }
     let started = Instant::now();
@@ -194,7 +196,7 @@ fn concurrent(world: &World) -> Outcome {
             made += u32::from(child.wait()?.success());
         }
         ensure!(made == 1, "{made} creates of one id have succeeded");
-        // The others have taken nothing away from it.
+        // The other commands have not damaged it.
         ensure!(state(world, "one")?["status"] == "created");
         let group = group_of(world, "one")?;
         detached(&mut world.oci(&["start", "one"]))?;
@@ -217,7 +219,7 @@ fn damaged(world: &World) -> Outcome {
         ensure!(!output(&mut world.oci(&["state", "torn"]))?.status.success());
         ensure!(ok(&mut world.oci(&["list"]))?.lines().count() == 1);
         if !with_cgroup {
-            // Without a cgroup nothing else knows the process.
+            // Without a cgroup there is no other record of the process.
             nix::sys::signal::kill(
                 nix::unistd::Pid::from_raw(pid as i32),
                 nix::sys::signal::Signal::SIGKILL,
@@ -302,7 +304,7 @@ fn reused_pid(world: &World) -> Outcome {
     eventually("it ends", || {
         (state(world, "a").ok()?["status"] == "stopped").then_some(())
     })?;
-    // As if the number had been given to another process since.
+    // Simulate PID reuse.
     let file = world.dir.path().join("state/a/state.json");
     let mut saved: Value = serde_json::from_slice(&fs::read(&file)?)?;
     let mut other = Sleeper::new()?;
@@ -321,7 +323,7 @@ fn reused_pid(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// A container is removed by somebody else, who makes another of the same id, before its `run` does what is left to do.
+/// Another command removes a container and reuses its id before the original `run` cleans up.
 fn successor(world: &World) -> Outcome {
     let path = bundle(world, &["sleep", "1000"], |_| ())?;
     let mut first = world
@@ -349,7 +351,7 @@ fn successor(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// A process of nobody's, which ends with the test.
+/// An unrelated process that ends with the test.
 struct Sleeper(Child);
 
 impl Sleeper {
