@@ -14,6 +14,63 @@
 //!
 //! Supervisors outlive the agent: a new agent finds them by their sockets ([`supervisor::Pod::adopt`]).
 //! This crate does not use tokio: spawner and supervisor stay tiny.
+//!
+//! # Examples
+//! Runs a container in a new pod and waits for its exit. It needs root, or root of a user namespace.
+//!
+//! ```no_run
+//! use oci_spec::runtime::Spec;
+//! use rustix::event::{PollFd, PollFlags, poll};
+//! use skiff_runtime::{
+//!     spawner::Spawner,
+//!     supervisor::{Container, Event, RootFs, Sandbox},
+//! };
+//!
+//! fn main() -> std::io::Result<()> {
+//!     // This forks, so it must come before the first thread.
+//!     let spawner = Spawner::start()?;
+//!     let pod = spawner.create_pod(&Sandbox {
+//!         dir: "/run/example/pods/demo".into(),
+//!         uid: "demo".into(),
+//!         hostname: Some("demo".into()),
+//!         net: true,
+//!         ipc: true,
+//!         shared_pid: false,
+//!         host_pid: false,
+//!         users: None,
+//!         sysctls: Vec::new(),
+//!         cgroup: None,
+//!         resources: None,
+//!     })?;
+//!
+//!     let mut spec = Spec::default();
+//!     let mut process = spec.process().clone().unwrap_or_default();
+//!     process.set_args(Some(vec!["/bin/true".to_owned()]));
+//!     spec.set_process(Some(process));
+//!     pod.run(&Container {
+//!         id: "main".into(),
+//!         spec,
+//!         rootfs: RootFs::Dir("/var/lib/example/rootfs".into()),
+//!         log: None,
+//!         log_max_bytes: 0,
+//!         log_files: 1,
+//!         stdin: false,
+//!         stdin_once: false,
+//!         cgroup: None,
+//!         labels: Default::default(),
+//!     })?;
+//!
+//!     let events = pod.events()?;
+//!     let state = loop {
+//!         poll(&mut [PollFd::new(&events, PollFlags::IN)], None)?;
+//!         if let Some(Event::Exited(state)) = pod.next_event()? {
+//!             break state;
+//!         }
+//!     };
+//!     println!("{:?}", state.exit);
+//!     pod.stop()
+//! }
+//! ```
 
 mod cgroup;
 pub mod cli;

@@ -37,6 +37,18 @@ use crate::container::exec::not_running;
 
 /// Runs `skiff oci ARGS` (`args` excludes the program and `oci`) and returns the exit code. Call it before starting any thread.
 /// It may re-execute the program, which must reach this call again given the same arguments.
+///
+/// # Examples
+/// A runc-compatible binary:
+///
+/// ```no_run
+/// use std::process::ExitCode;
+///
+/// fn main() -> ExitCode {
+///     let args: Vec<_> = std::env::args_os().skip(1).collect();
+///     ExitCode::from(u8::try_from(skiff_runtime::cli::main(&args)).unwrap_or(1))
+/// }
+/// ```
 pub fn main(args: &[OsString]) -> i32 {
     let name = name();
     let args = match Args::read(&name, args) {

@@ -69,6 +69,20 @@ impl Spawner {
     ///
     /// # Errors
     /// `Unsupported` if `main` has not called [`serve_if_launched`]; otherwise those of the exec.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use skiff_runtime::spawner::{Spawner, serve_if_launched};
+    ///
+    /// fn main() -> std::io::Result<()> {
+    ///     serve_if_launched();
+    ///     let launched = Spawner::launch()?;
+    ///     // A rootless agent enters its user and mount namespaces here.
+    ///     let spawner = launched.join(&[])?;
+    ///     println!("the spawner has PID {}", spawner.pid());
+    ///     Ok(())
+    /// }
+    /// ```
     pub fn launch() -> io::Result<Launched> {
         if !CAN_LAUNCH.load(Ordering::Relaxed) {
             return Err(io::Error::new(

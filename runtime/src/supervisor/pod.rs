@@ -69,6 +69,27 @@ impl Pod {
     /// # Errors
     /// `NotFound` or `ConnectionRefused` when there is no such supervisor any more; [`clean`] removes what it left.
     /// `Unsupported` when its protocol is newer than this version's.
+    ///
+    /// # Examples
+    /// Reconnects to a pod after a restart of the agent, or cleans up if its supervisor has died.
+    ///
+    /// ```no_run
+    /// use std::{io::ErrorKind, path::Path};
+    ///
+    /// use skiff_runtime::supervisor::{Pod, clean};
+    ///
+    /// let dir = Path::new("/run/example/pods/demo");
+    /// match Pod::adopt(dir) {
+    ///     Ok(pod) => {
+    ///         for container in pod.list()? {
+    ///             println!("{}: {:?}", container.id, container.exit);
+    ///         }
+    ///     }
+    ///     Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => clean(dir)?,
+    ///     Err(e) => return Err(e),
+    /// }
+    /// # Ok::<(), std::io::Error>(())
+    /// ```
     pub fn adopt(dir: &Path) -> io::Result<Self> {
         let requests = connect(dir, SocketFlags::empty())?;
         let Reply::Hello(Hello {
