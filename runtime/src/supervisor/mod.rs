@@ -11,8 +11,6 @@
 //! Deviations from the configuration that leave a working container (an rlimit above ours, a negative `oom_score_adj` without the
 //! privilege) are reported in [`ContainerState::notes`].
 
-#[cfg(test)]
-mod compatibility_tests;
 mod inspect;
 mod log;
 mod output;
@@ -22,6 +20,8 @@ mod saved;
 mod server;
 mod task;
 mod tasks;
+#[cfg(test)]
+mod tests;
 mod users;
 
 pub use self::{

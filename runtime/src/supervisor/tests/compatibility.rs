@@ -11,7 +11,7 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use super::{
+use crate::supervisor::{
     Event, Pod, Sandbox, check, clean,
     protocol::{Hello, Reply, Request, SOCKET, STATE, VERSION},
     saved::{self, StateFile},
@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{container::exec::start_time, error::Failure, wire};
 
-const REQUESTS: &str = include_str!("../../tests/golden/v1/requests.jsonl");
-const STATE_FILE: &str = include_str!("../../tests/golden/v1/state.json");
+const REQUESTS: &str = include_str!("../../../tests/golden/v1/requests.jsonl");
+const STATE_FILE: &str = include_str!("../../../tests/golden/v1/state.json");
 
 /// Makes a message comparable: capability sets have no order, and 0.1.0 ignores the `protocol` that later versions
 /// announce.
@@ -77,16 +77,16 @@ fn requests_of_version_1_are_unchanged_and_need_no_newer_supervisor() {
 
 #[test]
 fn replies_and_events_of_version_1_are_unchanged() {
-    let replies = round_trip::<Reply>(include_str!("../../tests/golden/v1/replies.jsonl"));
+    let replies = round_trip::<Reply>(include_str!("../../../tests/golden/v1/replies.jsonl"));
     let is_version_1 = |reply: &Reply| matches!(reply, Reply::Hello(Hello { protocol: 1, .. }));
     assert!(replies.iter().any(is_version_1));
-    round_trip::<Event>(include_str!("../../tests/golden/v1/events.jsonl"));
+    round_trip::<Event>(include_str!("../../../tests/golden/v1/events.jsonl"));
 }
 
 #[test]
 fn spawner_messages_of_version_1_are_unchanged() {
-    round_trip::<Sandbox>(include_str!("../../tests/golden/v1/spawner-requests.jsonl"));
-    round_trip::<Result<Hello, Failure>>(include_str!("../../tests/golden/v1/spawner-replies.jsonl"));
+    round_trip::<Sandbox>(include_str!("../../../tests/golden/v1/spawner-requests.jsonl"));
+    round_trip::<Result<Hello, Failure>>(include_str!("../../../tests/golden/v1/spawner-replies.jsonl"));
 }
 
 #[test]
