@@ -7,14 +7,6 @@ use tracing::{info, warn};
 /// Below this, the limit is worth a warning: one client gets fewer than a thousand connections.
 const FEW: u64 = 4096;
 
-/// The most that a container gets. Hosts may allow 2^30, and some programs size tables by the limit or close every descriptor below it.
-const MOST_FOR_CONTAINERS: u64 = 1 << 20;
-
-/// Returns the limit of open files in containers. No field of a pod sets it, and the usual soft limit of 1024 is too low for servers.
-pub(crate) fn for_containers() -> u64 {
-    getrlimit(Resource::RLIMIT_NOFILE).map_or(MOST_FOR_CONTAINERS, |(_, hard)| hard.min(MOST_FOR_CONTAINERS))
-}
-
 /// Raises the limit of this process as far as it may be raised, and has the budget follow it.
 pub(crate) fn raise() {
     match skiff_sys::process::raise_descriptors() {

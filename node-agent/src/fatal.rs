@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use skiff_tasks::Tasks;
 use tracing::error;
 
 use crate::log;
@@ -44,12 +45,12 @@ pub(crate) fn ending_with(code: i32) {
     let _ = ENDING.set(code);
 }
 
-/// Runs a task that the agent cannot work without, and ends the process if it returns. Cancelling it is harmless.
-pub(crate) async fn essential(name: &'static str, task: impl Future<Output = ()>) {
-    task.await;
+/// Ends the process if an essential task returns. Cancelling it is harmless.
+pub(crate) async fn exit_with_essential(tasks: Tasks) {
+    let task = tasks.essential_ended().await;
     exit(|| {
         error!(
-            task = name,
+            task,
             "an essential task has ended, so the agent exits; pods keep running"
         )
     });
@@ -90,7 +91,11 @@ mod tests {
             "task" => drop(runtime.spawn(async { panic!("on purpose") })),
             "blocking" => drop(runtime.spawn_blocking(|| panic!("on purpose"))),
             "thread" => drop(std::thread::spawn(|| panic!("on purpose"))),
-            "essential" => drop(runtime.spawn(essential("on purpose", async {}))),
+            "essential" => runtime.block_on(async {
+                let tasks = Tasks::default();
+                tasks.spawn_essential("on purpose", async {});
+                exit_with_essential(tasks).await;
+            }),
             "stuck log" => {
                 std::mem::forget(std::io::stderr().lock());
                 runtime.spawn(async { panic!("on purpose") });

@@ -1,134 +1,55 @@
 //! The node agent: registers this node, runs the pods bound to it, and reports on them.
 //!
-//! [`main`] is the table of contents: spawner → `enter` (namespaces; single-threaded) → `agent::run` (tokio: API
-//! client, pod network, proxy, DNS, pods, streams).
+//! [`main`] is the table of contents: spawner → `enter` (namespaces; single-threaded) → `agent::run`, which builds the parts and waits
+//! for a signal. This crate keeps the wiring, the Node's status, eviction and the node's endpoints; the parts are crates of their own.
 //!
 //! ```text
-//! API server ──watch pods of this node──► pod::manager ──► one pod::worker per pod
-//!                                                             │ pod::plan: pod + view + now → actions, status
-//!                       image, volume, container, probe ◄─────┤
-//!                       runtime supervisor, pod network ◄─────┘──► pod::publish: status patches, final delete
-//! API server ──watch services, slices──► services ──► netns-proxy (listeners, DNS)
-//! API server ──watch nodes──► peers ──► pod network (tunnel), relay (streams between agents)
-//! API server ──watch policies, pods, namespaces──► policy ──► pod network (rules)
-//! API server ◄──tunnel── stream (logs, exec, attach, port-forward)
+//! skiff-node-agent ──► skiff-pod ──► skiff-volume ──► skiff-image-pull ──► skiff-node-client ──► skiff-tasks
+//!                          └───────► skiff-traffic ─────────────────────────────┘
 //! ```
 
 mod agent;
-mod causes;
-mod cgroup;
 mod clean;
-mod container;
+mod config;
 mod descriptors;
+mod displaced;
+mod endpoint;
 mod enter;
-mod env;
-mod events;
-mod eviction;
 mod fatal;
-mod images;
-mod ingress;
-mod kubelet;
+mod host;
 mod log;
 mod node;
-mod offload;
-mod peers;
-mod pod;
-mod policy;
-mod probe;
-mod quantity;
-mod relay;
-mod retry;
-mod runtime_class;
-mod servers;
-mod services;
-mod shutdown;
 mod stats;
-mod stream;
-pub mod tls;
-mod volume;
 
 /// The volumes that a node stores for the built-in provisioner.
 pub mod volumes {
-    pub use crate::volume::local::{Info, Owner, Store, StoreError, Usage, Volume};
+    pub use skiff_volume::local::{Info, Owner, Store, StoreError, Usage, Volume};
 }
-
-pub use enter::{
-    ids::{check_subordinate_ids, free_subordinate_range, login},
-    trial::{check_namespaces, check_nftables},
-};
-pub use eviction::{EvictionConfig, ThresholdError, Thresholds};
-pub use ingress::IngressConfig;
-pub use kubelet::{KubeletConfig, KubeletPort};
-pub use log::LogWriter;
-pub use node::{
-    Taint,
-    displaced::{Displaced, DisplacedError},
-    overlay::{OverlayError, check_overlay},
-};
-pub use pod::admit::is_namespaced;
-pub use skiff_netns_proxy::{Handover, dns::name_servers};
-pub use skiff_pod_network::{DualRange, HostNetwork, HostRoutes, NftablesFeature};
 
 use std::path::PathBuf;
 
-pub use skiff_pod_network::EgressWay;
-
+pub use skiff_netns_proxy::{Handover, dns::name_servers};
+pub use skiff_node_client::tls;
+pub use skiff_pod::is_namespaced;
+pub use skiff_pod_network::{DualRange, EgressWay, HostNetwork, HostRoutes, NftablesFeature};
+pub use skiff_traffic::IngressConfig;
 use tracing::error;
 
-/// Settings of the agent.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Data directory (images, pod volumes, logs): `<data>/agent`.
-    pub data_dir: PathBuf,
-    /// Run directory (sockets, state of running pods): `<run>/agent`.
-    pub run_dir: PathBuf,
-    /// Directory for new persistent volumes; `None`: the one given last, or `volumes` in the data directory.
-    pub volume_dir: Option<PathBuf>,
-    /// Kubeconfig with the node's client certificate.
-    pub kubeconfig: PathBuf,
-    /// What names the key of that certificate, for the server to know this node by.
-    pub key: String,
-    /// Node name, lower case.
-    pub node_name: String,
-    /// The node's address; `None`: that of the route to the API server.
-    pub node_ip: Option<std::net::IpAddr>,
-    /// Labels to register with, beside the well-known ones.
-    pub labels: Vec<(String, String)>,
-    /// Taints to register with. A Node that exists keeps its own.
-    pub taints: Vec<Taint>,
-    /// Cluster domain.
-    pub cluster_domain: String,
-    /// Address of the cluster DNS service.
-    pub cluster_dns: std::net::Ipv4Addr,
-    /// All pods of the cluster.
-    pub cluster_cidr: DualRange,
-    /// Service addresses.
-    pub service_cidr: DualRange,
-    /// Addresses of the host that node ports listen on; empty: all.
-    pub node_port_addresses: Vec<std::net::IpAddr>,
-    /// Largest number of pods.
-    pub max_pods: u32,
-    /// Port of loopback that leads to a living API server; `None`: the one before, or one that is free.
-    pub forwarder_port: Option<u16>,
-    /// Ports of an API server that has run on this machine or is configured to. No Service or pod gets them.
-    pub server_ports: Vec<u16>,
-    /// How pods reach the world; `None`: the best way there is.
-    pub egress: Option<EgressWay>,
-    /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
-    pub userspace_proxy: bool,
-    /// Where the built-in Ingress listens.
-    pub ingress: IngressConfig,
-    /// Where the kubelet endpoint listens.
-    pub kubelet: KubeletConfig,
-    /// Sysctls that pods may set beside the safe ones; a `*` at the end stands for any more.
-    pub allowed_unsafe_sysctls: Vec<String>,
-    /// When pods are evicted to protect the node.
-    pub eviction: EvictionConfig,
-    /// Registries that may use plain HTTP or an unverified certificate.
-    pub insecure_registries: Vec<String>,
-    /// Registry mirrors, `(registry, mirror)`.
-    pub mirrors: Vec<(String, String)>,
-}
+pub use self::{
+    config::Config,
+    displaced::{Displaced, DisplacedError},
+    endpoint::kubelet::{KubeletConfig, KubeletPort},
+    enter::{
+        ids::{check_subordinate_ids, free_subordinate_range, login},
+        trial::{check_namespaces, check_nftables},
+    },
+    log::LogWriter,
+    node::{
+        eviction::{EvictionConfig, ThresholdError, Thresholds},
+        overlay::{OverlayError, check_overlay},
+        taint::Taint,
+    },
+};
 
 /// What an agent has come to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,16 +97,16 @@ fn start(
     if let Some(displaced) = Displaced::read(&config.data_dir, &config.key)? {
         return displaced.idle(&config, lock, handover, reached);
     }
-    let volumes = volumes::Store::new(&config);
+    let volumes = volumes::Store::new(&config.dirs());
     if let Some(dir) = &config.volume_dir {
         volumes.use_dir(dir)?;
     }
     for error in volumes.unavailable()? {
         tracing::warn!(%error, "pods cannot use some volumes");
     }
-    let saved = pod::saved::load_all(&config.run_dir)?;
+    let saved = skiff_pod::saved::load_all(&config.run_dir)?;
     // May move this process within its cgroup, so before it has children.
-    let cgroups = cgroup::Support::find();
+    let cgroups = skiff_pod::cgroup::Support::find();
     // Before the user namespace: a spawner executed inside it could be traced by containers with CAP_SYS_PTRACE.
     let spawner = skiff_runtime::spawner::Spawner::launch().context("launch the spawner")?;
     let entered = enter::enter(&config.run_dir)?;
@@ -206,7 +127,7 @@ fn start(
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
-        .max_blocking_threads(offload::MAX_THREADS)
+        .max_blocking_threads(skiff_tasks::offload::MAX_THREADS)
         .thread_keep_alive(std::time::Duration::from_secs(2))
         .thread_name("agent")
         .enable_all()
@@ -246,7 +167,7 @@ pub fn open_images(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
     use anyhow::Context as _;
 
     let entered = enter::enter(&config.run_dir).context("enter the agent's namespaces")?;
-    Ok(skiff_image::ImageStore::open(image_config(config, entered))?)
+    Ok(skiff_image::ImageStore::open(config.images(entered))?)
 }
 
 /// Moves an ordinary user's process into a new user namespace with the agent's id mapping, where files have the owners that pods
@@ -256,14 +177,4 @@ pub fn map_ids() -> anyhow::Result<()> {
         enter::new_user_namespace()?;
     }
     Ok(())
-}
-
-fn image_config(config: &Config, entered: enter::Entered) -> skiff_image::Config {
-    skiff_image::Config {
-        dir: config.data_dir.join("images"),
-        insecure_registries: config.insecure_registries.clone(),
-        mirrors: config.mirrors.clone(),
-        user_xattr: entered.rootless,
-        user_files: skiff_image::UserFiles::from_environment(),
-    }
 }

@@ -52,11 +52,7 @@ pub fn run(paths: &Paths, args: &VolumeArgs) -> Result<()> {
 
 /// Returns the volume store of this machine's node.
 pub fn store(paths: &Paths) -> Store {
-    Store::new(&cluster::agent_config(
-        paths,
-        &NodeArgs::default(),
-        &FixedSettings::default(),
-    ))
+    Store::new(&cluster::agent_config(paths, &NodeArgs::default(), &FixedSettings::default()).dirs())
 }
 
 /// Lists the volumes, and warns about directories whose disk is not mounted.

@@ -11,10 +11,10 @@ pub(crate) mod ids;
 pub(crate) mod trial;
 
 use std::{
-    fs, io,
-    io::Write as _,
+    fs,
+    io::{self, Write as _},
     os::fd::AsFd as _,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
 };
 
@@ -23,6 +23,7 @@ use nix::{
     sched::{CloneFlags, setns, unshare},
     unistd::{Gid, Uid, getegid, geteuid, getpid},
 };
+use skiff_pod::supervisors;
 use tracing::{info, warn};
 
 /// What entering came to.
@@ -64,7 +65,7 @@ pub(crate) fn enter(run_dir: &Path) -> Result<Entered, Error> {
     // What is made for pods is for all their users, however strict the shell of whoever starts us is; what is private says so.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let root = geteuid().is_root();
-    match running_supervisor(run_dir) {
+    match supervisors::any_running(run_dir) {
         Some(pid) => {
             join(pid, root)?;
             info!(pid, "joined the namespaces of running pods");
@@ -199,37 +200,4 @@ fn join(pid: u32, root: bool) -> Result<(), Error> {
         }
     }
     enter("mnt", CloneFlags::CLONE_NEWNS)
-}
-
-/// The pid of a supervisor that is alive (same start time as it noted), if any pod of this node runs.
-pub(crate) fn running_supervisor(run_dir: &Path) -> Option<u32> {
-    supervisors(run_dir)
-        .into_iter()
-        .find(|(_, pid)| pid.is_some())
-        .and_then(|(_, pid)| pid)
-}
-
-/// All pod directories, with the pid of their supervisor while it lives.
-pub(crate) fn supervisors(run_dir: &Path) -> Vec<(PathBuf, Option<u32>)> {
-    let Ok(entries) = fs::read_dir(run_dir.join("pods")) else {
-        return Vec::new();
-    };
-    entries
-        .flatten()
-        .map(|entry| (entry.path(), supervisor_pid(&entry.path())))
-        .collect()
-}
-
-/// Only what identifies the process; the rest of the file is the supervisor's business.
-#[derive(serde::Deserialize)]
-struct SupervisorState {
-    pid: u32,
-    start_time: u64,
-}
-
-/// The pid of the supervisor of the pod with this run directory, while it lives.
-pub(crate) fn supervisor_pid(pod_dir: &Path) -> Option<u32> {
-    let text = fs::read(pod_dir.join("state.json")).ok()?;
-    let state: SupervisorState = serde_json::from_slice(&text).ok()?;
-    (skiff_sys::process::alive_since(state.pid)? == state.start_time).then_some(state.pid)
 }

@@ -7,10 +7,9 @@ use nix::{
     sys::wait::{WaitStatus, waitpid},
     unistd::Pid,
 };
+use skiff_error_chain::chain;
 use skiff_pod_network::NftablesFeature;
 use skiff_sys::process::{Forked, exit, fork};
-
-use crate::causes::chain;
 
 /// Creates the namespaces that the agent needs, and discards them. Must be called before any thread is started.
 ///

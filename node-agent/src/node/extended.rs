@@ -11,9 +11,8 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::{Map, Value, json};
+use skiff_node_client::NodeContext;
 use tracing::warn;
-
-use crate::agent::Agent;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -21,9 +20,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MEASURED: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pods"];
 
 /// Keeps `status.allocatable` in line with `status.capacity`.
-pub(super) async fn keep_allocatable(agent: Arc<Agent>) {
-    let api: Api<Node> = Api::all(agent.client.clone());
-    let mut nodes = agent.node.subscribe();
+pub(super) async fn keep_allocatable(context: Arc<NodeContext>) {
+    let api: Api<Node> = Api::all(context.client.clone());
+    let mut nodes = context.object.subscribe();
     loop {
         let node = nodes.borrow_and_update().clone();
         if let Some(node) = node
@@ -34,7 +33,7 @@ pub(super) async fn keep_allocatable(agent: Arc<Agent>) {
                 "metadata": {"resourceVersion": node.metadata.resource_version},
                 "status": {"allocatable": changes},
             }));
-            let name = &agent.config.node_name;
+            let name = &context.name;
             match api.patch_status(name, &PatchParams::default(), &patch).await {
                 Ok(_) => {}
                 // The watch delivers the newer Node.

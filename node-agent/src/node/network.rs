@@ -2,7 +2,7 @@
 
 use skiff_pod_network::{DualRange, EgressObstacle, EgressStatus, EgressWay, HostRoutes};
 
-use super::status::Observed;
+use super::condition::Observed;
 
 /// Says how pods reach the world.
 pub(super) const EGRESS: &str = "NodeEgress";

@@ -1,6 +1,6 @@
 //! What the Node object says: labels, capacity, addresses, conditions. Reads /proc; decides purely.
 
-use std::{collections::BTreeMap, fs, net::IpAddr, path::Path};
+use std::{collections::BTreeMap, fs, net::IpAddr};
 
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -12,37 +12,16 @@ use k8s_openapi::{
 };
 use serde_json::json;
 use skiff_image::Image;
-use skiff_pod_network::{EgressStatus, HostRoutes};
+use skiff_pod::pressure::Condition;
+use skiff_pod_network::HostRoutes;
+use skiff_traffic::NetworkStatus;
 
+use super::Reporter;
+use super::condition::Observed;
 use super::network;
-use crate::{Config, agent::Agent, eviction::Condition, pod::allocation::Amounts};
 
 /// The Kubernetes version whose API this is.
 pub(crate) const KUBERNETES: &str = "v1.37.0";
-
-/// How far the agent is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct State {
-    /// The network, or why there is none.
-    pub network: Result<(), String>,
-    /// How pods reach the world; none before the network is up.
-    pub egress: Option<EgressStatus>,
-    /// The ways to other nodes, in words; none while there is no other node.
-    pub tunnel: Option<Result<String, String>>,
-    /// The host's address, when it has changed.
-    pub address: Option<IpAddr>,
-}
-
-impl Default for State {
-    fn default() -> Self {
-        Self {
-            network: Err("pod network is not up yet".into()),
-            egress: None,
-            tunnel: None,
-            address: None,
-        }
-    }
-}
 
 /// Facts about the machine that take blocking calls to find.
 #[derive(Default)]
@@ -53,61 +32,10 @@ pub(super) struct Machine {
     pub storage: Option<String>,
 }
 
-/// What the machine has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Capacity {
-    /// Millicores.
-    pub cpu_milli: i64,
-    /// Bytes.
-    pub memory: i64,
-    /// Bytes of the data directory's file system.
-    pub storage: i64,
-    /// Pods.
-    pub pods: u32,
-}
-
-impl Capacity {
-    /// Asks the kernel.
-    pub fn measure(data_dir: &Path, pods: u32) -> Self {
-        let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let storage = nix::sys::statvfs::statvfs(data_dir)
-            .map(|stat| stat.blocks().saturating_mul(stat.fragment_size()))
-            .unwrap_or(0);
-        let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-        let memory = proc_bytes(&meminfo, "MemTotal").unwrap_or(0);
-        Self {
-            cpu_milli: i64::try_from(cpus).unwrap_or(1) * 1000,
-            memory: i64::try_from(memory).unwrap_or(i64::MAX),
-            storage: i64::try_from(storage).unwrap_or(i64::MAX),
-            pods,
-        }
-    }
-
-    /// Returns the capacity by resource name.
-    pub fn amounts(&self) -> Amounts {
-        let all = [
-            ("cpu", self.cpu_milli),
-            ("memory", self.memory),
-            ("ephemeral-storage", self.storage),
-            ("pods", self.pods.into()),
-        ];
-        all.map(|(name, amount)| (name.to_owned(), amount)).into()
-    }
-}
-
-/// Returns the bytes of a `Name: 123 kB` line, as in `/proc/meminfo`.
-pub(crate) fn proc_bytes(text: &str, name: &str) -> Option<u64> {
-    let line = text
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kib * 1024)
-}
-
 /// Labels of the Node: the well-known ones and those of the configuration.
-pub(crate) fn labels(config: &Config) -> BTreeMap<String, String> {
+pub(crate) fn labels(node_name: &str, configured: &[(String, String)]) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = [
-        ("kubernetes.io/hostname", config.node_name.as_str()),
+        ("kubernetes.io/hostname", node_name),
         ("kubernetes.io/os", "linux"),
         ("kubernetes.io/arch", architecture()),
         // Deprecated, and still what some node selectors ask for.
@@ -117,7 +45,7 @@ pub(crate) fn labels(config: &Config) -> BTreeMap<String, String> {
     .into_iter()
     .map(|(key, value)| (key.to_owned(), value.to_owned()))
     .collect();
-    labels.extend(config.labels.iter().cloned());
+    labels.extend(configured.iter().cloned());
     labels
 }
 
@@ -133,13 +61,13 @@ fn architecture() -> &'static str {
 
 /// The status; transition times are taken from `old` where nothing has changed.
 pub(super) fn status(
-    agent: &Agent,
-    state: &State,
+    reporter: &Reporter,
+    state: &NetworkStatus,
     old: Option<&NodeStatus>,
     machine: &Machine,
     now: Timestamp,
 ) -> NodeStatus {
-    let capacity = agent.usable_capacity();
+    let capacity = reporter.pods.usable_capacity();
     let quantity = |value: i64| Quantity(value.to_string());
     let resources: BTreeMap<String, Quantity> = [
         (
@@ -157,9 +85,9 @@ pub(super) fn status(
         ("pods".to_owned(), quantity(i64::from(capacity.pods))),
     ]
     .into();
-    let pressure = agent.pressure.borrow().clone();
+    let pressure = reporter.pods.pressure().borrow().clone();
     let pressure = |condition| Observed::pressure(condition, pressure.contains(&condition));
-    let missing = agent.cgroups.missing();
+    let missing = reporter.pods.config().cgroups.missing();
     let limits = if missing.is_empty() {
         Observed::new(
             "CgroupLimits",
@@ -168,7 +96,9 @@ pub(super) fn status(
             "limits of cpu, memory and pids are enforced",
         )
     } else {
-        let reason = agent
+        let reason = reporter
+            .pods
+            .config()
             .cgroups
             .reason
             .as_deref()
@@ -183,14 +113,14 @@ pub(super) fn status(
         pressure(Condition::Pid),
         limits,
         match machine.storage.as_ref().or(state.network.as_ref().err()) {
-            _ if *agent.is_shutting_down.borrow() => {
+            _ if *reporter.pods.is_shutting_down().borrow() => {
                 Observed::new("Ready", false, "KubeletNotReady", "node is shutting down")
             }
             None => Observed::new("Ready", true, "KubeletReady", "kubelet is posting ready status"),
             Some(message) => Observed::new("Ready", false, "KubeletNotReady", message),
         },
     ];
-    let (config, routes) = (&agent.config, machine.routes.as_ref());
+    let (config, routes) = (&reporter.config, machine.routes.as_ref());
     let conditions = observed
         .into_iter()
         .chain(
@@ -224,12 +154,12 @@ pub(super) fn status(
         })
         .collect();
     NodeStatus {
-        addresses: Some(addresses(&agent.host_ips(), &agent.config.node_name)),
+        addresses: Some(addresses(&reporter.node.host_ips(), &reporter.node.name)),
         capacity: Some(resources.clone()),
         allocatable: Some(resources),
         conditions: Some(conditions),
         node_info: Some(system_info()),
-        runtime_handlers: Some(Vec::from(crate::runtime_class::HANDLERS.map(|name| {
+        runtime_handlers: Some(Vec::from(skiff_pod::RUNTIME_HANDLERS.map(|name| {
             NodeRuntimeHandler {
                 name: Some(name.to_owned()),
                 features: Some(NodeRuntimeHandlerFeatures {
@@ -240,7 +170,7 @@ pub(super) fn status(
         }))),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint {
-                port: agent.kubelet.port().into(),
+                port: reporter.kubelet_port.into(),
             }),
         }),
         images: Some(machine.images.iter().take(50).map(container_image).collect()),
@@ -269,38 +199,6 @@ pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_j
         conditions.extend(stale.map(|kind| json!({"type": kind, "$patch": "delete"})));
     }
     body
-}
-
-/// A condition without its times.
-pub(super) struct Observed {
-    kind: &'static str,
-    /// `None` is `Unknown`.
-    pub is: Option<bool>,
-    reason: &'static str,
-    pub message: String,
-}
-
-impl Observed {
-    fn pressure(condition: Condition, is: bool) -> Self {
-        let (reason, has) = match (condition, is) {
-            (Condition::Memory, true) => ("KubeletHasInsufficientMemory", "insufficient memory available"),
-            (Condition::Memory, false) => ("KubeletHasSufficientMemory", "sufficient memory available"),
-            (Condition::Disk, true) => ("KubeletHasDiskPressure", "disk pressure"),
-            (Condition::Disk, false) => ("KubeletHasNoDiskPressure", "no disk pressure"),
-            (Condition::Pid, true) => ("KubeletHasInsufficientPID", "insufficient PID available"),
-            (Condition::Pid, false) => ("KubeletHasSufficientPID", "sufficient PID available"),
-        };
-        Self::new(condition.name(), is, reason, &format!("kubelet has {has}"))
-    }
-
-    pub fn new(kind: &'static str, is: impl Into<Option<bool>>, reason: &'static str, message: &str) -> Self {
-        Self {
-            kind,
-            is: is.into(),
-            reason,
-            message: message.to_owned(),
-        }
-    }
 }
 
 fn addresses(ips: &[IpAddr], name: &str) -> Vec<NodeAddress> {
@@ -421,11 +319,5 @@ mod tests {
         assert_eq!(pressures(Some(&none), &some), ["NodeHasDiskPressure"]);
         assert!(pressures(Some(&some), &some).is_empty());
         assert!(pressures(None, &with("Ready", "True", "KubeletReady")).is_empty());
-    }
-
-    #[test]
-    fn the_machine_has_memory_and_processors() {
-        let capacity = Capacity::measure(Path::new("/"), 110);
-        assert!(capacity.cpu_milli >= 1000 && capacity.memory > 0 && capacity.storage > 0);
     }
 }

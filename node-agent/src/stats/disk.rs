@@ -11,14 +11,12 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use skiff_pod_spec::NodeDirs;
+use skiff_pod_spec::pod;
+use skiff_volume::local::stats::Stats;
+use skiff_volume::usage::{self, Usage};
 
 use super::{snapshot::Snapshot, summary::time};
-use crate::{
-    agent::Agent,
-    container::Places,
-    pod::model,
-    volume::usage::{self, Usage},
-};
 
 /// The shortest time between two walks over the pods' files.
 const WALK_PERIOD: Duration = Duration::from_secs(30);
@@ -40,17 +38,16 @@ pub(super) struct EphemeralStorage {
 
 impl EphemeralStorage {
     /// Returns the latest measurement, after a new one if that is due and quick.
-    pub async fn measure(&self, agent: &Arc<Agent>, snapshot: &Arc<Snapshot>) -> ByPod {
+    pub async fn measure(&self, dirs: &NodeDirs, snapshot: &Arc<Snapshot>) -> ByPod {
         if let Ok(mut due) = Arc::clone(&self.due).try_lock_owned()
             && due.is_none_or(|due| due <= Instant::now())
         {
-            let (agent, snapshot, latest) =
-                (Arc::clone(agent), Arc::clone(snapshot), Arc::clone(&self.latest));
+            let (dirs, snapshot, latest) = (dirs.clone(), Arc::clone(snapshot), Arc::clone(&self.latest));
             let walk = tokio::task::spawn_blocking(move || {
                 let began = Instant::now();
                 let measure = |pod: &Pod| {
-                    let usage = usage::on_disk(&Places::of(&agent.config, pod), pod);
-                    (model::uid(pod).to_owned(), (Timestamp::now(), usage))
+                    let usage = usage::on_disk(&dirs.pod(pod), pod);
+                    (pod::uid(pod).to_owned(), (Timestamp::now(), usage))
                 };
                 let measured = snapshot.pods.iter().map(|usage| measure(&usage.pod)).collect();
                 *latest.lock() = measured;
@@ -63,21 +60,26 @@ impl EphemeralStorage {
 }
 
 /// Adds the disk usage to the summary of `snapshot`. Blocks.
-pub(super) fn add_to(summary: &mut Value, agent: &Agent, snapshot: &Snapshot, ephemeral: &ByPod) {
-    let dir = &agent.config.data_dir;
+pub(super) fn add_to(
+    summary: &mut Value,
+    dir: &Path,
+    claim_stats: &Stats,
+    snapshot: &Snapshot,
+    ephemeral: &ByPod,
+) {
     let (Some(node_fs), Some(image_fs)) = (filesystem(dir), filesystem(&dir.join("images"))) else {
         return;
     };
     let entries = summary["pods"].as_array_mut().into_iter().flatten();
     for (entry, measured) in entries.zip(&snapshot.pods) {
-        if let Some((at, usage)) = ephemeral.get(model::uid(&measured.pod)) {
+        if let Some((at, usage)) = ephemeral.get(pod::uid(&measured.pod)) {
             let mut storage = node_fs.clone();
             storage["time"] = time(*at);
             storage["usedBytes"] = usage.bytes.into();
             storage["inodesUsed"] = usage.inodes.into();
             entry["ephemeral-storage"] = storage;
         }
-        let volumes = claims(agent, &measured.pod, snapshot.time);
+        let volumes = claims(claim_stats, &measured.pod, snapshot.time);
         if !volumes.is_empty() {
             entry["volume"] = volumes.into();
         }
@@ -102,16 +104,16 @@ fn filesystem(dir: &Path) -> Option<Value> {
 }
 
 /// Returns the `VolumeStats` of a pod's provisioned volumes, which the node measures anyway.
-fn claims(agent: &Agent, pod: &Pod, now: Timestamp) -> Vec<Value> {
+fn claims(claim_stats: &Stats, pod: &Pod, now: Timestamp) -> Vec<Value> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let stats = volumes.filter_map(|volume| {
         let claim = match (&volume.persistent_volume_claim, &volume.ephemeral) {
             (Some(source), _) => source.claim_name.clone(),
-            (None, Some(_)) => format!("{}-{}", model::name(pod), volume.name),
+            (None, Some(_)) => format!("{}-{}", pod::name(pod), volume.name),
             (None, None) => return None,
         };
-        let namespace = model::namespace(pod);
-        let sample = agent.volume_stats.of_claim(namespace, &claim)?;
+        let namespace = pod::namespace(pod);
+        let sample = claim_stats.of_claim(namespace, &claim)?;
         Some(json!({
             "name": volume.name,
             "pvcRef": {"name": claim, "namespace": namespace},

@@ -5,7 +5,7 @@ use std::{fs, io};
 use jiff::Timestamp;
 
 use super::snapshot::{Counters, Interface, Limits, Memory, Traffic, Usage};
-use crate::node::proc_bytes;
+use crate::host::proc_bytes;
 
 /// `/proc` counts 100 clock ticks per second on every supported architecture.
 pub(super) const NS_PER_TICK: u64 = 10_000_000;

@@ -19,23 +19,23 @@ use std::{
     time::{Duration, Instant},
 };
 
+use skiff_pod::Pods;
 use skiff_streaming::monitoring::UsageFormat;
+use skiff_tasks::offload::{blocking, on_path};
+use skiff_volume::Volumes;
 use tokio::sync::Mutex;
 
 pub(crate) use self::processes::Processes;
 use self::{disk::EphemeralStorage, sampler::Sampler, snapshot::Snapshot};
-use crate::{
-    agent::Agent,
-    offload::on_path,
-    pod::{handle::blocking, manager::Manager},
-};
 
 /// How long a snapshot is reused.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// Measures usage on request.
-#[derive(Debug, Default)]
 pub(crate) struct Collector {
+    node_name: String,
+    pods: Pods,
+    volumes: Volumes,
     cache: Arc<Mutex<Cache>>,
     storage: EphemeralStorage,
 }
@@ -47,24 +47,30 @@ struct Cache {
 }
 
 impl Collector {
+    pub fn new(node_name: String, pods: Pods, volumes: Volumes) -> Self {
+        Self {
+            node_name,
+            pods,
+            volumes,
+            cache: Arc::default(),
+            storage: EphemeralStorage::default(),
+        }
+    }
+
     /// Returns the present usage in one of the formats.
-    pub async fn report(
-        &self,
-        agent: &Arc<Agent>,
-        pods: &Manager,
-        format: UsageFormat,
-    ) -> io::Result<String> {
-        let snapshot = self.snapshot(agent, pods).await?;
+    pub async fn report(&self, format: UsageFormat) -> io::Result<String> {
+        let snapshot = self.snapshot().await?;
         let render: fn(&Snapshot) -> String = match format {
             UsageFormat::Resource => prometheus::resource,
             UsageFormat::Cadvisor => prometheus::cadvisor,
             UsageFormat::CpuAndMemory => |snapshot| summary::render(snapshot, false).to_string(),
             UsageFormat::Summary => {
-                let disks = self.storage.measure(agent, &snapshot).await;
-                let (dir, agent) = (&agent.config.data_dir, Arc::clone(agent));
-                return on_path(dir, move || {
+                let dirs = &self.pods.config().dirs;
+                let disks = self.storage.measure(dirs, &snapshot).await;
+                let (dir, volumes) = (dirs.data.clone(), self.volumes.clone());
+                return on_path(&dirs.data, move || {
                     let mut summary = summary::render(&snapshot, true);
-                    disk::add_to(&mut summary, &agent, &snapshot, &disks);
+                    disk::add_to(&mut summary, &dir, volumes.stats(), &snapshot, &disks);
                     Ok(summary.to_string())
                 })
                 .await;
@@ -73,7 +79,7 @@ impl Collector {
         blocking(move || Ok(render(&snapshot))).await
     }
 
-    async fn snapshot(&self, agent: &Arc<Agent>, pods: &Manager) -> io::Result<Arc<Snapshot>> {
+    async fn snapshot(&self) -> io::Result<Arc<Snapshot>> {
         // The thread keeps the lock even if the request is cancelled, so one measurement runs at a time.
         let mut cache = Arc::clone(&self.cache).lock_owned().await;
         if let Some((taken, snapshot)) = &cache.latest
@@ -81,9 +87,9 @@ impl Collector {
         {
             return Ok(Arc::clone(snapshot));
         }
-        let (agent, workers) = (Arc::clone(agent), pods.workers());
+        let (name, pods, workers) = (self.node_name.clone(), self.pods.clone(), self.pods.workers());
         blocking(move || {
-            let snapshot = Arc::new(cache.sampler.snapshot(&agent, &workers)?);
+            let snapshot = Arc::new(cache.sampler.snapshot(&name, pods.config(), &workers)?);
             cache.latest = Some((Instant::now(), Arc::clone(&snapshot)));
             Ok(snapshot)
         })

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, fs};
 
 use super::snapshot::Memory;
-use crate::node::proc_bytes;
+use crate::host::proc_bytes;
 
 /// A snapshot of the machine's processes.
 #[derive(Debug, Default)]

@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
+use skiff_pod::model;
+use skiff_pod_spec::pod;
 
 use super::snapshot::{Interface, Snapshot, Throttling, Traffic, Usage};
-use crate::pod::model;
 
 /// A metric: its name, its help text, and its value for a `T`. Names that end in `_total` are counters.
 type Metric<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
@@ -53,8 +54,8 @@ pub(super) fn resource(snapshot: &Snapshot) -> String {
     let (mut pods, mut containers) = (Vec::new(), Vec::new());
     for measured in &snapshot.pods {
         let pod = [
-            ("namespace", model::namespace(&measured.pod)),
-            ("pod", model::name(&measured.pod)),
+            ("namespace", pod::namespace(&measured.pod)),
+            ("pod", pod::name(&measured.pod)),
         ];
         pods.push((labels(&pod), measured.usage));
         for container in &measured.containers {
@@ -91,7 +92,7 @@ pub(super) fn cadvisor(snapshot: &Snapshot) -> String {
     let node = &snapshot.node;
     add(["", "/", "", "", "", ""], node.usage, &node.interfaces);
     for measured in &snapshot.pods {
-        let (namespace, pod) = (model::namespace(&measured.pod), model::name(&measured.pod));
+        let (namespace, pod) = (pod::namespace(&measured.pod), pod::name(&measured.pod));
         add(
             ["", &measured.cgroup, "", "", namespace, pod],
             measured.usage,
@@ -103,7 +104,7 @@ pub(super) fn cadvisor(snapshot: &Snapshot) -> String {
                 measured.cgroup,
                 model::instance_id(&container.name, container.attempt)
             );
-            let name = model::container_id(model::uid(&measured.pod), &container.name, container.attempt);
+            let name = model::container_id(pod::uid(&measured.pod), &container.name, container.attempt);
             let name = name.rsplit('/').next().unwrap_or_default();
             add(
                 [&container.name, &id, &container.image, name, namespace, pod],

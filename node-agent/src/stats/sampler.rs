@@ -9,6 +9,13 @@ use std::{
 
 use jiff::Timestamp;
 use serde_json::Value;
+use skiff_pod::Config;
+use skiff_pod::{
+    PodState, PodWorker,
+    cgroup::{container_resources, pod_path, pod_resources},
+    model,
+};
+use skiff_pod_spec::pod;
 use skiff_runtime::supervisor::{self, Inspection};
 
 use super::{
@@ -17,15 +24,6 @@ use super::{
     processes::{self, Processes},
     rates::{MIN_WINDOW, Rates},
     snapshot::{ContainerUsage, Counters, Limits, NodeUsage, PodUsage, Snapshot, Usage},
-};
-use crate::{
-    agent::Agent,
-    cgroup::{container_resources, pod_path, pod_resources},
-    container::Places,
-    pod::{
-        model,
-        worker::{Running, Shared},
-    },
 };
 
 /// The state that is kept between snapshots.
@@ -50,31 +48,36 @@ type Measured = (Counters, HashMap<String, Counters>);
 
 impl Sampler {
     /// Measures the node and its pods; twice, if there is no recent sample to derive rates from. Blocks.
-    pub fn snapshot(&mut self, agent: &Agent, workers: &[Running]) -> io::Result<Snapshot> {
+    pub fn snapshot(
+        &mut self,
+        node_name: &str,
+        config: &Config,
+        workers: &[PodWorker],
+    ) -> io::Result<Snapshot> {
         if !self.rates.expire(Instant::now()) {
-            self.sample(agent, workers)?;
+            self.sample(node_name, config, workers)?;
             std::thread::sleep(MIN_WINDOW);
         }
-        self.sample(agent, workers)
+        self.sample(node_name, config, workers)
     }
 
-    fn sample(&mut self, agent: &Agent, workers: &[Running]) -> io::Result<Snapshot> {
+    fn sample(&mut self, node_name: &str, config: &Config, workers: &[PodWorker]) -> io::Result<Snapshot> {
         let time = Timestamp::now();
         let mut usage = host::usage()?;
         self.rate(String::new(), &mut usage, Instant::now());
         let node = NodeUsage {
-            name: agent.config.node_name.clone(),
-            cores: agent.capacity.cpu_milli.unsigned_abs() / 1000,
+            name: node_name.to_owned(),
+            cores: config.capacity.cpu_milli.unsigned_abs() / 1000,
             usage,
             interfaces: host::own_interfaces(),
         };
         let processes = LazyCell::new(|| (Instant::now(), Processes::read()));
         let mut before = std::mem::take(&mut self.ledgers);
         let mut pods = Vec::new();
-        for Running { shared, .. } in workers {
-            let uid = model::uid(&shared.pod.read()).to_owned();
+        for PodWorker { state: shared, .. } in workers {
+            let uid = pod::uid(&shared.pod()).to_owned();
             let mut ledger = before.remove(&uid).unwrap_or_default();
-            pods.extend(self.pod(agent, shared, &mut ledger, &|| &*processes));
+            pods.extend(self.pod(config, shared, &mut ledger, &|| &*processes));
             self.ledgers.insert(uid, ledger);
         }
         Ok(Snapshot { time, node, pods })
@@ -83,15 +86,15 @@ impl Sampler {
     /// Returns `None` for a pod without a sandbox.
     fn pod<'a>(
         &mut self,
-        agent: &Agent,
-        shared: &Shared,
+        config: &Config,
+        shared: &PodState,
         ledger: &mut PodLedger,
         processes: &dyn Fn() -> &'a (Instant, Processes),
     ) -> Option<PodUsage> {
-        let supervisor = shared.handle.read().as_ref()?.pid();
-        let pod = shared.pod.read().clone();
-        let view = shared.view.read().clone();
-        let found = supervisor::inspect(&Places::of(&agent.config, &pod).run).ok()??;
+        let supervisor = shared.supervisor()?.pid();
+        let pod = shared.pod();
+        let view = shared.view();
+        let found = supervisor::inspect(&config.dirs.pod(&pod).run).ok()??;
         let (at, (counters, mut by_id)) = match from_cgroups(&found) {
             Some(measured) => (Instant::now(), measured),
             // Its cgroup has just been removed.
@@ -101,9 +104,9 @@ impl Sampler {
                 (*at, ledger.measure(processes, supervisor, &found))
             }
         };
-        let uid = model::uid(&pod);
+        let uid = pod::uid(&pod);
         let mut containers = Vec::new();
-        for (_, mut spec) in model::containers(&pod) {
+        for (_, mut spec) in pod::containers(&pod) {
             let Some(instance) = view.containers.get(&spec.name) else {
                 continue;
             };
@@ -115,7 +118,7 @@ impl Sampler {
             spec.resources = instance.given.clone().or(spec.resources);
             let mut usage = Usage {
                 start_time,
-                limits: limits(&container_resources(&agent.cgroups, &spec)),
+                limits: limits(&container_resources(&config.cgroups, &spec)),
                 counters,
                 nano_cores: 0,
                 window: Duration::ZERO,
@@ -130,16 +133,16 @@ impl Sampler {
         }
         let mut usage = Usage {
             start_time: view.start_time?,
-            limits: limits(&pod_resources(&agent.cgroups, &pod)),
+            limits: limits(&pod_resources(&config.cgroups, &pod)),
             counters,
             nano_cores: 0,
             window: Duration::ZERO,
         };
         self.rate(uid.to_owned(), &mut usage, at);
         Some(PodUsage {
-            cgroup: format!("/{}", pod_path(&agent.config.run_dir, &pod)),
+            cgroup: format!("/{}", pod_path(&config.dirs.run, &pod)),
             usage,
-            interfaces: match model::host_network(&pod) {
+            interfaces: match pod::host_network(&pod) {
                 true => Vec::new(),
                 false => host::interfaces(supervisor),
             },

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use skiff_pod_spec::pod;
 
 use super::snapshot::{Interface, PodUsage, Snapshot, Usage};
-use crate::pod::model;
 
 /// Returns the summary with CPU and memory, and optionally the network. Pods keep the snapshot's order.
 pub(super) fn render(snapshot: &Snapshot, with_network: bool) -> Value {
@@ -27,7 +27,7 @@ pub(super) fn render(snapshot: &Snapshot, with_network: bool) -> Value {
         });
         let (mut stats, pod) = (entry(&measured.usage, &measured.interfaces), &measured.pod);
         stats["podRef"] =
-            json!({"name": model::name(pod), "namespace": model::namespace(pod), "uid": model::uid(pod)});
+            json!({"name": pod::name(pod), "namespace": pod::namespace(pod), "uid": pod::uid(pod)});
         stats["containers"] = containers.collect();
         stats
     };

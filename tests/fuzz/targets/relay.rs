@@ -1,12 +1,10 @@
 //! Frames between agents: the input as the other agent's bytes, and as data that must arrive.
 #![no_main]
 
-#[path = "../../../node-agent/src/relay/wire/mod.rs"]
+#[path = "../../../node-agent/traffic/src/relay/wire/mod.rs"]
 mod wire;
 /// `wire` names this type only as the default transport.
-mod ahead {
-    pub type ReadsAhead = tokio::io::DuplexStream;
-}
+type ReadsAhead = tokio::io::DuplexStream;
 
 use skiff_netns_proxy::remote::RemoteStream as _;
 use tokio::{

@@ -15,9 +15,14 @@ use crate::Part;
 const COPIED: &str = "PersistentVolumeClaimTemplate";
 
 /// The code that acts on pods and services, from this crate's directory. Validation is not part of it.
-const ACTING: [&str; 5] = [
+const ACTING: [&str; 10] = [
     "../api/src/registry",
     "../../node-agent/src",
+    "../../node-agent/pod/src",
+    "../../node-agent/pull/src",
+    "../../node-agent/spec/src",
+    "../../node-agent/traffic/src",
+    "../../node-agent/volume/src",
     "../controllers/src",
     "../api/src/admission",
     "src/kinds/pod/defaults.rs",

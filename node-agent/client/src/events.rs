@@ -1,0 +1,170 @@
+//! Events: what people read in `kubectl describe`. A [`Correlator`] counts, combines and limits them. Best effort: an event that
+//! can't be written is dropped.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::core::v1::{Event, EventSource, Node, ObjectReference, Pod, Service},
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
+};
+use kube::{
+    Api, Client,
+    api::{Patch, PatchParams, PostParams},
+};
+use parking_lot::Mutex;
+use serde_json::json;
+use skiff_events::{Correlator, Occurrence, Write};
+use skiff_tasks::Tasks;
+use tokio::sync::mpsc;
+use tracing::debug;
+
+/// As Kubernetes' node agent calls itself: tools filter on it.
+const COMPONENT: &str = "kubelet";
+
+/// Events that wait to be written; more are dropped. Source: the kubelet's queue.
+const QUEUE: usize = 1000;
+
+/// Where events are handed in. Cheap to clone; never blocks.
+#[derive(Clone, Debug)]
+pub struct Recorder {
+    /// Applied before the queue, so that one object's flood does not crowd out the events of others.
+    correlator: Arc<Mutex<Correlator>>,
+    sender: mpsc::Sender<Queued>,
+}
+
+#[derive(Debug)]
+struct Queued {
+    about: ObjectReference,
+    warning: bool,
+    reason: String,
+    write: Write,
+}
+
+impl Recorder {
+    /// Starts the writer. Needs a running tokio runtime.
+    pub(crate) fn start(client: Client, node: String, tasks: &Tasks) -> Self {
+        let (sender, mut receiver) = mpsc::channel(QUEUE);
+        tasks.spawn(async move {
+            while let Some(event) = receiver.recv().await {
+                if let Err(error) = write(&client, &node, event).await {
+                    debug!(%error, "write an event");
+                }
+            }
+        });
+        Self {
+            correlator: Arc::default(),
+            sender,
+        }
+    }
+
+    /// Something about a pod or, with `container`, about a part of it (`spec.containers{web}`).
+    pub fn pod(&self, pod: &Pod, field: Option<String>, warning: bool, reason: &str, message: String) {
+        let about = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("Pod".into()),
+            name: pod.metadata.name.clone(),
+            namespace: pod.metadata.namespace.clone(),
+            uid: pod.metadata.uid.clone(),
+            resource_version: pod.metadata.resource_version.clone(),
+            field_path: field,
+        };
+        self.happened(about, warning, reason, message);
+    }
+
+    /// Something about a service.
+    pub fn service(&self, service: &Service, warning: bool, reason: &str, message: String) {
+        let about = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("Service".into()),
+            name: service.metadata.name.clone(),
+            namespace: service.metadata.namespace.clone(),
+            uid: service.metadata.uid.clone(),
+            ..ObjectReference::default()
+        };
+        self.happened(about, warning, reason, message);
+    }
+
+    /// Something about the node.
+    pub fn node(&self, node: &Node, warning: bool, reason: &str, message: String) {
+        let about = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("Node".into()),
+            name: node.metadata.name.clone(),
+            uid: node.metadata.uid.clone(),
+            ..ObjectReference::default()
+        };
+        self.happened(about, warning, reason, message);
+    }
+
+    /// Records an event about any object.
+    pub fn happened(&self, about: ObjectReference, warning: bool, reason: &str, message: String) {
+        // Held until the event is queued, so that counts are written in order.
+        let mut correlator = self.correlator.lock();
+        let Some(write) = correlator.observe(&Occurrence {
+            object: (&about.kind, &about.namespace, &about.name, &about.uid),
+            name: about.name.as_deref().unwrap_or_default(),
+            field_path: about.field_path.as_deref().unwrap_or_default(),
+            is_warning: warning,
+            reason,
+            message: &message,
+            at: Timestamp::now(),
+        }) else {
+            return;
+        };
+        let event = Queued {
+            about,
+            warning,
+            reason: reason.into(),
+            write,
+        };
+        if self.sender.try_send(event).is_err() {
+            debug!(reason, "event dropped");
+        }
+    }
+}
+
+/// Updates the Event, or creates it if it is new or has expired.
+async fn write(client: &Client, node: &str, event: Queued) -> kube::Result<()> {
+    let Write {
+        name,
+        message,
+        count,
+        first,
+        last,
+    } = event.write;
+    let namespace = event.about.namespace.clone().unwrap_or_else(|| "default".into());
+    let api: Api<Event> = Api::namespaced(client.clone(), &namespace);
+    if count > 1 {
+        let body = json!({ "count": count, "lastTimestamp": Time(last), "message": message });
+        match api
+            .patch(&name, &PatchParams::default(), &Patch::Merge(body))
+            .await
+        {
+            Err(kube::Error::Api(status)) if status.code == 404 => {}
+            patched => return patched.map(drop),
+        }
+    }
+    let object = Event {
+        metadata: ObjectMeta {
+            name: Some(name),
+            namespace: Some(namespace),
+            ..ObjectMeta::default()
+        },
+        involved_object: event.about,
+        type_: Some(if event.warning { "Warning" } else { "Normal" }.into()),
+        reason: Some(event.reason),
+        message: Some(message),
+        first_timestamp: Some(Time(first)),
+        last_timestamp: Some(Time(last)),
+        count: Some(count),
+        source: Some(EventSource {
+            component: Some(COMPONENT.into()),
+            host: Some(node.into()),
+        }),
+        reporting_component: Some(COMPONENT.into()),
+        reporting_instance: Some(node.into()),
+        ..Event::default()
+    };
+    api.create(&PostParams::default(), &object).await.map(drop)
+}

@@ -1,0 +1,173 @@
+//! The node agent's connection to the API servers: the node's identity, failover between servers, retries and events.
+//!
+//! [`NodeContext::connect`] is the main path. The other parts of the agent share the [`NodeContext`] that it returns.
+
+mod address;
+pub mod events;
+pub mod retry;
+mod servers;
+pub mod socket;
+pub mod tls;
+
+use std::{
+    fs::File,
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::Node;
+use kube::Client;
+use skiff_tasks::Tasks;
+use tokio::sync::{Notify, watch};
+
+use self::{
+    address::{host_and_port, host_ips},
+    events::Recorder,
+    servers::{Renewing, Servers, listen},
+};
+
+/// Settings of the connection.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The node's name, in lower case.
+    pub node_name: String,
+    /// The kubeconfig with the node's client certificate. The list of servers and the forwarder's port are saved beside it.
+    pub kubeconfig: PathBuf,
+    /// The fingerprint of that certificate's key, by which the server knows this node.
+    pub key: String,
+    /// The node's address; `None`: the source address of the route to the API server.
+    pub node_ip: Option<IpAddr>,
+    /// Whether the node also needs an IPv6 address.
+    pub is_dual_stack: bool,
+    /// The loopback port that leads to a healthy API server; `None`: the previous one, or a free one.
+    pub forwarder_port: Option<u16>,
+}
+
+/// This node as a client of the API.
+pub struct NodeContext {
+    /// The node's name.
+    pub name: String,
+    /// The API client, with the node's credentials.
+    pub client: Client,
+    /// The recorder of the node's events.
+    pub events: Recorder,
+    /// This node's Node object as last seen; `None` until the API has answered.
+    pub object: watch::Sender<Option<Arc<Node>>>,
+    /// The loopback address that leads to a healthy API server.
+    pub forwarder: SocketAddr,
+    /// The number of nodes in the cluster, which spaces the health checks of servers.
+    pub node_count: watch::Sender<u32>,
+    /// Changes whenever the kubeconfig gets another certificate.
+    pub renewals: watch::Receiver<u64>,
+    /// Notified of each 401 from a server.
+    pub unauthorized: Arc<Notify>,
+    /// The settings for tunnels and packet streams to the API server.
+    pub uplink: skiff_streaming::tunnel::Config,
+    config: Config,
+    /// The node's addresses; the first is on the route to the server.
+    host_ips: watch::Sender<Vec<IpAddr>>,
+    /// The API server that this node joined.
+    server: http::Uri,
+    /// Locked while the port in this file is the forwarder's.
+    _port_file: File,
+}
+
+impl NodeContext {
+    /// Reads the kubeconfig, and starts the forwarder, the event writer and certificate renewal. Does not wait for a server.
+    ///
+    /// # Errors
+    /// The kubeconfig is unusable, there is no route to its server, or the forwarder cannot listen.
+    pub async fn connect(config: Config, tasks: &Tasks) -> anyhow::Result<Arc<Self>> {
+        let (identity, api) = Renewing::open(config.kubeconfig.clone(), config.node_name.clone()).await?;
+        let server = api.cluster_url.clone();
+        let host_ips = host_ips(&config, &server)?;
+        let (listener, port_file) = listen(
+            config.forwarder_port,
+            &config.kubeconfig.with_file_name("forwarder"),
+        )
+        .context("listen for connections to the API servers")?;
+        let cache = config.kubeconfig.with_file_name("servers");
+        let (servers, connector) =
+            Servers::start(listener, authority(&server)?, cache, identity.tls(), tasks)
+                .context("listen for connections to the API servers")?;
+        let client = identity.client(&api, &connector)?;
+        let context = Arc::new(Self {
+            name: config.node_name.clone(),
+            events: Recorder::start(client.clone(), config.node_name.clone(), tasks),
+            object: watch::Sender::new(None),
+            forwarder: connector.address,
+            node_count: servers.node_count(),
+            renewals: identity.renewals(),
+            unauthorized: identity.unauthorized(),
+            uplink: connector.tunnel(identity.tls(), config.node_name.clone()),
+            host_ips: watch::Sender::new(host_ips),
+            _port_file: port_file,
+            client,
+            config,
+            server,
+        });
+        tasks.spawn(identity.run(connector, servers.authorities(), tasks.stop_token()));
+        tasks.spawn(servers.follow(context.client.clone(), tasks.stop_token()));
+        Ok(context)
+    }
+
+    /// Returns the path of the node's kubeconfig.
+    pub fn kubeconfig(&self) -> &Path {
+        &self.config.kubeconfig
+    }
+
+    /// Returns the fingerprint of the node's key.
+    pub fn key(&self) -> &str {
+        &self.config.key
+    }
+
+    /// Address of this node now.
+    pub fn host_ip(&self) -> IpAddr {
+        self.host_ips()[0]
+    }
+
+    /// The same, and with two families the one of the other family, if this node has one.
+    pub fn host_ips(&self) -> Vec<IpAddr> {
+        self.host_ips.borrow().clone()
+    }
+
+    /// Changes whenever they do.
+    pub fn addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
+        self.host_ips.subscribe()
+    }
+
+    /// Looks whether the host's addresses have changed; true if so. One that was given stays.
+    pub fn look_at_address(&self) -> bool {
+        // No way to the server at all just now: that is no other address.
+        let Ok(now) = host_ips(&self.config, &self.server) else {
+            return false;
+        };
+        self.host_ips.send_if_modified(|known| {
+            let changed = *known != now;
+            *known = now;
+            changed
+        })
+    }
+
+    /// Address of the API server, if its name can be resolved.
+    pub async fn server_address(&self) -> Option<IpAddr> {
+        let (host, port) = host_and_port(&self.server);
+        let mut found = tokio::net::lookup_host((host, port)).await.ok()?;
+        found.next().map(|address| address.ip())
+    }
+
+    /// Where the API server is if that is this machine: the kubeconfig names a loopback address then.
+    pub fn server_here(&self) -> Option<SocketAddr> {
+        let (host, port) = host_and_port(&self.server);
+        let ip: IpAddr = host.parse().ok()?;
+        ip.is_loopback().then(|| SocketAddr::new(ip, port))
+    }
+}
+
+/// `host:port` of a URL.
+fn authority(url: &http::Uri) -> anyhow::Result<String> {
+    let host = url.host().context("the API server's address has no host")?;
+    Ok(format!("{host}:{}", url.port_u16().unwrap_or(443)))
+}

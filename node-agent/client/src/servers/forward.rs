@@ -1,0 +1,261 @@
+//! The forwarder: connections to a port of loopback go on to an API server.
+//!
+//! It moves bytes and knows nothing of what is in them: who a server is, the client finds out by its certificate, and who
+//! a client is, the server.
+
+use std::{
+    fs::File,
+    io::{Read as _, Seek as _, Write as _},
+    net::{Ipv4Addr, TcpListener as Bound},
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use futures::{
+    FutureExt as _,
+    stream::{FuturesUnordered, StreamExt as _},
+};
+use skiff_netns_proxy::budget::{DESCRIPTORS, Holder, Pool};
+use skiff_streaming::Duplex;
+use tokio::net::{TcpListener, TcpStream};
+use tracing::warn;
+
+use super::Servers;
+use crate::socket;
+
+/// Tried when no port is asked for, from the last one down; then any. Each cluster on a machine has one of its own.
+const PORTS: std::ops::RangeInclusive<u16> = 6421..=6440;
+const CONNECT: Duration = Duration::from_secs(2);
+/// How long a server may take to accept before the next one is tried beside it.
+const STAGGER: Duration = Duration::from_millis(150);
+const RETRY: Duration = Duration::from_millis(200);
+/// How long a server may be silent on a connection that asks it something, or whether it is there: a watch says nothing for minutes,
+/// and the kernel retransmits for a quarter of an hour.
+const LOSS: Duration = Duration::from_secs(4);
+
+fn parse_port(file: &str) -> Option<u16> {
+    file.trim().parse().ok()
+}
+
+/// Takes the port that is asked for (0: any), else the one of the last run, else one that is free. It is written to `file`, which
+/// is locked for as long as the returned one is open: so whoever reads it knows whether it is true.
+///
+/// # Errors
+/// When the port that was asked for is taken.
+pub(crate) fn listen(wanted: Option<u16>, file: &Path) -> anyhow::Result<(Bound, File)> {
+    let mut held = File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(file)
+        .with_context(|| format!("open {file:?}"))?;
+    // Whoever looks at it holds it for a moment.
+    held.lock().with_context(|| format!("lock {file:?}"))?;
+    let mut text = String::new();
+    let _ = held.read_to_string(&mut text);
+    let before = parse_port(&text);
+    let bind = |port| Bound::bind((Ipv4Addr::LOCALHOST, port));
+    let listener = match (wanted, before) {
+        (Some(port), _) => bind(port).with_context(|| {
+            format!("port {port} of 127.0.0.1 is in use: stop the process that listens on it, or choose another with --forwarder-port")
+        })?,
+        (None, before) => {
+            let tried = before.into_iter().chain(PORTS.rev()).chain([0]);
+            let found = tried.map(bind).find_map(Result::ok);
+            found.context("no port of 127.0.0.1 is free")?
+        }
+    };
+    let port = listener.local_addr()?.port();
+    if before.is_some_and(|before| before != port) {
+        warn!(
+            ?before,
+            port, "the API server forwarder's port changed; update copies of the kubeconfig"
+        );
+    }
+    if before != Some(port) {
+        held.rewind()
+            .and_then(|()| held.set_len(0))
+            .and_then(|()| writeln!(held, "{port}"))
+            .with_context(|| format!("write {file:?}"))?;
+    }
+    Ok((listener, held))
+}
+
+pub(super) async fn accept(servers: Arc<Servers>, listener: TcpListener) {
+    loop {
+        match listener.accept().await {
+            Ok((socket, _)) => {
+                if let Ok(permit) = DESCRIPTORS.take(Pool::Forwarder, Holder::Process, 2) {
+                    let _ = socket.set_nodelay(true);
+                    let forwarding = forward(Arc::clone(&servers), socket);
+                    tokio::spawn(forwarding.map(|()| drop(permit)));
+                }
+            }
+            Err(error) => {
+                warn!(%error, "the API server forwarder failed to accept a connection");
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+}
+
+/// Moves the bytes of one connection until either side ends it, or its server is lost.
+pub(super) async fn forward(servers: Arc<Servers>, mut near: impl Duplex) {
+    let Some((server, far)) = dial(&servers).await else {
+        return;
+    };
+    let mut way = servers.way(&server);
+    let Ok(mut far) = socket::settle(far, LOSS) else {
+        return;
+    };
+    tokio::select! {
+        _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
+        _ = way.changed() => {}
+    }
+}
+
+/// A connection to whoever accepts first. The present server has a lead over the others; which one is used from now on is the
+/// probe's to say.
+async fn dial(servers: &Servers) -> Option<(String, TcpStream)> {
+    let mut left = servers.all().into_iter();
+    let mut trying = FuturesUnordered::new();
+    loop {
+        if let Some(server) = left.next() {
+            trying.push(async {
+                let connecting = tokio::time::timeout(CONNECT, TcpStream::connect(&server));
+                let socket = connecting.await.ok().and_then(Result::ok);
+                (server, socket)
+            });
+        }
+        tokio::select! {
+            tried = trying.next() => match tried? {
+                (server, Some(socket)) => return Some((server, socket)),
+                (_, None) => servers.doubt.notify_one(),
+            },
+            () = tokio::time::sleep(STAGGER), if left.len() > 0 => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{ClientConfig, RootCertStore};
+    use skiff_tasks::Tasks;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::{
+        super::{Connector, TlsSource},
+        *,
+    };
+
+    /// Starts a forwarder to one server, which the test plays.
+    async fn start(dir: &Path, tasks: &Tasks) -> (TcpListener, Connector) {
+        let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
+        let (_servers, connector) = Servers::start(
+            Bound::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(),
+            server.local_addr().unwrap().to_string(),
+            dir.join("servers"),
+            TlsSource::of(tls),
+            tasks,
+        )
+        .unwrap();
+        (server, connector)
+    }
+
+    #[tokio::test]
+    async fn the_agent_connects_while_the_port_refuses_clients() {
+        let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::default());
+        let (server, connector) = start(dir.path(), &tasks).await;
+        tokio::spawn(async move {
+            while let Ok((mut socket, _)) = server.accept().await {
+                let _ = socket.write_all(b"served").await;
+            }
+        });
+        let through_port = async || answer(TcpStream::connect(connector.address).await.unwrap()).await;
+        assert_eq!(through_port().await, "served");
+        // Releasing that connection frees a permit, so the pool is filled only afterwards.
+        while DESCRIPTORS.held_by(Pool::Forwarder, Holder::Process) > 0 {
+            tokio::task::yield_now().await;
+        }
+        let halves = (0..usize::BITS - 1).rev().map(|bits| 1 << bits);
+        let _flood: Vec<_> = halves
+            .flat_map(|count| DESCRIPTORS.take(Pool::Forwarder, Holder::Process, count))
+            .collect();
+        assert_eq!(through_port().await, "");
+        assert_eq!(answer(connector.connect().unwrap()).await, "served");
+    }
+
+    async fn answer(mut socket: impl Duplex) -> String {
+        let mut text = String::new();
+        socket.read_to_string(&mut text).await.unwrap();
+        text
+    }
+
+    #[tokio::test]
+    async fn an_upload_goes_on_when_the_server_takes_nothing_for_long() {
+        let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::default());
+        let (server, connector) = start(dir.path(), &tasks).await;
+        let mut client = connector.connect().unwrap();
+        let data = vec![7; 16 << 20];
+        let sending = async {
+            client.write_all(&data).await.unwrap();
+            client.shutdown().await.unwrap();
+        };
+        let taking = async {
+            let (mut taken, _) = server.accept().await.unwrap();
+            tokio::time::sleep(LOSS * 2).await;
+            let mut got = Vec::new();
+            taken.read_to_end(&mut got).await.unwrap();
+            got.len()
+        };
+        let ((), got) = tokio::join!(sending, taking);
+        assert_eq!(got, data.len());
+    }
+
+    #[test]
+    fn the_port_file_of_version_1_is_read() {
+        assert_eq!(
+            parse_port(include_str!("../../../tests/golden/v1/forwarder")),
+            Some(6440)
+        );
+    }
+
+    #[test]
+    fn a_port_stays_the_same_and_is_known_by_a_locked_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("forwarder");
+        let port = |listener: &Bound| listener.local_addr().unwrap().port();
+        let (first, held) = listen(None, &file).unwrap();
+        let chosen = port(&first);
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), format!("{chosen}\n"));
+        let looks = File::open(&file).unwrap();
+        assert!(looks.try_lock_shared().is_err(), "nobody seems to listen");
+        drop((first, held));
+        assert!(looks.try_lock_shared().is_ok());
+        drop(looks);
+        let (again, held) = listen(None, &file).unwrap();
+        assert_eq!(port(&again), chosen);
+        drop(held);
+        // Another cluster of this machine has another one.
+        let other = dir.path().join("other");
+        let (elsewhere, _held) = listen(None, &other).unwrap();
+        assert_ne!(port(&elsewhere), chosen);
+        // Taken meanwhile, it moves; one that was asked for does not.
+        let (moved, _held) = listen(None, &file).unwrap();
+        assert_ne!(port(&moved), chosen);
+        let text = std::fs::read_to_string(&file).unwrap();
+        assert_eq!(text, format!("{}\n", port(&moved)));
+        let refusal = listen(Some(chosen), &dir.path().join("third")).unwrap_err();
+        assert!(format!("{refusal:#}").contains("--forwarder-port"), "{refusal:#}");
+    }
+}

@@ -1,0 +1,295 @@
+//! What this node refuses to run: demands that it can't meet and that would otherwise be dropped in silence. Reasons and texts are those
+//! of the kubelet's admission handlers.
+
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, SecurityContext};
+use kube::{Api, ResourceExt as _};
+use skiff_pod_spec::{placement, pod, quantity};
+
+use crate::pressure;
+use crate::{
+    allocation::Conflict,
+    arrivals::Lookup,
+    context::Context,
+    model::{self, View},
+};
+
+/// The start of the status message of every refused pod.
+const REJECTED: &str = "Pod was rejected: ";
+
+/// How long to wait for the current Node before a refusal.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+const SYSCTL: &str = "SysctlForbidden";
+const APPARMOR: &str = "AppArmor";
+const OS: &str = "PodOSNotSupported";
+
+/// What any pod may set: it has effect in the pod alone, and costs nobody else anything. Source: Kubernetes, "Using sysctls in a
+/// Kubernetes Cluster", safe sysctls.
+const SAFE: [&str; 12] = [
+    "kernel.shm_rmid_forced",
+    "net.ipv4.ip_local_port_range",
+    "net.ipv4.ip_local_reserved_ports",
+    "net.ipv4.ip_unprivileged_port_start",
+    "net.ipv4.ping_group_range",
+    "net.ipv4.tcp_fin_timeout",
+    "net.ipv4.tcp_keepalive_intvl",
+    "net.ipv4.tcp_keepalive_probes",
+    "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_syncookies",
+    "net.ipv4.tcp_wmem",
+];
+
+/// The reason and message of a refusal.
+pub(crate) type Refusal = (String, String);
+
+/// Decides on a pod that is new to this node, and allocates its requests if it is admitted. Returns `None` if that needs the
+/// result of the `lookup`.
+pub(super) fn admit(context: &Context, pod: &Pod, lookup: &Lookup) -> Option<Result<(), Refusal>> {
+    if let Err(refusal) = check(context, pod) {
+        return Some(Err(refusal));
+    }
+    let cached = context.node.object.borrow().clone();
+    if cached.is_some() && fit(context, pod, cached.as_deref()).is_ok() {
+        return Some(Ok(()));
+    }
+    // The scheduler may have seen a label, taint or extended resource change before our watch did, and a refusal is final.
+    let Lookup::Done(current) = lookup else {
+        return None;
+    };
+    Some(fit(context, pod, current.as_deref().or(cached.as_deref())))
+}
+
+/// Reads this node's Node from the API server.
+pub(super) async fn look_up_node(context: Arc<Context>) -> Option<Arc<Node>> {
+    let nodes: Api<Node> = Api::all(context.node.client.clone());
+    let current = tokio::time::timeout(NODE_TIMEOUT, nodes.get(&context.node.name)).await;
+    current.ok()?.ok().map(Arc::new)
+}
+
+/// Makes the checks that do not depend on the Node object.
+fn check(context: &Context, pod: &Pod) -> Result<(), Refusal> {
+    if let Some((reason, message)) = refusal(pod, &context.config.allowed_unsafe_sysctls) {
+        return Err((reason.into(), message));
+    }
+    if pod
+        .labels()
+        .get("kubernetes.io/os")
+        .is_some_and(|os| os != "linux")
+    {
+        let text = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+        return Err(("PodOSSelectorNodeLabelDoesNotMatch".into(), text.into()));
+    }
+    if let Some(message) = pressure::refusal(pod, &context.pressure.borrow()) {
+        return Err((model::EVICTED.into(), message));
+    }
+    Ok(())
+}
+
+/// Checks the pod against the Node, if there is one yet, and against the other pods.
+fn fit(context: &Context, pod: &Pod, node: Option<&Node>) -> Result<(), Refusal> {
+    let failed = |name: &str, why: &str| Err((name.to_owned(), format!("Predicate {name} failed: {why}")));
+    if node.is_some_and(|node| !placement::selects(pod, node)) {
+        return failed(
+            "NodeAffinity",
+            "node(s) didn't match Pod's node affinity/selector",
+        );
+    }
+    let taints = node.and_then(|node| node.spec.as_ref()?.taints.as_ref());
+    let mut taints = taints.into_iter().flatten();
+    if taints.any(|taint| taint.effect == "NoExecute" && !placement::tolerates(pod, taint)) {
+        return failed(
+            "TaintToleration",
+            "node(s) had taints that the pod didn't tolerate",
+        );
+    }
+    let advertised = node.and_then(|node| node.status.as_ref()?.capacity.as_ref());
+    let advertised = advertised.into_iter().flatten();
+    let advertised = advertised.filter_map(|(name, amount)| Some((name.clone(), quantity::value(amount)?)));
+    let allocatable = advertised.chain(context.usable_capacity().amounts()).collect();
+    context.allocations.admit(pod, &allocatable).map_err(|conflict| {
+        let reason = match &conflict {
+            Conflict::Capacity { name, .. } | Conflict::Resource { name, .. } => format!("OutOf{name}"),
+            Conflict::HostPort => "NodePorts".to_owned(),
+        };
+        (reason, conflict.to_string())
+    })
+}
+
+/// Emits the event of a refusal and returns the pod's failure.
+pub(crate) fn reject(context: &Context, pod: &Pod, (reason, message): Refusal) -> (String, String) {
+    context.node.events.pod(pod, None, true, &reason, message.clone());
+    (reason, format!("{REJECTED}{message}"))
+}
+
+/// Why this node does not run a pod: reason and message. `unsafe_sysctls` are those allowed beside the safe ones.
+pub(crate) fn refusal(pod: &Pod, unsafe_sysctls: &[String]) -> Option<(&'static str, String)> {
+    let spec = pod.spec.as_ref()?;
+    if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
+        let text = "Failed to admit pod as the OS field doesn't match node OS";
+        return Some((OS, text.into()));
+    }
+    if let Some(why) = forbidden_sysctl(spec, unsafe_sysctls) {
+        return Some((SYSCTL, format!("forbidden sysctl: {why}")));
+    }
+    // `RuntimeDefault` asks for what every container has here.
+    if wants_apparmor_profile(pod, spec) {
+        let text = "Cannot enforce AppArmor: this node applies no AppArmor profiles";
+        return Some((APPARMOR, text.into()));
+    }
+    None
+}
+
+/// Whether the pod was refused: none of its containers has ever been anything.
+pub(crate) fn is_refused(pod: &Pod, view: &View) -> bool {
+    let known = view.failure.as_ref().map(|(_, message)| message);
+    let message = known.or_else(|| pod::ended(pod)?.message.as_ref());
+    message.is_some_and(|message| message.starts_with(REJECTED))
+}
+
+fn forbidden_sysctl(spec: &PodSpec, allowed: &[String]) -> Option<String> {
+    let context = spec.security_context.as_ref()?;
+    context.sysctls.iter().flatten().find_map(|sysctl| {
+        let name = dotted(&sysctl.name);
+        let is_allowed = |pattern: &String| match pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == *pattern,
+        };
+        if !SAFE.contains(&&*name) && !allowed.iter().any(is_allowed) {
+            return Some(format!("{name:?} not allowlisted"));
+        }
+        let namespace = namespace(&name);
+        let of_host = match namespace {
+            Some("net") => spec.host_network,
+            Some(_) => spec.host_ipc,
+            None => Some(true),
+        };
+        let namespace = namespace.unwrap_or("kernel");
+        (of_host == Some(true)).then(|| format!("{name:?} not allowed with host {namespace} enabled"))
+    })
+}
+
+/// Whether the sysctls of a pattern, which may end in `*`, are a pod's own and not the host's.
+pub fn is_namespaced(pattern: &str) -> bool {
+    namespace(pattern.trim_end_matches('*')).is_some()
+}
+
+/// The namespace that a sysctl belongs to.
+fn namespace(sysctl: &str) -> Option<&'static str> {
+    let is_ipc = sysctl == "kernel.sem"
+        || ["kernel.shm", "kernel.msg", "fs.mqueue."]
+            .iter()
+            .any(|prefix| sysctl.starts_with(prefix));
+    match sysctl {
+        _ if is_ipc => Some("ipc"),
+        _ if sysctl.starts_with("net.") => Some("net"),
+        _ => None,
+    }
+}
+
+/// Names may have slashes between their parts; then dots are within these (`net/ipv4/conf/eth0.1/forwarding`).
+fn dotted(name: &str) -> String {
+    match name.find(['.', '/']) {
+        Some(at) if name.as_bytes()[at] == b'/' => name
+            .chars()
+            .map(|c| match c {
+                '/' => '.',
+                '.' => '/',
+                c => c,
+            })
+            .collect(),
+        _ => name.to_owned(),
+    }
+}
+
+/// Whether a container is to run under a profile of the node.
+fn wants_apparmor_profile(pod: &Pod, spec: &PodSpec) -> bool {
+    let of_pod = spec.security_context.as_ref();
+    let of_pod = of_pod.and_then(|context| context.app_armor_profile.as_ref());
+    pod::containers(pod).iter().any(|(_, container)| {
+        let own = container.security_context.as_ref();
+        let own = own.and_then(|context: &SecurityContext| context.app_armor_profile.as_ref());
+        let annotation = format!(
+            "container.apparmor.security.beta.kubernetes.io/{}",
+            container.name
+        );
+        match (own, pod.annotations().get(&annotation)) {
+            (None, Some(profile)) => profile.starts_with("localhost/"),
+            _ => own.or(of_pod).is_some_and(|profile| profile.type_ == "Localhost"),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn refused(spec: Value, allowed: &[&str]) -> Option<(&'static str, String)> {
+        let mut pod = json!({"spec": {"containers": [{"name": "a"}]}});
+        let fields = pod["spec"].as_object_mut().unwrap();
+        fields.extend(spec.as_object().unwrap().clone());
+        let allowed: Vec<String> = allowed.iter().map(|name| (*name).to_owned()).collect();
+        refusal(&serde_json::from_value(pod).unwrap(), &allowed)
+    }
+
+    fn sysctl(name: &str, allowed: &[&str]) -> Option<String> {
+        let spec = json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
+        refused(spec, allowed).map(|(_, message)| message)
+    }
+
+    #[test]
+    fn only_safe_sysctls_are_set_unless_the_node_allows_more() {
+        assert_eq!(sysctl("net.ipv4.tcp_syncookies", &[]), None);
+        assert_eq!(sysctl("net/ipv4/tcp_syncookies", &[]), None);
+        assert_eq!(
+            sysctl("kernel.msgmax", &["net.*", "kernel.msgmnb"]).as_deref(),
+            Some("forbidden sysctl: \"kernel.msgmax\" not allowlisted")
+        );
+        assert_eq!(sysctl("kernel.msgmax", &["kernel.msg*"]), None);
+        assert_eq!(sysctl("kernel.msgmax", &["kernel.msgmax"]), None);
+        assert!(is_namespaced("net.core.somaxconn") && is_namespaced("kernel.msg*"));
+        assert!(!is_namespaced("kernel.*") && !is_namespaced("vm.swappiness"));
+    }
+
+    #[test]
+    fn sysctls_of_the_host_are_nobodys() {
+        let spec = json!({"hostNetwork": true,
+            "securityContext": {"sysctls": [{"name": "net.ipv4.tcp_syncookies", "value": "0"}]}});
+        let why = "forbidden sysctl: \"net.ipv4.tcp_syncookies\" not allowed with host net enabled";
+        assert_eq!(refused(spec, &[]), Some((SYSCTL, why.into())));
+    }
+
+    #[test]
+    fn pods_of_another_system_or_with_profiles_of_the_node_are_refused() {
+        let reason = |spec| refused(spec, &[]).map(|(reason, _)| reason);
+        assert_eq!(reason(json!({"os": {"name": "windows"}})), Some(OS));
+        assert_eq!(reason(json!({"os": {"name": "linux"}})), None);
+        let local = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "x"}});
+        assert_eq!(reason(json!({"securityContext": local})), Some(APPARMOR));
+        let unconfined = json!({"appArmorProfile": {"type": "Unconfined"}});
+        let container = json!({"name": "a", "securityContext": unconfined});
+        assert_eq!(
+            reason(json!({"securityContext": local, "containers": [container]})),
+            None
+        );
+        let default = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
+        assert_eq!(reason(json!({"securityContext": default})), None);
+    }
+
+    #[test]
+    fn an_apparmor_profile_by_annotation_is_refused_too() {
+        let reason = |profile: &str| {
+            let pod = json!({"metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/a": profile}},
+                "spec": {"containers": [{"name": "a"}]}});
+            refusal(&serde_json::from_value(pod).unwrap(), &[]).map(|(reason, _)| reason)
+        };
+        assert_eq!(
+            ["localhost/x", "runtime/default", "unconfined"].map(reason),
+            [Some(APPARMOR), None, None]
+        );
+    }
+}

@@ -1,0 +1,274 @@
+//! Quality of service and the tree of cgroups: `<node>/kubepods/{burstable,besteffort}/pod<uid>/<container>`, guaranteed
+//! pods directly below `kubepods`. Pure, apart from asking the runtime what there is.
+
+use std::path::Path;
+
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use serde_json::{Value, json};
+use skiff_pod_spec::resources::{amount, qos, request, sum};
+
+/// Whether limits can be enforced here.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Support {
+    /// Cgroups can be made.
+    pub any: bool,
+    /// `cpu`, `memory`, `pids`: those of them that are enforced.
+    pub controllers: Vec<String>,
+    /// The host has cgroup v2.
+    pub v2: bool,
+    /// Why something is missing.
+    pub reason: Option<String>,
+}
+
+impl Support {
+    /// Asks the runtime.
+    pub fn find() -> Self {
+        let available = skiff_runtime::cgroups_available();
+        Self {
+            any: available.version != skiff_runtime::Version::None,
+            controllers: available.controllers,
+            v2: available.version == skiff_runtime::Version::V2,
+            reason: available.reason,
+        }
+    }
+
+    /// Limits on CPU, memory and processes that are not enforced here.
+    pub fn missing(&self) -> Vec<&'static str> {
+        ["cpu", "memory", "pids"]
+            .into_iter()
+            .filter(|wanted| !self.controllers.iter().any(|have| have == wanted))
+            .collect()
+    }
+}
+
+/// Cgroup of a pod, relative to where ours start. Nodes on one machine have a tree each, named after the run directory.
+pub fn pod_path(run_dir: &Path, pod: &Pod) -> String {
+    let node = run_dir.to_string_lossy().trim_matches('/').replace('/', "-");
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    match qos(pod) {
+        "Guaranteed" => format!("{node}/kubepods/pod{uid}"),
+        "Burstable" => format!("{node}/kubepods/burstable/pod{uid}"),
+        _ => format!("{node}/kubepods/besteffort/pod{uid}"),
+    }
+}
+
+/// OCI `linux.resources` of a container.
+pub fn container_resources(support: &Support, container: &Container) -> Value {
+    resources(
+        support,
+        request(container.resources.as_ref(), "cpu"),
+        amount(container.resources.as_ref(), true, "cpu"),
+        amount(container.resources.as_ref(), true, "memory"),
+    )
+}
+
+/// Returns [`container_resources`] with the settings that never change. On cgroup v2 an OOM kill ends all processes of the
+/// container, as with the kubelet's default `singleProcessOOMKill: false`.
+pub(crate) fn initial_resources(support: &Support, container: &Container) -> Value {
+    let mut resources = container_resources(support, container);
+    if support.v2 && !support.missing().contains(&"memory") {
+        resources["unified"] = json!({"memory.oom.group": "1"});
+    }
+    resources
+}
+
+/// OCI `linux.resources` of the pod's cgroup: what it has as a whole, or the sum over its containers; then a limit only when all
+/// have one.
+pub fn pod_resources(support: &Support, pod: &Pod) -> Value {
+    resources(
+        support,
+        sum(pod, false, "cpu"),
+        sum(pod, true, "cpu"),
+        sum(pod, true, "memory"),
+    )
+}
+
+/// As a change of what is in force: limits that are not there are lifted, and one of memory that is used already is refused.
+pub(crate) fn changed(mut resources: Value) -> Value {
+    if resources["cpu"]["quota"].is_null() {
+        resources["cpu"]["quota"] = json!(-1);
+    }
+    if resources["memory"]["limit"].is_null() {
+        resources["memory"]["limit"] = json!(-1);
+    }
+    resources["memory"]["checkBeforeUpdate"] = json!(true);
+    resources
+}
+
+/// CPU in millicores, memory in bytes. Source: Kubernetes' conversion to shares (1024 per core, at least 2) and quota
+/// (period 100 ms, at least 1 ms). Who has a limit of memory gets no swap: it would be used before anybody hears of the limit.
+fn resources(
+    support: &Support,
+    cpu_request: Option<i64>,
+    cpu_limit: Option<i64>,
+    memory_limit: Option<i64>,
+) -> Value {
+    let shares = cpu_request.map_or(2, |milli| (milli.saturating_mul(1024) / 1000).clamp(2, 262_144));
+    let mut value = json!({ "cpu": { "shares": shares } });
+    if let Some(milli) = cpu_limit {
+        value["cpu"]["period"] = json!(100_000);
+        value["cpu"]["quota"] = json!(milli.saturating_mul(100).max(1000));
+    }
+    if let Some(bytes) = memory_limit {
+        value["memory"] = json!({ "limit": bytes });
+        if support.v2 {
+            value["memory"]["swap"] = json!(bytes);
+        }
+    }
+    value
+}
+
+/// The reason of the event with [`unenforced_warning`].
+pub(crate) const LIMITS_NOT_ENFORCED: &str = "LimitsNotEnforced";
+
+/// Returns the warning for a pod with limits that this node cannot enforce.
+pub(crate) fn unenforced_warning(pod: &Pod, support: &Support) -> Option<String> {
+    let names = unenforced(pod, support).join(" and ");
+    let reason = support
+        .reason
+        .as_deref()
+        .unwrap_or("the controllers are not available");
+    (!names.is_empty()).then(|| format!("Limits of {names} are not enforced on this node: {reason}"))
+}
+
+/// Names the limits a pod asks for that are not enforced here.
+fn unenforced(pod: &Pod, support: &Support) -> Vec<&'static str> {
+    let missing = support.missing();
+    let spec = pod.spec.iter();
+    let all: Vec<Option<&ResourceRequirements>> = spec
+        .flat_map(|spec| {
+            let containers = spec
+                .containers
+                .iter()
+                .chain(spec.init_containers.iter().flatten());
+            containers
+                .map(|container| container.resources.as_ref())
+                .chain([spec.resources.as_ref()])
+        })
+        .collect();
+    ["cpu", "memory"]
+        .into_iter()
+        .filter(|name| missing.contains(name))
+        .filter(|name| {
+            all.iter()
+                .any(|resources| amount(*resources, true, name).is_some())
+        })
+        .collect()
+}
+
+/// How readily the kernel kills the container when memory runs out.
+/// Source: Kubernetes, "Node-pressure Eviction", node out of memory behavior.
+pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
+    match qos(pod) {
+        "Guaranteed" => -997,
+        "BestEffort" => 1000,
+        _ => {
+            let request = request(container.resources.as_ref(), "memory").unwrap_or(0);
+            (1000 - request.saturating_mul(1000) / node_memory.max(1)).clamp(3, 999)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skiff_pod_spec::resources::requested;
+
+    use super::*;
+
+    fn pod(resources: Value) -> Pod {
+        serde_json::from_value(json!({
+            "metadata": {"uid": "u"},
+            "spec": {"containers": [{"name": "a", "resources": resources}]}
+        }))
+        .expect("pod")
+    }
+
+    #[test]
+    fn qos_follows_requests_and_limits() {
+        assert_eq!(qos(&pod(json!({}))), "BestEffort");
+        assert_eq!(qos(&pod(json!({"requests": {"cpu": "1"}}))), "Burstable");
+        assert_eq!(
+            qos(&pod(json!({"limits": {"cpu": "1", "memory": "1Gi"}}))),
+            "Guaranteed"
+        );
+        let unequal = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}});
+        assert_eq!(qos(&pod(unequal)), "Burstable");
+    }
+
+    #[test]
+    fn cgroups_follow_the_quality_of_service() {
+        let run = Path::new("/run/skiff/agent");
+        assert_eq!(
+            pod_path(run, &pod(json!({}))),
+            "run-skiff-agent/kubepods/besteffort/podu"
+        );
+        assert_eq!(
+            pod_path(run, &pod(json!({"limits": {"cpu": "1", "memory": "1"}}))),
+            "run-skiff-agent/kubepods/podu"
+        );
+    }
+
+    #[test]
+    fn limits_become_quota_and_shares() {
+        let pod = pod(json!({"limits": {"cpu": "500m", "memory": "64Mi"}, "requests": {"cpu": "250m"}}));
+        let container = &pod.spec.as_ref().expect("spec").containers[0];
+        assert_eq!(
+            container_resources(&Support::default(), container),
+            json!({"cpu": {"shares": 256, "period": 100_000, "quota": 50_000}, "memory": {"limit": 67_108_864}})
+        );
+        let support = Support {
+            v2: true,
+            ..Support::default()
+        };
+        assert_eq!(
+            pod_resources(&support, &pod)["memory"],
+            json!({"limit": 67_108_864, "swap": 67_108_864})
+        );
+    }
+
+    #[test]
+    fn an_init_container_runs_beside_the_sidecars_before_it() {
+        let with = |name: &str, memory: &str, policy: Option<&str>| json!({"name": name, "restartPolicy": policy, "resources": {"limits": {"memory": memory}}});
+        let spec = json!({
+            "initContainers": [with("s", "10", Some("Always")), with("i", "50", None), with("t", "20", Some("Always"))],
+            "containers": [with("a", "25", None)],
+        });
+        let mut pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).expect("pod");
+        let limit = |pod: &Pod| pod_resources(&Support::default(), pod)["memory"]["limit"].clone();
+        assert_eq!(limit(&pod), 60);
+        assert_eq!(requested(&pod, "memory"), 60);
+        // What the pod is given as a whole goes before.
+        pod.spec.as_mut().expect("spec").resources =
+            serde_json::from_value(json!({"limits": {"memory": "40", "cpu": "1"}})).expect("resources");
+        assert_eq!(limit(&pod), 40);
+        assert_eq!(requested(&pod, "memory"), 40);
+        assert_eq!(qos(&pod), "Guaranteed");
+    }
+
+    #[test]
+    fn missing_controllers_name_the_limits_they_would_enforce() {
+        let pod = pod(json!({"limits": {"memory": "64Mi"}}));
+        assert_eq!(unenforced(&pod, &Support::default()), vec!["memory"]);
+        let memory = Support {
+            any: true,
+            controllers: vec!["memory".into()],
+            ..Support::default()
+        };
+        assert!(unenforced(&pod, &memory).is_empty());
+    }
+
+    #[test]
+    fn an_oom_kill_ends_the_whole_container_where_the_kernel_can() {
+        let group = |v2, controller: &str| {
+            let controllers = vec![controller.to_owned()];
+            let support = Support {
+                v2,
+                controllers,
+                ..Support::default()
+            };
+            initial_resources(&support, &Container::default())["unified"].clone()
+        };
+        assert_eq!(group(true, "memory"), json!({"memory.oom.group": "1"}));
+        assert!(group(true, "pids").is_null() && group(false, "memory").is_null());
+    }
+}

@@ -1,0 +1,87 @@
+//! Removes the files of pods. A failure, such as an unknown mount below a volume, is reported as an event and retried until it
+//! clears: the data behind a mount is never deleted, and nothing leaks silently.
+
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::Api;
+use skiff_backoff::Backoff;
+use skiff_error_chain::chain;
+use skiff_pod_spec::NodeDirs;
+use skiff_tasks::offload::blocking;
+use skiff_volume as volume;
+use skiff_volume::entries;
+use tracing::{debug, warn};
+
+use crate::context::Context;
+use crate::supervisors;
+
+/// The reason of the event.
+const FAILED_CLEANUP: &str = "FailedCleanup";
+
+const FIRST_RETRY: Duration = Duration::from_millis(100);
+const LONGEST_RETRY: Duration = Duration::from_secs(30);
+
+/// Runs `work` until it succeeds. Each failure is an event on `pod`, or without one on the Node.
+pub(crate) async fn retry<F: Future<Output = Result<(), volume::Error>>>(
+    context: &Context,
+    pod: Option<&Pod>,
+    work: impl Fn() -> F,
+) {
+    let mut backoff = Backoff::new(FIRST_RETRY, LONGEST_RETRY);
+    while let Err(error) = work().await {
+        let error = chain(&error);
+        warn!(%error, "failed to remove the files of a pod");
+        let message = format!("Cannot remove pod files, will retry: {error}");
+        match pod {
+            Some(pod) => context.node.events.pod(pod, None, true, FAILED_CLEANUP, message),
+            None => {
+                let nodes: Api<Node> = Api::all(context.node.client.clone());
+                if let Ok(node) = nodes.get(&context.node.name).await {
+                    context.node.events.node(&node, true, FAILED_CLEANUP, message);
+                }
+            }
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// The directories of pods that existed when the agent started.
+#[derive(Debug, Default)]
+pub(crate) struct Leftovers {
+    run: Vec<PathBuf>,
+    /// Data and logs.
+    data: Vec<PathBuf>,
+}
+
+impl Leftovers {
+    pub fn list(dirs: &NodeDirs) -> Self {
+        let (run, data) = (&dirs.run, &dirs.data);
+        Self {
+            run: entries(&run.join("pods")),
+            data: [entries(&data.join("pods")), entries(&data.join("logs"))].concat(),
+        }
+    }
+
+    /// Stops and removes the pods whose uid is not in `known`: they were deleted while no agent ran.
+    pub async fn remove_unknown(mut self, context: Arc<Context>, known: BTreeSet<String>) {
+        let is_orphan = |path: &PathBuf| {
+            let name = path.file_name().and_then(|name| name.to_str());
+            name.is_some_and(|name| !known.contains(name.rsplit_once('_').map_or(name, |(_, uid)| uid)))
+        };
+        self.run.retain(is_orphan);
+        self.data.retain(is_orphan);
+        retry(&context, None, || self.remove(&context.config.dirs)).await;
+    }
+
+    async fn remove(&self, dirs: &NodeDirs) -> Result<(), volume::Error> {
+        let run = self.run.clone();
+        let stop = move || {
+            run.iter()
+                .try_for_each(|dir| supervisors::stop(dir, supervisors::pid(dir)))
+        };
+        blocking(stop).await.map_err(volume::Error::Remove)?;
+        debug!(leftovers = ?self, "remove the files of deleted pods");
+        volume::remove(dirs, &[&self.data[..], &self.run].concat()).await
+    }
+}

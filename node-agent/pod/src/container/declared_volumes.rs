@@ -1,0 +1,65 @@
+//! The volumes that an image declares with `VOLUME`. As in containerd, each instance gets a writable copy of the directory.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use skiff_image::Image;
+use skiff_image_pull::Source;
+use skiff_volume::{Access, Bind};
+
+/// Directory in the instance's directory that holds the copies.
+pub(crate) const DIR: &str = "volumes";
+
+/// The runtime mounts these itself.
+const SYSTEM: [&str; 3] = ["/dev", "/proc", "/sys"];
+
+/// Creates the volumes of an instance and puts their mounts before the pod's `binds`. Blocks.
+pub(super) fn add(source: &Source, instance: &Path, binds: &mut Vec<Bind>) -> Result<(), String> {
+    if let Source::Image(image) = source
+        && !image.process.volumes.is_empty()
+    {
+        let volumes = create(image, &instance.join(DIR), binds)?;
+        binds.splice(..0, volumes);
+    }
+    Ok(())
+}
+
+fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, String> {
+    let resolve = |path: &str| image.resolve(Path::new(path)).ok();
+    let declared = image.process.volumes.iter().filter_map(|path| resolve(path));
+    let mounted = binds.iter().map(|bind| bind.target.as_str()).chain(SYSTEM);
+    let mounted: Vec<_> = mounted.filter_map(resolve).collect();
+    // What is there belongs to an instance that never ran.
+    skiff_sys::tree::remove(dir).map_err(|error| error.to_string())?;
+    fs::create_dir(dir).map_err(|error| format!("create {dir:?}: {error}"))?;
+    let mut volumes = Vec::new();
+    for (number, path) in uncovered(declared, &mounted).into_iter().enumerate() {
+        let source = dir.join(number.to_string());
+        match image.copy_directory(&path, &source) {
+            Ok(()) => volumes.push(Bind {
+                source,
+                target: path.to_string_lossy().into_owned(),
+                access: Access::Write,
+                recursive: false,
+                propagation: None,
+            }),
+            // A file cannot be a volume, and stays as it is.
+            Err(error) if error.kind() == ErrorKind::NotADirectory => {}
+            Err(error) => return Err(format!("copy the image's volume {path:?}: {error}")),
+        }
+    }
+    Ok(volumes)
+}
+
+/// Returns the declared paths that are not at or below a mount. containerd also mounts those below, which hides that part of a
+/// persistent volume behind a directory that is lost at the next restart.
+fn uncovered(declared: impl Iterator<Item = PathBuf>, mounted: &[PathBuf]) -> BTreeSet<PathBuf> {
+    let is_covered = |path: &PathBuf| mounted.iter().any(|mount| path.starts_with(mount));
+    declared
+        .filter(|path| path.parent().is_some() && !is_covered(path))
+        .collect()
+}

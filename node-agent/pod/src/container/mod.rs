@@ -1,0 +1,586 @@
+//! Makes and starts a container: image, environment, volumes → OCI configuration → supervisor.
+
+pub(crate) mod declared_volumes;
+mod devices;
+pub(crate) mod spec;
+pub(crate) mod user;
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::{ConfigMap, Container, Pod, PodSecurityContext, Secret, SecurityContext};
+use kube::Api;
+use nix::sys::resource::{Resource, getrlimit};
+use parking_lot::Mutex;
+use skiff_image_pull::Source;
+use skiff_pod_spec::PodDirs;
+use skiff_pod_spec::path;
+use skiff_pod_spec::pod;
+use skiff_runtime::supervisor::{self, ContainerState, RootFs};
+use skiff_tasks::offload::on_path;
+use skiff_volume as volume;
+use skiff_volume::Mounted;
+use skiff_volume::{Access, Bind, IdRanges};
+
+use crate::{cgroup, context::Context, env, handle::Handle, model};
+
+/// Default size at which a log is rotated, and files kept. Source: Kubernetes, "Log rotation".
+const LOG_MAX_BYTES: u64 = 10 << 20;
+/// See [`LOG_MAX_BYTES`].
+const LOG_FILES: u32 = 5;
+
+/// File in the instance's directory with its OCI process.
+pub(crate) const PROCESS: &str = "process.json";
+
+/// Why a container did not come up.
+#[derive(Clone, Debug)]
+pub(crate) enum Failed {
+    /// Something it refers to is missing or wrong; it was not created. Tried again later, not a restart.
+    Config {
+        /// `CreateContainerConfigError` or `CreateContainerError`.
+        reason: &'static str,
+        /// Text.
+        message: String,
+    },
+    /// The runtime could not create or start it: counts as an instance that has ended.
+    Start {
+        /// Text.
+        message: String,
+    },
+    /// The supervisor was gone before it could answer: no fault of the container's.
+    Lost,
+}
+
+/// What a container is made from.
+#[derive(Clone)]
+pub(crate) struct Plan {
+    /// Pod.
+    pub pod: Arc<Pod>,
+    /// Container.
+    pub container: Container,
+    /// Instance number.
+    pub attempt: u32,
+    /// Image or bundle.
+    pub source: Source,
+    /// Supervisor.
+    pub handle: Arc<Handle>,
+    /// The pod's addresses.
+    pub pod_ips: Vec<std::net::IpAddr>,
+    /// Volumes and files of the pod.
+    pub mounted: Arc<Mounted>,
+    /// What its containers were made from before.
+    pub seen: Arc<Seen>,
+}
+
+/// Config maps and secrets as containers of a pod last had them: they are started again also while the API does not answer.
+#[derive(Debug, Default)]
+pub(crate) struct Seen {
+    config_maps: Mutex<BTreeMap<String, ConfigMap>>,
+    secrets: Mutex<BTreeMap<String, Secret>>,
+}
+
+/// Creates and starts an instance.
+pub(crate) async fn start(context: &Arc<Context>, plan: Plan) -> Result<ContainerState, Failed> {
+    let config = |message: String| Failed::Config {
+        reason: "CreateContainerConfigError",
+        message,
+    };
+    let pod = &*plan.pod;
+    let (maps, secrets) = env::references(&plan.container);
+    let namespace = pod::namespace(pod);
+    let api = Api::namespaced(context.node.client.clone(), namespace);
+    let config_maps = fetch(api, maps, &plan.seen.config_maps).await.map_err(config)?;
+    let api = Api::namespaced(context.node.client.clone(), namespace);
+    let secrets = fetch(api, secrets, &plan.seen.secrets).await.map_err(config)?;
+    let links = context.traffic.service_links(pod).await;
+    let facts = context.facts(plan.pod_ips.clone());
+    let process = match &plan.source {
+        Source::Image(image) => image.process.clone(),
+        Source::Bundle { spec, .. } => bundle_process(spec),
+    };
+    let pid_of = target(&plan).await.map_err(config)?;
+    let (dir, handle) = (
+        context.config.dirs.pod(pod).containers(),
+        Arc::clone(&plan.handle),
+    );
+    let context = Arc::clone(context);
+    // Both read volumes, which may be on any filesystem.
+    let prepare = move || {
+        let given = env::environment(&env::Input {
+            pod: &plan.pod,
+            container: &plan.container,
+            services: &links,
+            config_maps: &config_maps,
+            secrets: &secrets,
+            facts: &facts,
+            volumes: &plan.mounted,
+        })
+        .map_err(config)?;
+        build(&context, &plan, &process, &given, pid_of)
+    };
+    let container = on_path(&dir, prepare).await?;
+    let id = container.id.clone();
+    let failed = |error: std::io::Error| match error.kind() {
+        ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => Failed::Lost,
+        _ => Failed::Start {
+            message: skiff_error_chain::chain(&error),
+        },
+    };
+    handle
+        .call(move |supervisor| {
+            match supervisor.run(&container) {
+                // Left by an agent that ended before it heard of it.
+                Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
+                    supervisor.remove(&id)?;
+                    supervisor.run(&container)
+                }
+                started => started,
+            }
+        })
+        .await
+        .map_err(failed)
+}
+
+/// The process of the container an ephemeral container targets (`kubectl debug --target`).
+async fn target(plan: &Plan) -> Result<Option<u32>, String> {
+    let spec = plan.pod.spec.iter();
+    let mut ephemeral = spec.flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+    let name = ephemeral
+        .find(|ephemeral| ephemeral.name == plan.container.name)
+        .and_then(|ephemeral| ephemeral.target_container_name.clone());
+    let Some(name) = name.filter(|name| !name.is_empty()) else {
+        return Ok(None);
+    };
+    let all = plan.handle.call(supervisor::Pod::list).await;
+    let all = all.map_err(|error| error.to_string())?;
+    let running = all
+        .iter()
+        .find(|state| state.exit.is_none() && state.labels.get("name") == Some(&name));
+    let state = running.ok_or_else(|| format!("unable to find target container {name:?}"))?;
+    Ok(Some(state.pid))
+}
+
+fn bundle_process(spec: &oci_spec::runtime::Spec) -> skiff_image::ImageProcess {
+    let Some(process) = spec.process() else {
+        return skiff_image::ImageProcess::default();
+    };
+    let user = process.user();
+    skiff_image::ImageProcess {
+        entrypoint: process.args().clone().unwrap_or_default(),
+        env: process.env().clone().unwrap_or_default(),
+        working_dir: process.cwd().display().to_string(),
+        user: format!("{}:{}", user.uid(), user.gid()),
+        ..skiff_image::ImageProcess::default()
+    }
+}
+
+/// Directories, files and the OCI configuration of an instance. Blocks.
+fn build(
+    context: &Context,
+    plan: &Plan,
+    process: &skiff_image::ImageProcess,
+    given: &[(String, String)],
+    pid_of: Option<u32>,
+) -> Result<supervisor::Container, Failed> {
+    let config = |message: String| Failed::Config {
+        reason: "CreateContainerConfigError",
+        message,
+    };
+    let broken = |message: String| Failed::Config {
+        reason: "CreateContainerError",
+        message,
+    };
+    let pod = &*plan.pod;
+    let container = &plan.container;
+    let dirs = context.config.dirs.pod(pod);
+    let pod_security = pod
+        .spec
+        .as_ref()
+        .and_then(|s| s.security_context.clone())
+        .unwrap_or_default();
+    let security = container.security_context.clone().unwrap_or_default();
+
+    let args = env::arguments(container, &process.entrypoint, &process.cmd, given);
+    if args.is_empty() {
+        return Err(broken("no command specified".into()));
+    }
+    let layers = match &plan.source {
+        Source::Image(image) => image.layers.clone(),
+        Source::Bundle { rootfs, .. } => vec![rootfs.clone()],
+    };
+    let mut user = user::resolve(
+        &wanted_user(&pod_security, &security),
+        &process.user,
+        &user::read(&layers, "etc/passwd").unwrap_or_default(),
+        &user::read(&layers, "etc/group").unwrap_or_default(),
+    )
+    .map_err(|message| {
+        if !message.contains("non-root") && !message.contains("runAsNonRoot") {
+            return config(message);
+        }
+        let pod = format!("{}_{}({})", pod::name(pod), pod::namespace(pod), pod::uid(pod));
+        config(format!("{message} (pod: {pod:?}, container: {})", container.name))
+    })?;
+
+    if context.config.single_id {
+        if (user.uid, user.gid) != (0, 0) {
+            return Err(config(format!(
+                "container can't run as user {} and group {}: the user who runs this node has no range in \
+                 /etc/subuid and /etc/subgid, so pods can only use user and group 0",
+                user.uid, user.gid
+            )));
+        }
+        // No group but our own exists here, and the kernel refuses setgroups.
+        user.groups.clear();
+    }
+    IdRanges::of(pod, context.config.rootless)
+        .check(
+            user.uid,
+            std::iter::once(user.gid).chain(user.groups.iter().copied()),
+        )
+        .map_err(config)?;
+    let mut environment = env::merged(&process.env, given);
+    let set = |environment: &[String], name: &str| {
+        environment
+            .iter()
+            .any(|variable| variable.split('=').next() == Some(name))
+    };
+    if !set(&environment, "HOSTNAME") {
+        environment.push(format!("HOSTNAME={}", context.hostname(pod)));
+    }
+    if container.tty == Some(true) && !set(&environment, "TERM") {
+        environment.push("TERM=xterm".into());
+    }
+    if !set(&environment, "HOME") {
+        environment.push(format!("HOME={}", user.home.as_deref().unwrap_or("/")));
+    }
+
+    let instance = dirs.instance(&container.name, plan.attempt);
+    fs::create_dir_all(&instance).map_err(|error| broken(format!("create {instance:?}: {error}")))?;
+    let rootfs = rootfs(context, &plan.source, &instance).map_err(broken)?;
+    let mut binds = volume::binds(&plan.mounted, container, given).map_err(config)?;
+    binds.extend(files(&dirs, container));
+    let host_ipc = pod.spec.as_ref().is_some_and(|spec| spec.host_ipc == Some(true));
+    let shm = if host_ipc {
+        // Message queues are seen through a mount of their namespace: here the host's own.
+        let queues = PathBuf::from("/dev/mqueue");
+        if queues.is_dir() {
+            binds.push(Bind {
+                source: queues,
+                target: "/dev/mqueue".into(),
+                access: Access::Write,
+                recursive: false,
+                propagation: None,
+            });
+        }
+        PathBuf::from("/dev/shm")
+    } else {
+        dirs.shm()
+    };
+    let target = container.termination_message_path.as_deref();
+    let target = path::absolute(target.unwrap_or("/dev/termination-log"));
+    let source = dirs.termination(&container.name, plan.attempt);
+    fs::write(&source, "").map_err(|error| broken(format!("create {source:?}: {error}")))?;
+    let _ = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666));
+    binds.push(Bind {
+        source,
+        target,
+        access: Access::Write,
+        recursive: false,
+        propagation: None,
+    });
+
+    declared_volumes::add(&plan.source, &instance, &mut binds).map_err(broken)?;
+
+    let log = dirs.log(&container.name, plan.attempt);
+    if let Some(dir) = log.parent() {
+        fs::create_dir_all(dir).map_err(|error| broken(format!("create {dir:?}: {error}")))?;
+    }
+    let cwd = container.working_dir.as_deref().filter(|dir| !dir.is_empty());
+    let cwd = path::absolute(cwd.unwrap_or(&process.working_dir));
+    let root = match &rootfs {
+        RootFs::Dir(dir) => dir.clone(),
+        RootFs::Overlay { upper, .. } => upper.clone(),
+    };
+    volume::make_mount_points(&dirs, &binds).map_err(broken)?;
+    let filter = filter(context, &pod_security, &security).map_err(broken)?;
+    let value = spec::spec(&spec::Input {
+        pod,
+        container,
+        args,
+        env: environment,
+        cwd,
+        user,
+        binds,
+        shm: &shm,
+        resources: cgroup::initial_resources(&context.config.cgroups, container),
+        // In a user namespace they would have to be bound one by one, and its users may open few of them.
+        devices: if security.privileged == Some(true) && !context.config.rootless && !pod::own_users(pod) {
+            devices::of_host()
+        } else {
+            Vec::new()
+        },
+        cgroups: context.config.cgroups.any,
+        rootless: context.config.rootless,
+        single_id: context.config.single_id,
+        pid_of,
+        oom_score_adj: cgroup::oom_score_adj(pod, container, context.config.capacity.memory),
+        open_files: open_files(),
+        filter: &filter,
+        root: &root,
+    });
+    // What exec runs with, also after a restart of the agent.
+    let process = instance.join(PROCESS);
+    write_private(&process, value["process"].to_string().as_bytes())
+        .map_err(|error| broken(format!("create {process:?}: {error}")))?;
+    let spec = serde_json::from_value(value).map_err(|error| broken(format!("configuration: {error}")))?;
+    Ok(supervisor::Container {
+        id: model::instance_id(&container.name, plan.attempt),
+        spec,
+        rootfs,
+        log: Some(log),
+        log_max_bytes: LOG_MAX_BYTES,
+        log_files: LOG_FILES,
+        stdin: container.stdin.unwrap_or(false),
+        stdin_once: container.stdin_once.unwrap_or(false),
+        cgroup: context.config.cgroups.any.then(|| {
+            let pod = cgroup::pod_path(&context.config.dirs.run, pod);
+            format!("{pod}/{}-{}", container.name, plan.attempt)
+        }),
+        labels: BTreeMap::from([
+            ("name".to_owned(), container.name.clone()),
+            ("attempt".to_owned(), plan.attempt.to_string()),
+        ]),
+    })
+}
+
+/// The most that a container gets. Hosts may allow 2^30, and some programs size tables by the limit or close every descriptor below it.
+const MAX_OPEN_FILES: u64 = 1 << 20;
+
+/// Returns the limit of open files in containers. No field of a pod sets it, and the usual soft limit of 1024 is too low for servers.
+fn open_files() -> u64 {
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(MAX_OPEN_FILES, |(_, hard)| hard.min(MAX_OPEN_FILES))
+}
+
+fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    use std::{io::Write as _, os::unix::fs::OpenOptionsExt as _};
+    fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)?
+        .write_all(bytes)
+}
+
+fn wanted_user(pod: &PodSecurityContext, container: &SecurityContext) -> user::Wanted {
+    user::Wanted {
+        uid: container.run_as_user.or(pod.run_as_user),
+        gid: container.run_as_group.or(pod.run_as_group),
+        groups: pod
+            .supplemental_groups
+            .iter()
+            .flatten()
+            .copied()
+            .chain(pod.fs_group)
+            .collect(),
+        strict: pod.supplemental_groups_policy.as_deref() == Some("Strict"),
+        non_root: container.run_as_non_root.or(pod.run_as_non_root).unwrap_or(false),
+    }
+}
+
+/// The system calls a container may make. Profiles of the node are files below `<data>/seccomp`.
+fn filter(
+    context: &Context,
+    pod: &PodSecurityContext,
+    container: &SecurityContext,
+) -> Result<spec::Filter, String> {
+    let Some(profile) = container
+        .seccomp_profile
+        .as_ref()
+        .or(pod.seccomp_profile.as_ref())
+    else {
+        return Ok(spec::Filter::Default);
+    };
+    match profile.type_.as_str() {
+        "Unconfined" => Ok(spec::Filter::Unconfined),
+        "Localhost" => {
+            let name = profile.localhost_profile.as_deref().unwrap_or_default();
+            let dir = context.config.dirs.data.join("seccomp");
+            seccomp_file(&dir, Path::new(name))
+                .map(spec::Filter::Profile)
+                .map_err(|message| format!("cannot load seccomp profile {:?}: {message}", dir.join(name)))
+        }
+        _ => Ok(spec::Filter::Default),
+    }
+}
+
+/// A profile in the form of the OCI configuration, as Kubernetes' own examples are.
+fn seccomp_file(dir: &Path, name: &Path) -> Result<serde_json::Value, String> {
+    use std::path::Component::{CurDir, Normal};
+    if !name.components().all(|part| matches!(part, Normal(_) | CurDir)) {
+        return Err("the path is outside the seccomp profile directory".into());
+    }
+    let text = fs::read(dir.join(name)).map_err(|error| error.to_string())?;
+    let profile: oci_spec::runtime::LinuxSeccomp =
+        serde_json::from_slice(&text).map_err(|error| error.to_string())?;
+    serde_json::to_value(profile).map_err(|error| error.to_string())
+}
+
+fn rootfs(context: &Context, source: &Source, instance: &Path) -> Result<RootFs, String> {
+    match source {
+        Source::Bundle { rootfs, .. } => Ok(RootFs::Dir(rootfs.clone())),
+        Source::Image(image) => {
+            let (upper, work) = (instance.join("upper"), instance.join("work"));
+            for dir in [&upper, &work] {
+                // A writable layer belongs to one instance; what is there is of one that never ran.
+                skiff_sys::tree::remove(dir).map_err(|error| error.to_string())?;
+                fs::create_dir_all(dir).map_err(|error| format!("create {dir:?}: {error}"))?;
+            }
+            Ok(RootFs::Overlay {
+                lower: image.layers.clone(),
+                upper,
+                work,
+                userxattr: context.config.rootless,
+            })
+        }
+    }
+}
+
+/// `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, unless the container mounts its own.
+fn files(dirs: &PodDirs, container: &Container) -> Vec<Bind> {
+    let own = |path: &str| {
+        container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .any(|mount| path::absolute(&mount.mount_path) == path)
+    };
+    let security = container.security_context.as_ref();
+    let read_only = security.is_some_and(|security| security.read_only_root_filesystem == Some(true));
+    [
+        ("etc-hosts", "/etc/hosts"),
+        ("etc-hostname", "/etc/hostname"),
+        ("resolv.conf", "/etc/resolv.conf"),
+    ]
+    .into_iter()
+    .filter(|(_, target)| !own(target))
+    .map(|(file, target)| Bind {
+        source: dirs.data.join(file),
+        target: target.into(),
+        // The kubelet mounts `/etc/hosts` itself, and always writable.
+        access: if read_only && target != "/etc/hosts" {
+            Access::Read
+        } else {
+            Access::Write
+        },
+        recursive: false,
+        propagation: None,
+    })
+    .collect()
+}
+
+/// How long the API is given to answer for an object that was seen before.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Reads at a time for one container, so that its names do not queue ahead of the requests of other pods.
+const CONCURRENT_READS: usize = 6;
+
+/// Objects by name; those that are missing are left out. Of one that can't be asked for now, what was seen last counts.
+async fn fetch<K>(
+    api: Api<K>,
+    names: Vec<String>,
+    seen: &Mutex<BTreeMap<String, K>>,
+) -> Result<BTreeMap<String, K>, String>
+where
+    K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
+{
+    let started = tokio::time::Instant::now();
+    let reads = futures::stream::iter(names).map(|name| {
+        let api = api.clone();
+        let timeout = match seen.lock().contains_key(&name) {
+            true => REFRESH_TIMEOUT.saturating_sub(started.elapsed()),
+            false => Duration::MAX,
+        };
+        async move {
+            let answer = tokio::time::timeout(timeout, api.get_opt(&name)).await;
+            let late = |late: tokio::time::error::Elapsed| Err(kube::Error::Service(late.into()));
+            (answer.unwrap_or_else(late), name)
+        }
+    });
+    let found: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;
+    let mut map = BTreeMap::new();
+    let mut seen = seen.lock();
+    for (answer, name) in found {
+        let object = match answer {
+            Ok(None) => {
+                seen.remove(&name);
+                continue;
+            }
+            Ok(Some(object)) => object,
+            Err(error) => {
+                let failed = || format!("get {name}: {}", skiff_error_chain::chain(&error));
+                seen.get(&name).cloned().ok_or_else(failed)?
+            }
+        };
+        seen.insert(name.clone(), object.clone());
+        map.insert(name, object);
+    }
+    Ok(map)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU16, Ordering};
+
+    use serde_json::json;
+
+    use super::*;
+
+    /// Instead of a status: the API is there and does not answer.
+    const SILENT: u16 = 0;
+
+    #[tokio::test(start_paused = true)]
+    async fn what_a_container_had_before_counts_while_the_api_does_not_answer() {
+        let code = Arc::new(AtomicU16::new(503));
+        let answers = Arc::clone(&code);
+        let answer = move |_: http::Request<kube::client::Body>| {
+            let code = answers.load(Ordering::Relaxed);
+            let reason = if code == 404 { "NotFound" } else { "" };
+            let body = match code {
+                200 => json!({"metadata": {"name": "m"}, "data": {"key": "value"}}),
+                _ => {
+                    json!({"kind": "Status", "status": "Failure", "message": "", "reason": reason, "code": code})
+                }
+            };
+            let answer = http::Response::builder().status(code);
+            let answer = answer.body(kube::client::Body::from(body.to_string().into_bytes()));
+            async move {
+                if code == SILENT {
+                    std::future::pending::<()>().await;
+                }
+                answer
+            }
+        };
+        let client = kube::Client::new(tower::service_fn(answer), "default");
+        let seen = Mutex::default();
+        let get = async |now: u16| {
+            code.store(now, Ordering::Relaxed);
+            let api: Api<ConfigMap> = Api::namespaced(client.clone(), "n");
+            let found = fetch(api, vec!["m".to_owned()], &seen).await;
+            found.map(|map| map.contains_key("m"))
+        };
+        assert!(get(503).await.is_err());
+        assert_eq!(get(200).await, Ok(true));
+        assert_eq!(get(503).await, Ok(true));
+        assert_eq!(get(SILENT).await, Ok(true));
+        assert_eq!(get(404).await, Ok(false));
+        assert!(get(503).await.is_err());
+    }
+}

@@ -1,0 +1,113 @@
+//! The settings and services that all pods of a node share.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_image_pull::Puller;
+use skiff_node_client::NodeContext;
+use skiff_pod_network::PodAddress;
+use skiff_pod_spec::{Capacity, NodeDirs, PodDirs, downward::Facts};
+use skiff_runtime::spawner::Spawner;
+use skiff_traffic::Traffic;
+use skiff_volume::Volumes;
+use tokio::sync::watch;
+
+use crate::{allocation::Allocations, cgroup, etc, pressure::Condition};
+
+/// Settings of a node's pods.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The agent's directories.
+    pub dirs: NodeDirs,
+    /// Whether the agent runs in a user namespace.
+    pub rootless: bool,
+    /// Whether that namespace maps only one user ID.
+    pub single_id: bool,
+    /// The cgroup controllers that pods can be limited with.
+    pub cgroups: cgroup::Support,
+    /// The machine's resources.
+    pub capacity: Capacity,
+    /// The cluster's DNS domain.
+    pub cluster_domain: String,
+    /// The address of the cluster DNS Service.
+    pub cluster_dns: Ipv4Addr,
+    /// The sysctls that pods may set beside the safe ones; a trailing `*` matches any suffix.
+    pub allowed_unsafe_sysctls: Vec<String>,
+}
+
+/// The other parts of the agent, which pods are made with.
+pub struct Dependencies {
+    /// The API connection.
+    pub node: Arc<NodeContext>,
+    /// The process that starts supervisors.
+    pub spawner: Spawner,
+    /// The source of images.
+    pub puller: Puller,
+    /// The pod network and Services.
+    pub traffic: Traffic,
+    /// The volumes.
+    pub volumes: Volumes,
+}
+
+pub(crate) struct Context {
+    pub config: Config,
+    pub node: Arc<NodeContext>,
+    pub spawner: Spawner,
+    pub puller: Puller,
+    pub traffic: Traffic,
+    pub volumes: Volumes,
+    /// The resources and host ports that pods hold.
+    pub allocations: Allocations,
+    /// The pressure conditions that are true.
+    pub pressure: watch::Sender<BTreeSet<Condition>>,
+    /// Whether the host is shutting down.
+    pub is_shutting_down: watch::Sender<bool>,
+    /// TLS for HTTPS probes, which accept any certificate.
+    pub probe_tls: Arc<rustls::ClientConfig>,
+}
+
+impl Context {
+    /// Returns the node's facts for the downward API.
+    pub fn facts(&self, pod_ips: Vec<IpAddr>) -> Facts {
+        Facts::new(
+            &self.node.name,
+            self.node.host_ips(),
+            pod_ips,
+            self.config.capacity,
+        )
+    }
+
+    /// What the machine has, with no more pods than the node has addresses for.
+    pub fn usable_capacity(&self) -> Capacity {
+        let addresses = self
+            .traffic
+            .network_now()
+            .map_or(u32::MAX, |network| network.pod_capacity());
+        Capacity {
+            pods: self.config.capacity.pods.min(addresses),
+            ..self.config.capacity
+        }
+    }
+
+    /// Host name of a pod.
+    pub fn hostname(&self, pod: &Pod) -> String {
+        etc::hostname(pod, &self.node.name, &self.config.cluster_domain)
+    }
+
+    /// Writes `/etc/hosts` and its like of a pod.
+    pub fn write_etc(&self, dirs: &PodDirs, pod: &Pod, ip: Option<PodAddress>) -> io::Result<()> {
+        let cluster = etc::Cluster {
+            domain: &self.config.cluster_domain,
+            dns: self.config.cluster_dns,
+            host_resolv_conf: &etc::read_host_file("/etc/resolv.conf"),
+            host_hosts: &etc::read_host_file("/etc/hosts"),
+            node_name: &self.node.name,
+        };
+        etc::write(&dirs.data, pod, ip, &cluster)
+    }
+}

@@ -1,0 +1,139 @@
+//! Runs commands in containers, for probes, hooks and `kubectl exec`.
+
+use std::{fs, sync::Arc};
+
+use skiff_error_chain::chain;
+use skiff_pod_spec::PodDirs;
+use skiff_runtime::supervisor::{self, Exec};
+use skiff_tasks::offload::on_path;
+use tokio::io::AsyncReadExt as _;
+
+use crate::{container::PROCESS, fd::Fd, handle::Handle};
+
+/// The OCI process of an exec: the container's own with another command. Source: the note made at its creation.
+pub async fn process(
+    dirs: &PodDirs,
+    id: &str,
+    command: Vec<String>,
+    tty: bool,
+) -> Result<oci_spec::runtime::Process, String> {
+    let (container, attempt) = id
+        .rsplit_once('-')
+        .ok_or_else(|| format!("bad container id {id:?}"))?;
+    let attempt = attempt.parse().map_err(|_| format!("bad container id {id:?}"))?;
+    let path = dirs.instance(container, attempt).join(PROCESS);
+    let file = path.clone();
+    let text = on_path(&path, move || fs::read(file))
+        .await
+        .map_err(|error| format!("{path:?}: {error}"))?;
+    let mut process: serde_json::Value =
+        serde_json::from_slice(&text).map_err(|error| format!("{path:?}: {error}"))?;
+    if command.is_empty() {
+        return Err("you must specify at least one command for the container".into());
+    }
+    process["args"] = command.into();
+    process["terminal"] = tty.into();
+    if tty
+        && let Some(env) = process["env"].as_array_mut()
+        && !env
+            .iter()
+            .any(|variable| variable.as_str().is_some_and(|text| text.starts_with("TERM=")))
+    {
+        env.push("TERM=xterm".into());
+    }
+    serde_json::from_value(process).map_err(|error| format!("{path:?}: {error}"))
+}
+
+/// Runs a command in a container to its end: exit code and the first `limit` bytes of output. The command is killed
+/// when the future is dropped.
+pub(crate) async fn run(
+    dirs: &PodDirs,
+    handle: &Arc<Handle>,
+
+    id: &str,
+    command: Vec<String>,
+    limit: usize,
+) -> Result<(i32, Vec<u8>), String> {
+    let process = process(dirs, id, command, false).await?;
+    let exec = Exec {
+        container: id.to_owned(),
+        process,
+    };
+    let (exec, streams, exit) = handle.exec(exec).await.map_err(|error| chain(&error))?;
+    let guard = KillOnDrop {
+        handle: Some(Arc::clone(handle)),
+        exec,
+    };
+    let supervisor::Streams {
+        stdin,
+        stdout,
+        stderr,
+    } = streams;
+    drop(stdin);
+    let read = |fd: Option<std::os::fd::OwnedFd>| async move {
+        let mut kept = Vec::new();
+        let Some(mut fd) = fd.and_then(|fd| Fd::new(fd).ok()) else {
+            return kept;
+        };
+        let mut buffer = [0; 4096];
+        while let Ok(count @ 1..) = fd.read(&mut buffer).await {
+            let room = limit.saturating_sub(kept.len());
+            kept.extend_from_slice(&buffer[..count.min(room)]);
+        }
+        kept
+    };
+    let output = async {
+        let (mut out, err) = tokio::join!(read(stdout), read(stderr));
+        out.extend(err);
+        out.truncate(limit);
+        out
+    };
+    let mut output = std::pin::pin!(output);
+    // A command may leave a child behind that holds the pipes; its own end is what counts.
+    let mut exit = std::pin::pin!(exit);
+    let (exit, text) = tokio::select! {
+        text = &mut output => (exit.await, text),
+        exit = &mut exit => {
+            let grace = std::time::Duration::from_millis(100);
+            (exit, tokio::time::timeout(grace, &mut output).await.unwrap_or_default())
+        }
+    };
+    guard.disarm();
+    let exit = exit.map_err(|_| "the container has exited".to_owned())?;
+    Ok((exit.code, text))
+}
+
+struct KillOnDrop {
+    handle: Option<Arc<Handle>>,
+    exec: u64,
+}
+
+impl KillOnDrop {
+    fn disarm(mut self) {
+        self.handle = None;
+    }
+}
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        if let Some(handle) = self.handle.take() {
+            let exec = self.exec;
+            tokio::spawn(async move {
+                let _ = handle
+                    .call(move |pod| pod.kill_exec(exec, nix::libc::SIGKILL))
+                    .await;
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_process_file_of_version_1_is_read_whole() {
+        let golden: serde_json::Value =
+            serde_json::from_str(include_str!("../../tests/golden/v1/process.json")).unwrap();
+        let process: oci_spec::runtime::Process = serde_json::from_value(golden.clone()).unwrap();
+        assert_eq!(serde_json::to_value(process).unwrap(), golden);
+    }
+}

@@ -1,0 +1,52 @@
+//! Runs the pods of a node: sandboxes, containers, environment, probes and cgroups.
+//!
+//! The main path starts at [`Pods::start`], and goes on in `worker/mod.rs`.
+//!
+//! ```text
+//! API server ──watch pods of this node──► manager ──► one worker per pod
+//!                                                        │ plan: pod + view + now → actions, status
+//!                  image, volumes, container, probe ◄────┤
+//!                  runtime supervisor, pod network ◄─────┘──► publish: status patches, final delete
+//! ```
+
+mod admit;
+mod allocation;
+mod arrivals;
+pub mod cgroup;
+mod cleanup;
+mod container;
+mod context;
+mod env;
+mod etc;
+pub mod exec;
+mod fd;
+mod handle;
+mod manager;
+mod message;
+pub mod model;
+mod plan;
+pub mod pressure;
+mod probe;
+mod publish;
+mod resize;
+mod restore;
+mod runtime_class;
+pub mod saved;
+mod shared;
+mod status;
+mod steps;
+pub mod supervisors;
+mod users;
+mod worker;
+
+pub use self::{
+    admit::is_namespaced,
+    context::{Config, Dependencies},
+    fd::Fd,
+    handle::Handle,
+    manager::Pods,
+    probe::refused,
+    runtime_class::HANDLERS as RUNTIME_HANDLERS,
+    shared::{PodState, PodWorker},
+    steps::{discard, discard_instance},
+};

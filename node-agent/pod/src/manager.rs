@@ -1,0 +1,325 @@
+//! Feeds the workers: a watch of the pods of this node, one worker per uid.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{FutureExt as _, StreamExt as _, future::Fuse};
+use k8s_openapi::api::core::v1::Pod;
+use kube::{
+    Api,
+    runtime::watcher::{self, Event},
+};
+use parking_lot::RwLock;
+use skiff_pod_spec::Capacity;
+use skiff_pod_spec::pod::{self, name, namespace, uid};
+use skiff_tasks::Tasks;
+use tokio::sync::watch;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep_until},
+};
+use tracing::debug;
+
+use crate::supervisors;
+use crate::{
+    admit, arrivals::Arrivals, cleanup::Leftovers, context::Context, message::Msg, model::View, resize,
+    saved::Saved, worker,
+};
+use crate::{
+    allocation::Allocations,
+    context::{Config, Dependencies},
+    pressure::Condition,
+    probe,
+    shared::{PodState, PodWorker},
+};
+
+/// This long after the last change of a pod, freed memory goes back to the kernel. glibc would keep what a burst of starts used.
+const TRIM_AFTER: Duration = Duration::from_secs(3);
+
+/// The pods of this node. Cheap to clone.
+#[derive(Clone)]
+pub struct Pods {
+    context: Arc<Context>,
+    pods: Arc<RwLock<BTreeMap<String, PodWorker>>>,
+    is_synced: Arc<AtomicBool>,
+}
+
+impl Pods {
+    /// Starts to run pods: those an earlier agent left at once, without waiting for the API.
+    ///
+    /// # Errors
+    /// The TLS provider has no protocol version for probes.
+    pub fn start(
+        config: Config,
+        with: Dependencies,
+        saved: Vec<Saved>,
+        tasks: &Tasks,
+    ) -> Result<Self, rustls::Error> {
+        let context = Arc::new(Context {
+            config,
+            node: with.node,
+            spawner: with.spawner,
+            puller: with.puller,
+            traffic: with.traffic,
+            volumes: with.volumes,
+            allocations: Allocations::default(),
+            pressure: watch::Sender::default(),
+            is_shutting_down: watch::Sender::new(false),
+            probe_tls: Arc::new(probe::trusting_tls()?),
+        });
+        let manager = Self {
+            context: Arc::clone(&context),
+            pods: Arc::default(),
+            is_synced: Arc::default(),
+        };
+        let (done, finished) = mpsc::unbounded_channel();
+        let leftovers = Leftovers::list(&context.config.dirs);
+        // Before any worker runs: a deferred resize must not take what another pod holds.
+        for Saved { pod, view } in &saved {
+            restore_allocation(&context, pod, view);
+        }
+        for Saved { pod, view } in saved {
+            let uid = uid(&pod).to_owned();
+            let running = worker::start(Arc::clone(&context), Arc::new(pod), view, done.clone());
+            manager.pods.write().insert(uid, running);
+        }
+        let task = manager.clone().run(context, leftovers, done, finished);
+        tasks.spawn_essential("pods", task);
+        Ok(manager)
+    }
+
+    /// Returns the settings that the pods were started with.
+    pub fn config(&self) -> &Config {
+        &self.context.config
+    }
+
+    /// Returns the machine's resources, with no more pods than the node has addresses for.
+    pub fn usable_capacity(&self) -> Capacity {
+        self.context.usable_capacity()
+    }
+
+    /// Sets the pressure conditions that are true, by which new pods are refused.
+    pub fn set_pressure(&self, conditions: BTreeSet<Condition>) {
+        self.context
+            .pressure
+            .send_if_modified(|known| std::mem::replace(known, conditions) != *known);
+    }
+
+    /// Follows the pressure conditions.
+    pub fn pressure(&self) -> watch::Receiver<BTreeSet<Condition>> {
+        self.context.pressure.subscribe()
+    }
+
+    /// Admits no more pods; new ones stay pending.
+    pub fn begin_shutdown(&self) {
+        self.context.is_shutting_down.send_replace(true);
+    }
+
+    /// Follows whether [`Self::begin_shutdown`] was called.
+    pub fn is_shutting_down(&self) -> watch::Receiver<bool> {
+        self.context.is_shutting_down.subscribe()
+    }
+
+    /// The pod of a name; the youngest, when one of that name is still going.
+    pub fn find(&self, ns: &str, pod: &str) -> Option<Arc<PodState>> {
+        let pods = self.pods.read();
+        let mut found: Vec<_> = pods
+            .values()
+            .filter(|running| {
+                let object = running.state.pod.read();
+                namespace(&object) == ns && name(&object) == pod
+            })
+            .collect();
+        found.sort_by_key(|running| {
+            let object = running.state.pod.read();
+            object.metadata.creation_timestamp.as_ref().map(|time| time.0)
+        });
+        found.last().map(|running| Arc::clone(&running.state))
+    }
+
+    /// All pods as the API has them.
+    pub fn list(&self) -> Vec<Arc<Pod>> {
+        self.pods
+            .read()
+            .values()
+            .map(|running| Arc::clone(&running.state.pod.read()))
+            .collect()
+    }
+
+    /// Returns the workers of all pods.
+    pub fn workers(&self) -> Vec<PodWorker> {
+        self.pods.read().values().cloned().collect()
+    }
+
+    /// Returns whether the API has listed this node's pods. Until then some may be unknown.
+    pub fn is_synced(&self) -> bool {
+        self.is_synced.load(Ordering::Acquire)
+    }
+
+    async fn run(
+        self,
+        context: Arc<Context>,
+        mut leftovers: Leftovers,
+        done: mpsc::UnboundedSender<String>,
+        mut finished: mpsc::UnboundedReceiver<String>,
+    ) {
+        let api: Api<Pod> = Api::all(context.node.client.clone());
+        let selector = format!("spec.nodeName={}", context.node.name);
+        // A watch with a list in it: one round trip until the first pod.
+        let config = watcher::Config::default().fields(&selector);
+        let mut events = skiff_node_client::retry::watch(api, config);
+        let mut listing: Vec<Pod> = Vec::new();
+        let mut trim_at = None;
+        let mut arrivals = Arrivals::default();
+        let mut lookup = std::pin::pin!(Fuse::terminated());
+        let mut is_listed = false;
+        loop {
+            self.admit(&context, &mut arrivals, &done);
+            if arrivals.start_lookup() {
+                lookup.set(admit::look_up_node(Arc::clone(&context)).fuse());
+            }
+            if is_listed && arrivals.is_empty() {
+                self.is_synced.store(true, Ordering::Release);
+            }
+            let event = tokio::select! {
+                node = &mut lookup => {
+                    arrivals.finish_lookup(node);
+                    continue;
+                }
+                () = sleep_until(trim_at.unwrap_or_else(Instant::now)), if trim_at.is_some() => {
+                    trim_at = None;
+                    tokio::task::spawn_blocking(skiff_sys::process::trim_heap);
+                    continue;
+                }
+                Some(uid) = finished.recv() => {
+                    self.pods.write().remove(&uid);
+                    continue;
+                }
+                event = events.next() => event,
+            };
+            trim_at = Some(Instant::now() + TRIM_AFTER);
+            match event {
+                None => return,
+                Some(Event::Init) => listing.clear(),
+                Some(Event::InitApply(pod)) => listing.push(pod),
+                Some(Event::InitDone) => {
+                    let mut listed: BTreeSet<_> = listing.iter().map(|pod| uid(pod).to_owned()).collect();
+                    self.sweep(&context, &listed);
+                    arrivals.retain(|uid| listed.contains(uid));
+                    self.take(&context, std::mem::take(&mut listing), &mut arrivals, &done);
+                    is_listed = true;
+                    let old = std::mem::take(&mut leftovers);
+                    listed.extend(self.pods.read().keys().cloned());
+                    tokio::spawn(old.remove_unknown(Arc::clone(&context), listed));
+                }
+                Some(Event::Apply(pod)) => self.take(&context, vec![pod], &mut arrivals, &done),
+                Some(Event::Delete(pod)) => {
+                    arrivals.retain(|other| other != uid(&pod));
+                    context.allocations.release(uid(&pod));
+                    if let Some(running) = self.pods.read().get(uid(&pod)) {
+                        let _ = running.sender.send(Msg::Gone);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Passes pods to their workers, starts workers for those that need no admission, and queues the others, oldest first.
+    fn take(
+        &self,
+        context: &Arc<Context>,
+        pods: Vec<Pod>,
+        arrivals: &mut Arrivals,
+        done: &mpsc::UnboundedSender<String>,
+    ) {
+        let mut unknown = Vec::new();
+        for pod in pods {
+            if pod::ended(&pod).is_some() {
+                context.allocations.release(uid(&pod));
+            }
+            if let Some(running) = self.pods.read().get(uid(&pod)) {
+                let _ = running.sender.send(Msg::Desired(Arc::new(pod)));
+                continue;
+            }
+            let is_new = is_new(context, &pod);
+            if !is_new {
+                restore_allocation(context, &pod, &View::default());
+            }
+            unknown.push((is_new, pod));
+        }
+        unknown.sort_by_key(|(is_new, pod)| (*is_new, pod.metadata.creation_timestamp.clone()));
+        for (is_new, pod) in unknown {
+            if is_new {
+                arrivals.push(pod);
+            } else {
+                arrivals.retain(|other| other != uid(&pod));
+                self.start_worker(context, pod, View::default(), done);
+            }
+        }
+    }
+
+    /// Decides on the queued pods, up to the first one that has to wait for a Node lookup.
+    fn admit(&self, context: &Arc<Context>, arrivals: &mut Arrivals, done: &mpsc::UnboundedSender<String>) {
+        if *context.is_shutting_down.borrow() {
+            return arrivals.retain(|_| false);
+        }
+        while let Some((pod, verdict)) = arrivals.pop(|pod, lookup| admit::admit(context, pod, lookup)) {
+            let view = View {
+                failure: verdict.err().map(|refusal| admit::reject(context, &pod, refusal)),
+                ..View::default()
+            };
+            self.start_worker(context, pod, view, done);
+        }
+    }
+
+    fn start_worker(
+        &self,
+        context: &Arc<Context>,
+        pod: Pod,
+        view: View,
+        done: &mpsc::UnboundedSender<String>,
+    ) {
+        debug!(namespace = namespace(&pod), name = name(&pod), "new pod");
+        let uid = uid(&pod).to_owned();
+        let mut pods = self.pods.write();
+        pods.insert(
+            uid,
+            worker::start(Arc::clone(context), Arc::new(pod), view, done.clone()),
+        );
+    }
+
+    /// Pods that a complete list does not have are gone.
+    fn sweep(&self, context: &Context, listed: &BTreeSet<String>) {
+        for (uid, running) in self.pods.read().iter() {
+            if !listed.contains(uid) {
+                context.allocations.release(uid);
+                let _ = running.sender.send(Msg::Gone);
+            }
+        }
+    }
+}
+
+/// Returns whether a pod without a worker needs admission. One that this node has ever started does not, even after a reboot.
+fn is_new(context: &Context, pod: &Pod) -> bool {
+    pod.status
+        .as_ref()
+        .is_none_or(|status| status.start_time.is_none())
+        && pod::ended(pod).is_none()
+        && pod.metadata.deletion_timestamp.is_none()
+        && supervisors::pid(&context.config.dirs.pod(pod).run).is_none()
+}
+
+/// Accounts for a pod that an earlier agent admitted.
+fn restore_allocation(context: &Context, pod: &Pod, view: &View) {
+    if pod::ended(pod).is_none() && view.failure.is_none() {
+        context
+            .allocations
+            .restore(resize::before_resize(pod, view).as_ref().unwrap_or(pod));
+    }
+}

@@ -1,0 +1,172 @@
+//! Connections of probes and lifecycle hooks.
+
+use std::{
+    fmt, io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use hyper_util::rt::TokioIo;
+use k8s_openapi::{
+    api::core::v1::{Container, Pod},
+    apimachinery::pkg::util::intstr::IntOrString,
+};
+use rustls::{ClientConfig, pki_types::ServerName};
+use skiff_netns_proxy::accept::{is_exhaustion, is_local_failure};
+use skiff_pod_network::PodNetwork;
+use skiff_pod_spec::pod;
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::either::Either;
+
+use super::ProbeFailure;
+use crate::context::Context;
+
+/// A host, by address or name, and a port.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoint {
+    pub host: String,
+    pub port: u16,
+}
+
+impl Endpoint {
+    /// Returns where a probe or hook connects to: the pod's `ip`, unless it names another host.
+    pub fn of(
+        container: &Container,
+        host: Option<&str>,
+        port: &IntOrString,
+        ip: IpAddr,
+    ) -> Result<Self, String> {
+        let host = host.filter(|host| !host.is_empty());
+        Ok(Self {
+            host: host.map_or_else(|| ip.to_string(), str::to_owned),
+            port: port_number(container, port)?,
+        })
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+fn port_number(container: &Container, port: &IntOrString) -> Result<u16, String> {
+    let number = match port {
+        IntOrString::Int(number) => *number,
+        IntOrString::String(name) => {
+            let mut ports = container.ports.iter().flatten();
+            let named = ports.find(|port| port.name.as_deref() == Some(name));
+            let number = name.parse().ok().or(named.map(|port| port.container_port));
+            number.ok_or_else(|| format!("the container has no port named {name:?}"))?
+        }
+    };
+    u16::try_from(number).map_err(|_| format!("{number} is not a port"))
+}
+
+/// A connection with or without TLS.
+pub(super) type Stream = TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
+
+/// Connects on behalf of one pod.
+#[derive(Clone)]
+pub(crate) struct Client {
+    /// `None` connects from the host's network namespace.
+    pub(super) network: Option<Arc<PodNetwork>>,
+    pub(super) tls: Arc<ClientConfig>,
+}
+
+impl Client {
+    /// Connects from the node namespace, or for `hostNetwork` from the host's.
+    pub fn of(context: &Context, pod: &Pod) -> Self {
+        Self {
+            network: context.traffic.network_now().filter(|_| !pod::host_network(pod)),
+            tls: Arc::clone(&context.probe_tls),
+        }
+    }
+
+    /// Tries the addresses of `endpoint` in turn. The node's resolver looks a name up, as with the kubelet.
+    pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<TcpStream, ProbeFailure> {
+        let host = endpoint.host.as_str();
+        let addresses = tokio::net::lookup_host((host, endpoint.port)).await;
+        // A resolver that cannot open its files or a socket may just report an unknown name.
+        let addresses = addresses.map_err(|error| {
+            let mut errors = [Some(error), std::fs::File::open("/dev/null").err()]
+                .into_iter()
+                .flatten();
+            match errors.find(is_exhaustion) {
+                Some(error) => ProbeFailure::Errored(format!("dial tcp: lookup {host}: {error}")),
+                None => no_such_host(host),
+            }
+        })?;
+        let (mut failed, mut errored) = (None, None);
+        for address in addresses {
+            let connected = match &self.network {
+                Some(network) => network.connect(address).await,
+                None => TcpStream::connect(address).await,
+            };
+            match connected {
+                Ok(stream) => return Ok(stream),
+                // An error without a number is not the kernel's: the namespace's thread did not make the socket.
+                Err(error) if is_exhaustion(&error) || error.raw_os_error().is_none() => {
+                    return Err(ProbeFailure::Errored(refused(address, &error)));
+                }
+                // No source address or port. Another address of the name may still be asked.
+                Err(error) if is_local_failure(&error) => {
+                    errored.get_or_insert(ProbeFailure::Errored(refused(address, &error)));
+                }
+                Err(error) => {
+                    failed.get_or_insert(ProbeFailure::Failed(refused(address, &error)));
+                }
+            }
+        }
+        Err(failed.or(errored).unwrap_or_else(|| no_such_host(host)))
+    }
+
+    /// Connects, with TLS if `secure`. `http2` is the protocol to announce then.
+    pub(super) async fn open(
+        &self,
+        endpoint: &Endpoint,
+        secure: bool,
+        http2: bool,
+    ) -> Result<Stream, ProbeFailure> {
+        let stream = self.connect(endpoint).await?;
+        if !secure {
+            return Ok(TokioIo::new(Either::Left(stream)));
+        }
+        let mut config = Arc::clone(&self.tls);
+        if http2 {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
+        }
+        let name = ServerName::try_from(endpoint.host.clone())
+            .map_err(|error| ProbeFailure::Failed(error.to_string()))?;
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        let stream = stream.map_err(|error| ProbeFailure::Failed(error.to_string()))?;
+        Ok(TokioIo::new(Either::Right(Box::new(stream))))
+    }
+}
+
+fn no_such_host(host: &str) -> ProbeFailure {
+    ProbeFailure::Failed(format!("dial tcp: lookup {host}: no such host"))
+}
+
+/// Probes take any certificate, as the kubelet's do: they ask whether something answers, not who.
+pub(crate) fn trusting_tls() -> Result<ClientConfig, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(skiff_node_client::tls::any_server(provider))
+        .with_no_client_auth())
+}
+
+/// Describes a failed connection in the kubelet's words, which people search for.
+pub fn refused(address: SocketAddr, error: &io::Error) -> String {
+    let text = match error.raw_os_error() {
+        Some(code) => nix::errno::Errno::from_raw(code).desc().to_lowercase(),
+        None => error.to_string(),
+    };
+    format!("dial tcp {address}: connect: {text}")
+}

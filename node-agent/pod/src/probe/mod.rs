@@ -1,0 +1,408 @@
+//! Probes of a running container: startup first, then liveness and readiness, each a task that tells the worker what it
+//! makes of the results. Source: Kubernetes, "Configure Liveness, Readiness and Startup Probes".
+
+mod connect;
+mod http;
+mod judge;
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::core::v1::{Container, GRPCAction, Pod, Probe},
+    apimachinery::pkg::util::intstr::IntOrString,
+};
+use skiff_error_chain::chain;
+use skiff_pod_spec::pod;
+use tokio::task::AbortHandle;
+use tracing::Instrument as _;
+
+pub use self::connect::refused;
+use self::judge::{Judge, Verdict as Judged};
+pub(crate) use self::{
+    connect::{Client, Endpoint, trusting_tls},
+    http::{Caller, get},
+};
+use crate::exec;
+use crate::{context::Context, handle::Handle, model};
+
+/// What a probe came to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// Readiness has changed.
+    Ready(bool),
+    /// The startup probe has succeeded.
+    Started,
+    /// Liveness or startup has failed for good.
+    Failing {
+        /// `liveness` or `startup`.
+        kind: &'static str,
+        /// The probe's own grace period.
+        grace_s: Option<i64>,
+    },
+    /// One try has failed: event text.
+    Unhealthy(String),
+}
+
+/// The container a probe is for.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub context: Arc<Context>,
+    pub pod: Arc<Pod>,
+    pub container: Container,
+    pub attempt: u32,
+    pub handle: Arc<Handle>,
+    /// Address of the pod.
+    pub ip: IpAddr,
+    /// Start of the process.
+    pub started_at: Timestamp,
+    /// The startup probe has passed already.
+    pub started: bool,
+    /// Takes each verdict; false when the worker is gone.
+    pub report: Arc<dyn Fn(Verdict) -> bool + Send + Sync>,
+}
+
+/// Longest output of a probe in an event. Source: Kubernetes' limit of 10 KiB for probe output.
+const OUTPUT: usize = 10 << 10;
+
+/// Starts the probes of a container; they end when aborted.
+pub(crate) fn start(target: Target) -> Vec<AbortHandle> {
+    let span = tracing::info_span!("probe", container = target.container.name);
+    let task = tokio::spawn(
+        async move {
+            // Without the network every probe would fail, and a container must not be killed for that.
+            if !pod::host_network(&target.pod) {
+                target.context.traffic.network().await;
+            }
+            if let Some(probe) = target.container.startup_probe.clone().filter(|_| !target.started) {
+                watch(&target, &probe, "startup").await;
+            }
+            let liveness = target.container.liveness_probe.clone();
+            let readiness = target.container.readiness_probe.clone();
+            tokio::join!(
+                async {
+                    if let Some(probe) = &liveness {
+                        watch(&target, probe, "liveness").await;
+                    }
+                },
+                async {
+                    if let Some(probe) = &readiness {
+                        watch(&target, probe, "readiness").await;
+                    }
+                }
+            );
+        }
+        .instrument(span),
+    );
+    vec![task.abort_handle()]
+}
+
+/// Probes until the startup probe succeeds or the worker is gone.
+async fn watch(target: &Target, probe: &Probe, kind: &'static str) {
+    let timeout = seconds(probe.timeout_seconds, 1);
+    let ran = Timestamp::now().duration_since(target.started_at).unsigned_abs();
+    follow(probe, kind, ran, || run(target, probe, timeout), &*target.report).await;
+}
+
+/// Seconds of a setting that is there and not zero.
+fn seconds(value: Option<i32>, default: u64) -> Duration {
+    let value = value.and_then(|value| u64::try_from(value).ok());
+    Duration::from_secs(value.filter(|value| *value > 0).unwrap_or(default))
+}
+
+/// Pauses before the first tries, in milliseconds.
+const EARLY: &[u64] = &[0, 50, 100, 200, 400, 800];
+
+/// Tries again and again on a container that has run for a while. Ends with the startup probe's success, or when nobody listens.
+///
+/// What counts begins a period after the initial delay, which is as much time as the kubelet gives a container at most. But a server is
+/// often a few milliseconds away from listening: before that it is looked for in quick succession, and only a success counts.
+async fn follow<F>(
+    probe: &Probe,
+    kind: &'static str,
+    ran: Duration,
+    attempt: impl Fn() -> F,
+    tell: impl Fn(Verdict) -> bool,
+) where
+    F: Future<Output = Result<(), ProbeFailure>>,
+{
+    let period = seconds(probe.period_seconds, 10);
+    let delay = seconds(probe.initial_delay_seconds, 0).saturating_sub(ran);
+    let first = tokio::time::Instant::now() + delay + period;
+    let mut ticks = tokio::time::interval_at(first, period);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut judge = Judge::new(probe.success_threshold, probe.failure_threshold);
+    let mut early = if kind == "liveness" { &[] } else { EARLY };
+    tokio::time::sleep(delay).await;
+    loop {
+        let pause = early.first().map(|ms| Duration::from_millis(*ms));
+        let is_early = tokio::select! {
+            biased;
+            _ = ticks.tick() => false,
+            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => true,
+        };
+        let result = attempt().await;
+        early = match early {
+            [_, left @ ..] if is_early && result.is_err() => left,
+            _ => &[],
+        };
+        let is_fit = match result {
+            Ok(()) => true,
+            Err(_) if !early.is_empty() => continue,
+            Err(unfit) => {
+                let title = format!("{}{}", kind[..1].to_uppercase(), &kind[1..]);
+                if !tell(Verdict::Unhealthy(format!("{title} probe {unfit}"))) {
+                    return;
+                }
+                // What could not be asked says nothing about the container.
+                if is_early || matches!(unfit, ProbeFailure::Errored(_)) {
+                    continue;
+                }
+                false
+            }
+        };
+        let verdict = match (judge.judge(is_fit), kind) {
+            (Some(Judged::Up), "startup") => {
+                tell(Verdict::Started);
+                return;
+            }
+            (Some(judged), "readiness") => Verdict::Ready(judged == Judged::Up),
+            (Some(Judged::Down), _) => Verdict::Failing {
+                kind,
+                grace_s: probe.termination_grace_period_seconds,
+            },
+            _ => continue,
+        };
+        if !tell(verdict) {
+            return;
+        }
+    }
+}
+
+/// Why a try was no success, in the words that follow `Readiness probe` in its event.
+#[derive(Debug, thiserror::Error)]
+enum ProbeFailure {
+    /// The container does not do what is asked of it.
+    #[error("failed: {0}")]
+    Failed(String),
+    /// It could not be asked.
+    #[error("errored and resulted in unknown state: {0}")]
+    Errored(String),
+}
+
+/// One try.
+async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), ProbeFailure> {
+    if let Some(exec) = &probe.exec {
+        let id = model::instance_id(&target.container.name, target.attempt);
+        let command = exec.command.clone().unwrap_or_default();
+        let dirs = target.context.config.dirs.pod(&target.pod);
+        let run = exec::run(&dirs, &target.handle, &id, command.clone(), OUTPUT);
+        return match tokio::time::timeout(timeout, run).await {
+            Err(_) => Err(ProbeFailure::Failed(format!(
+                "command timed out: {:?} timed out after {}s",
+                command.join(" "),
+                timeout.as_secs()
+            ))),
+            Ok(Err(message)) => Err(ProbeFailure::Errored(message)),
+            Ok(Ok((0, _))) => Ok(()),
+            Ok(Ok((_, output))) => Err(ProbeFailure::Failed(
+                String::from_utf8_lossy(&output).into_owned(),
+            )),
+        };
+    }
+    let client = Client::of(&target.context, &target.pod);
+    let endpoint = |host: &Option<String>, port: &IntOrString| {
+        Endpoint::of(&target.container, host.as_deref(), port, target.ip).map_err(ProbeFailure::Errored)
+    };
+    if let Some(action) = &probe.http_get {
+        let endpoint = endpoint(&action.host, &action.port)?;
+        let answer = http::request(&client, &endpoint, action, Caller::Probe, timeout).await;
+        return match answer? {
+            200..300 => Ok(()),
+            status @ 300..400 => {
+                let text =
+                    format!("Probe terminated redirects with status code {status}, and counts as a success");
+                let field = Some(pod::field_path(&target.container, &target.pod));
+                target
+                    .context
+                    .node
+                    .events
+                    .pod(&target.pod, field, true, "ProbeWarning", text);
+                Ok(())
+            }
+            status => Err(ProbeFailure::Failed(format!(
+                "HTTP probe failed with statuscode: {status}"
+            ))),
+        };
+    }
+    if let Some(action) = &probe.tcp_socket {
+        let endpoint = endpoint(&action.host, &action.port)?;
+        return match tokio::time::timeout(timeout, client.connect(&endpoint)).await {
+            Err(_) => Err(ProbeFailure::Failed(format!("dial tcp {endpoint}: i/o timeout"))),
+            Ok(result) => result.map(drop),
+        };
+    }
+    if let Some(action) = &probe.grpc {
+        let port = IntOrString::Int(action.port);
+        let endpoint = endpoint(&None, &port)?;
+        return match tokio::time::timeout(timeout, grpc(&client, &endpoint, action)).await {
+            Err(_) => Err(ProbeFailure::Failed(format!(
+                "timeout: failed to connect service \"{endpoint}\" within {}s",
+                timeout.as_secs()
+            ))),
+            Ok(result) => result,
+        };
+    }
+    Ok(())
+}
+
+async fn grpc(client: &Client, endpoint: &Endpoint, action: &GRPCAction) -> Result<(), ProbeFailure> {
+    let secure = action.mode.as_deref() == Some("TLS");
+    let stream = client
+        .open(endpoint, secure, true)
+        .await
+        .map_err(|unfit| match unfit {
+            ProbeFailure::Failed(text) => ProbeFailure::Failed(format!(
+                "timeout: failed to connect service \"{endpoint}\": {text}"
+            )),
+            errored => errored,
+        })?;
+    check_health(stream, endpoint, action)
+        .await
+        .map_err(ProbeFailure::Failed)
+}
+
+/// Calls the gRPC health service over an open connection.
+async fn check_health(
+    stream: connect::Stream,
+    endpoint: &Endpoint,
+    action: &GRPCAction,
+) -> Result<(), String> {
+    use tonic_health::pb::{
+        HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+    };
+
+    let mut stream = Some(stream);
+    let connector = tower::service_fn(move |_: ::http::Uri| {
+        std::future::ready(stream.take().ok_or("the server closed the connection"))
+    });
+    let channel = tonic::transport::Endpoint::from_shared(format!("http://{endpoint}"))
+        .map_err(|error| chain(&error))?
+        .connect_with_connector(connector)
+        .await
+        .map_err(|error| {
+            format!(
+                "timeout: failed to connect service \"{endpoint}\": {}",
+                chain(&error)
+            )
+        })?;
+    let service = action.service.clone().unwrap_or_default();
+    let answer = HealthClient::new(channel)
+        .check(HealthCheckRequest { service })
+        .await
+        .map_err(|status| format!("error: health rpc probe failed: {status}"))?;
+    match answer.into_inner().status() {
+        ServingStatus::Serving => Ok(()),
+        other => Err(format!(
+            "service unhealthy (responded with {:?})",
+            other.as_str_name()
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// What is told in the first minute, with milliseconds since the start, when each try has the result for its time.
+    async fn told(
+        kind: &'static str,
+        probe: Value,
+        at: impl Fn(u128) -> Result<(), ProbeFailure>,
+    ) -> Vec<(u128, Verdict)> {
+        told_later(kind, probe, Duration::ZERO, at).await
+    }
+
+    /// The same of a container that has run for a while before.
+    async fn told_later(
+        kind: &'static str,
+        probe: Value,
+        ran: Duration,
+        at: impl Fn(u128) -> Result<(), ProbeFailure>,
+    ) -> Vec<(u128, Verdict)> {
+        let probe = serde_json::from_value(probe).expect("probe");
+        let start = tokio::time::Instant::now();
+        let told = parking_lot::Mutex::new(Vec::new());
+        let attempt = || std::future::ready(at(start.elapsed().as_millis()));
+        let tell = |verdict| {
+            told.lock().push((start.elapsed().as_millis(), verdict));
+            true
+        };
+        let probing = follow(&probe, kind, ran, attempt, tell);
+        let _ = tokio::time::timeout(Duration::from_secs(60), probing).await;
+        told.into_inner()
+    }
+
+    fn up_from(ms: u128) -> impl Fn(u128) -> Result<(), ProbeFailure> {
+        move |now| if now < ms { Err(failed()) } else { Ok(()) }
+    }
+
+    fn failed() -> ProbeFailure {
+        ProbeFailure::Failed("refused".into())
+    }
+
+    fn is_failing((_, verdict): &(u128, Verdict)) -> bool {
+        matches!(verdict, Verdict::Failing { .. })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_container_has_a_period_to_come_up_before_a_failure_counts() {
+        let once = json!({"periodSeconds": 5, "failureThreshold": 1});
+        for kind in ["liveness", "startup"] {
+            let slow = told(kind, once.clone(), up_from(4_000)).await;
+            assert!(!slow.iter().any(is_failing), "{kind}: {slow:?}");
+            let dead = told(kind, once.clone(), |_| Err(failed())).await;
+            let first = dead.iter().find(|told| is_failing(told)).expect("given up on");
+            assert_eq!(first.0, 5_000, "{kind}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_that_listens_a_moment_later_is_ready_at_once() {
+        for (kind, verdict) in [("readiness", Verdict::Ready(true)), ("startup", Verdict::Started)] {
+            let probe = json!({"initialDelaySeconds": 1});
+            let told = told(kind, probe.clone(), up_from(1_200)).await;
+            assert_eq!(told, [(1_350, verdict.clone())]);
+            // Its startup probe took long, or another agent has looked after it before.
+            let told = told_later(kind, probe, Duration::from_secs(3600), up_from(200)).await;
+            assert_eq!(told, [(350, verdict)]);
+        }
+    }
+
+    #[test]
+    fn a_probe_goes_to_the_pod_or_to_the_address_that_it_names() {
+        let container: Container =
+            serde_json::from_value(json!({"name": "a", "ports": [{"name": "web", "containerPort": 80}]}))
+                .expect("container");
+        let pod = IpAddr::from([10, 1, 0, 5]);
+        let to = |host| Endpoint::of(&container, host, &IntOrString::String("web".into()), pod);
+        for (host, ip) in [
+            (None, "10.1.0.5"),
+            (Some("web.example"), "web.example"),
+            (Some("::1"), "[::1]"),
+        ] {
+            assert_eq!(to(host).map(|to| to.to_string()), Ok(format!("{ip}:80")));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_probe_that_could_not_be_carried_out_is_told_and_does_not_count() {
+        let errored = |_| Err(ProbeFailure::Errored("no such program".into()));
+        let told = told("liveness", json!({"failureThreshold": 1}), errored).await;
+        let text = "Liveness probe errored and resulted in unknown state: no such program";
+        assert_eq!(told[0], (10_000, Verdict::Unhealthy(text.into())));
+        assert!(!told.iter().any(is_failing), "{told:?}");
+    }
+}

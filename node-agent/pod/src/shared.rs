@@ -1,0 +1,123 @@
+//! A pod's worker as the rest of the agent sees it: its state to read, and the requests that it takes.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::RwLock;
+use tokio::sync::{mpsc, watch};
+
+use crate::{handle::Handle, message::Msg, model::View};
+
+/// The state that a pod's worker publishes.
+#[derive(Debug)]
+pub struct PodState {
+    pub(crate) pod: RwLock<Arc<Pod>>,
+    pub(crate) view: RwLock<View>,
+    pub(crate) handle: RwLock<Option<Arc<Handle>>>,
+    /// Counts changes of the view, and the API showing that the pod has ended.
+    pub(crate) changed: watch::Sender<u64>,
+}
+
+impl PodState {
+    /// Returns the pod as the API has it.
+    pub fn pod(&self) -> Arc<Pod> {
+        Arc::clone(&self.pod.read())
+    }
+
+    /// Returns the pod as this node sees it.
+    pub fn view(&self) -> View {
+        self.view.read().clone()
+    }
+
+    /// Returns the pod's supervisor, while it has a sandbox.
+    pub fn supervisor(&self) -> Option<Arc<Handle>> {
+        self.handle.read().clone()
+    }
+
+    /// Waits until the view meets `condition`.
+    pub async fn wait_for(&self, condition: impl Fn(&View) -> bool) {
+        let _ = self
+            .changed
+            .subscribe()
+            .wait_for(|_| condition(&self.view.read()))
+            .await;
+    }
+
+    /// Waits until the API shows that the pod has ended.
+    pub async fn end_reported(&self) {
+        let is_reported = |_: &u64| skiff_pod_spec::pod::ended(&self.pod.read()).is_some();
+        let _ = self.changed.subscribe().wait_for(is_reported).await;
+    }
+
+    /// Waits until this attempt of a container no longer runs.
+    pub async fn stopped(self: Arc<Self>, container: String, attempt: u32) {
+        self.wait_for(|view| {
+            let instance = view.containers.get(&container);
+            !instance
+                .is_some_and(|instance| instance.attempt == attempt && instance.state.started_at().is_some())
+        })
+        .await;
+    }
+}
+
+/// The worker of one pod. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct PodWorker {
+    pub(crate) sender: mpsc::UnboundedSender<Msg>,
+    /// The state that it publishes.
+    pub state: Arc<PodState>,
+}
+
+impl PodWorker {
+    /// Has the pod killed, and fail with the reason `Evicted` and this status message.
+    pub fn evict(&self, message: String) {
+        let _ = self.sender.send(Msg::Evicted(message));
+    }
+
+    /// Has the pod terminated with its grace period, and fail because the node shuts down.
+    pub fn terminate(&self) {
+        let _ = self.sender.send(Msg::NodeShutdown);
+    }
+
+    /// Has the pod killed and its files removed, as if its object were deleted.
+    pub fn remove(&self) {
+        let _ = self.sender.send(Msg::Gone);
+    }
+
+    /// Waits until the worker has ended, which it does when nothing of the pod is left.
+    pub async fn ended(&self) {
+        self.sender.closed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::model::{self, Instance, State};
+
+    #[test]
+    fn an_instance_has_stopped_when_the_next_one_runs() {
+        let instance = Instance {
+            attempt: 1,
+            state: State::Running {
+                started_at: Timestamp::now(),
+            },
+            ..Instance::default()
+        };
+        let view = model::View {
+            containers: [("c".to_owned(), instance)].into(),
+            ..model::View::default()
+        };
+        let shared = Arc::new(PodState {
+            pod: RwLock::default(),
+            view: RwLock::new(view),
+            handle: RwLock::default(),
+            changed: watch::Sender::new(0),
+        });
+        let stopped = |attempt| Arc::clone(&shared).stopped("c".into(), attempt).now_or_never();
+        assert_eq!([stopped(0), stopped(1)], [Some(()), None]);
+    }
+}

@@ -1,0 +1,122 @@
+//! How a worker takes over what is left of its pod: after the agent, after a reboot, after the supervisor.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use skiff_pod_spec::pod;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use super::Worker;
+use crate::{
+    admit,
+    model::{self, Image, Sandbox, State},
+    restore, steps,
+};
+
+impl Worker {
+    /// Takes over what an earlier agent left of this pod.
+    pub(super) async fn restore(&mut self) {
+        let saved = std::mem::take(&mut self.view);
+        let restored = restore::restore(&self.dirs, saved, &self.sender).await;
+        self.view = restored.view;
+        self.view.start_time.get_or_insert_with(|| {
+            let started = self
+                .pod
+                .status
+                .as_ref()
+                .and_then(|status| status.start_time.as_ref());
+            started.map_or_else(Timestamp::now, |time| time.0)
+        });
+        for (_, container) in pod::containers(&self.pod) {
+            self.view.containers.entry(container.name).or_default();
+        }
+        if restored.handle.is_none() {
+            restore::recall(&mut self.view, &self.pod);
+            self.view.start_over(&self.pod);
+            self.refuse();
+        }
+        for message in restored.messages {
+            self.take(message);
+        }
+        if let Some(handle) = restored.handle {
+            info!("adopted a running pod");
+            self.handle = Some(Arc::clone(&handle));
+            *self.shared.handle.write() = Some(Arc::clone(&handle));
+            // Attaching again gives the same address; meanwhile the pod keeps what it has.
+            self.view.sandbox = match self.view.ip {
+                Some(ip) => Sandbox::Ready(Some(ip)),
+                None if pod::host_network(&self.pod) => Sandbox::Ready(None),
+                None => Sandbox::Creating,
+            };
+            steps::attach(
+                &self.context,
+                &self.pod,
+                handle,
+                self.view.ip,
+                self.leaving.clone(),
+                &self.sender,
+            );
+            for (name, attempt) in self.view.adopt(&self.pod) {
+                self.exits.insert(name.clone(), CancellationToken::new());
+                self.unprobed.push((name, attempt));
+            }
+            if matches!(self.view.sandbox, Sandbox::Ready(_)) {
+                self.probe_adopted();
+            }
+        }
+    }
+
+    /// Gives up on a pod that this node can't run as it asks.
+    fn refuse(&mut self) {
+        if self.view.failure.is_some() || pod::ended(&self.pod).is_some() {
+            return;
+        }
+        let unsafe_sysctls = &self.context.config.allowed_unsafe_sysctls;
+        if let Some((reason, message)) = admit::refusal(&self.pod, unsafe_sysctls) {
+            self.view.failure = Some(admit::reject(&self.context, &self.pod, (reason.into(), message)));
+        }
+    }
+
+    /// Adopted containers are probed once the pod's address is known.
+    pub(super) fn probe_adopted(&mut self) {
+        for (name, attempt) in std::mem::take(&mut self.unprobed) {
+            self.probe(&name, attempt);
+        }
+    }
+
+    pub(super) fn supervisor_gone(&mut self) {
+        let sandbox = match &self.view.sandbox {
+            Sandbox::Ready(_) | Sandbox::Creating => Sandbox::Absent,
+            // It died while it was taken over: that failed first, and is tried again when its time has come. Its
+            // containers are gone all the same.
+            Sandbox::Failed(hold) => Sandbox::Failed(hold.clone()),
+            Sandbox::Absent | Sandbox::Removing | Sandbox::Removed => return,
+        };
+        let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
+        self.event(None, false, "SandboxChanged", text);
+        let uid = pod::uid(&self.pod).to_owned();
+        let names: Vec<String> = self.view.containers.keys().cloned().collect();
+        for name in names {
+            self.end_tasks(&name);
+            if let Some(exits) = self.exits.remove(&name) {
+                exits.cancel();
+            }
+            let Some(instance) = self.view.containers.get_mut(&name) else {
+                continue;
+            };
+            if instance.state.is_alive() {
+                let id = model::container_id(&uid, &name, instance.attempt);
+                instance.state = State::Exited(restore::lost(instance.state.started_at(), id));
+                instance.image = Image::Unknown;
+                instance.ready = false;
+                instance.started = false;
+            }
+        }
+        self.view.start_over(&self.pod);
+        self.handle = None;
+        *self.shared.handle.write() = None;
+        self.view.sandbox = sandbox;
+        self.view.ip = None;
+    }
+}

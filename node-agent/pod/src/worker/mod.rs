@@ -1,0 +1,496 @@
+//! One pod's task. Everything that happens to the pod comes in as a [`Msg`], changes the view, and leads to a new plan;
+//! what the plan asks for runs beside the task ([`super::steps`]) and reports back as a message.
+
+mod adopt;
+mod instances;
+mod resizing;
+
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use parking_lot::RwLock;
+use skiff_image_pull::Source;
+use skiff_pod_spec::{
+    PodDirs,
+    pod::{self, Kind},
+};
+use skiff_runtime::supervisor::ContainerState;
+use skiff_volume as volume;
+use skiff_volume::Mounted;
+use tokio::{
+    sync::{mpsc, watch},
+    task::AbortHandle,
+};
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument as _, debug, info, info_span, warn};
+
+use crate::{
+    cleanup, container,
+    context::Context,
+    handle::Handle,
+    model::{self, Hold, Sandbox, Step, View},
+    plan::{self, Action, Plan},
+    publish::{self, Wanted},
+    resize, restore, saved, status, steps,
+};
+use crate::{
+    message::Msg,
+    shared::{PodState, PodWorker},
+};
+
+/// Starts the worker of a pod from the `view` that an earlier agent saved, or an empty one. `done` gets the uid when nothing of the pod is left.
+pub(crate) fn start(
+    context: Arc<Context>,
+    pod: Arc<Pod>,
+    view: View,
+    done: mpsc::UnboundedSender<String>,
+) -> PodWorker {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    let shared = Arc::new(PodState {
+        pod: RwLock::new(Arc::clone(&pod)),
+        view: RwLock::default(),
+        handle: RwLock::default(),
+        changed: watch::Sender::new(0),
+    });
+    let span = info_span!("pod", namespace = pod::namespace(&pod), name = pod::name(&pod));
+    let publisher = publish::start(Arc::clone(&context));
+    let worker = Worker {
+        dirs: context.config.dirs.pod(&pod),
+        before_resize: resize::before_resize(&pod, &view).map(Arc::new),
+        context,
+        pod,
+        view,
+        handle: None,
+        mounted: None,
+        volume_pull_backoff_s: 0,
+        sources: HashMap::new(),
+        tasks: HashMap::new(),
+        exits: HashMap::new(),
+        stops: HashMap::new(),
+        refresh: None,
+        usage: None,
+        host_ports: None,
+        announced: HashMap::new(),
+        unprobed: Vec::new(),
+        seen: Arc::default(),
+        leaving: CancellationToken::new(),
+        saved: None,
+        sender: sender.clone(),
+        publisher,
+        shared: Arc::clone(&shared),
+    };
+    tokio::spawn(
+        async move {
+            let uid = pod::uid(&worker.pod).to_owned();
+            worker.run(receiver).await;
+            let _ = done.send(uid);
+        }
+        .instrument(span),
+    );
+    PodWorker {
+        sender,
+        state: shared,
+    }
+}
+
+/// Waits for a time; for ever if there is none.
+async fn due(wake: Option<Timestamp>) {
+    match wake {
+        None => std::future::pending().await,
+        Some(wake) => {
+            let left = wake.duration_since(Timestamp::now());
+            tokio::time::sleep(left.try_into().unwrap_or_default()).await;
+        }
+    }
+}
+
+struct Worker {
+    context: Arc<Context>,
+    pod: Arc<Pod>,
+    /// The pod with the resources allocated to it, until a resize is granted.
+    before_resize: Option<Arc<Pod>>,
+    dirs: PodDirs,
+    view: View,
+    handle: Option<Arc<Handle>>,
+    mounted: Option<Arc<Mounted>>,
+    /// The last wait after an image volume could not be pulled.
+    volume_pull_backoff_s: i64,
+    /// Images by container.
+    sources: HashMap<String, Source>,
+    /// Probes and hooks by container; ended with the instance.
+    tasks: HashMap<String, Vec<AbortHandle>>,
+    /// Cancelled when the instance has ended.
+    exits: HashMap<String, CancellationToken>,
+    /// Stops under way by container.
+    stops: HashMap<String, AbortHandle>,
+    refresh: Option<volume::Refresher>,
+    /// Looks at what the pod takes of the disk.
+    usage: Option<AbortHandle>,
+    /// Opens the pod's host ports.
+    host_ports: Option<AbortHandle>,
+    /// Instances whose back-off has been announced.
+    announced: HashMap<String, u32>,
+    /// Adopted instances whose probes have not begun.
+    unprobed: Vec<(String, u32)>,
+    seen: Arc<container::Seen>,
+    /// Cancelled when no sandbox is wanted any more.
+    leaving: CancellationToken,
+    /// The hash of the state file.
+    saved: Option<u64>,
+    sender: mpsc::UnboundedSender<Msg>,
+    publisher: watch::Sender<Wanted>,
+    shared: Arc<PodState>,
+}
+
+impl Worker {
+    async fn run(mut self, mut messages: mpsc::UnboundedReceiver<Msg>) {
+        // Boxed, so that the task is small for the rest of its life.
+        Box::pin(self.restore()).await;
+        let mut addresses = self.context.node.addresses();
+        let mut freed = self.context.allocations.freed();
+        loop {
+            let now = Timestamp::now();
+            self.give_up_when_due(now);
+            self.allocate_resize();
+            let plan = plan::plan(&self.pod, &self.view, now);
+            if plan.actions.contains(&Action::Forget) {
+                return Box::pin(self.forget()).await;
+            }
+            for action in plan.actions.clone() {
+                self.perform(action, now);
+            }
+            if plan.finished {
+                self.leaving.cancel();
+                self.context.allocations.release(pod::uid(&self.pod));
+            }
+            self.announce(&plan);
+            self.publish(&plan, now);
+            self.save();
+            let message = tokio::select! {
+                message = messages.recv() => message,
+                // The time has come, or the host has another address, which the status names: look again.
+                () = due(plan.wake) => Some(Msg::Desired(Arc::clone(&self.pod))),
+                Ok(()) = addresses.changed() => Some(Msg::Desired(Arc::clone(&self.pod))),
+                Ok(()) = freed.changed(), if self.before_resize.is_some() => continue,
+            };
+            let Some(message) = message else { return };
+            self.take(message);
+            // What else has arrived goes into the same round.
+            while let Ok(message) = messages.try_recv() {
+                self.take(message);
+            }
+        }
+    }
+
+    fn give_up_when_due(&mut self, now: Timestamp) {
+        if plan::deadline(&self.pod, &self.view).is_some_and(|deadline| deadline <= now) {
+            let message = "Pod was active on the node longer than the specified deadline".to_owned();
+            self.event(None, false, "DeadlineExceeded", message.clone());
+            self.view.failure = Some(("DeadlineExceeded".into(), message));
+        }
+    }
+
+    /// Begins an action; the view says so at once.
+    fn perform(&mut self, action: Action, now: Timestamp) {
+        debug!(?action, "perform");
+        match action {
+            Action::Sandbox => {
+                self.view.sandbox = Sandbox::Creating;
+                match &self.handle {
+                    // Only the network was missing.
+                    Some(handle) => steps::attach(
+                        &self.context,
+                        &self.pod,
+                        Arc::clone(handle),
+                        self.view.ip,
+                        self.leaving.clone(),
+                        &self.sender,
+                    ),
+                    None => steps::sandbox(
+                        &self.context,
+                        &self.allocated_pod(),
+                        self.leaving.clone(),
+                        &self.sender,
+                    ),
+                }
+            }
+            Action::Volumes => {
+                self.view.volumes = Step::Doing;
+                let (context, pod, sender) = (self.context.clone(), self.pod.clone(), self.sender.clone());
+                let leaving = self.leaving.clone();
+                tokio::spawn(async move {
+                    let result = context.volumes.set_up(&pod, &leaving).await.map(Arc::new);
+                    let _ = sender.send(Msg::Volumes(result));
+                });
+            }
+            Action::Pull(name) => self.pull(name),
+            Action::Start(name) => self.begin(name),
+            Action::Resize(name) => self.resize(name),
+            Action::Stop {
+                name,
+                why,
+                grace_s,
+                again,
+            } => self.stop(name, why, grace_s, again, now),
+            Action::StartOver => {
+                self.view.restart_all(&self.pod);
+                // Nothing else would lead to the next plan.
+                let _ = self.sender.send(Msg::Replan);
+            }
+            Action::Teardown => {
+                self.view.sandbox = Sandbox::Removing;
+                self.refresh = None;
+                let tasks = [self.usage.take(), self.host_ports.take()];
+                tasks.into_iter().flatten().for_each(|task| task.abort());
+                *self.shared.handle.write() = None;
+                self.mounted = None;
+                steps::teardown(&self.context, &self.pod, self.handle.take(), &self.sender);
+            }
+            // Asked for by `publish`, after the last status; and by `run`.
+            Action::Finalize | Action::Forget => {}
+        }
+    }
+
+    /// Changes the view by what has happened.
+    fn take(&mut self, message: Msg) {
+        match message {
+            Msg::Desired(pod) => {
+                self.view.follow(&self.pod, &pod);
+                let meta = |pod: &Pod| (pod.metadata.labels.clone(), pod.metadata.annotations.clone());
+                let relabelled = meta(&pod) != meta(&self.pod);
+                let resized = self.note_resources(&pod);
+                let has_ended = pod::ended(&pod).is_some() != pod::ended(&self.pod).is_some();
+                self.pod = pod;
+                *self.shared.pod.write() = Arc::clone(&self.pod);
+                if has_ended {
+                    self.shared.changed.send_modify(|count| *count += 1);
+                }
+                if relabelled {
+                    self.context.traffic.note_relabelled();
+                }
+                // Files with labels, annotations and resources follow at once.
+                if let Some(refresh) = self.refresh.as_ref().filter(|_| relabelled || resized) {
+                    refresh.wake();
+                }
+            }
+            Msg::Gone => self.view.gone = true,
+            Msg::Sandbox(Ok((handle, ip))) => {
+                debug!(?ip, "sandbox is there");
+                self.handle = Some(Arc::clone(&handle));
+                *self.shared.handle.write() = Some(handle);
+                self.view.sandbox = Sandbox::Ready(ip);
+                self.view.ip = ip;
+                let opening = ip.and_then(|ip| self.context.traffic.open_host_ports(&self.pod, ip));
+                if let Some(before) = std::mem::replace(&mut self.host_ports, opening) {
+                    before.abort();
+                }
+                self.probe_adopted();
+            }
+            // It was still to be attached when it was taken down.
+            Msg::Sandbox(Err(_)) if matches!(self.view.sandbox, Sandbox::Removing | Sandbox::Removed) => {}
+            Msg::Sandbox(Err(message)) => {
+                warn!(message, "sandbox failed");
+                if !self.leaving.is_cancelled() {
+                    let text = format!("Failed to create pod sandbox: {message}");
+                    self.event(None, true, "FailedCreatePodSandBox", text);
+                }
+                self.view.sandbox = Sandbox::Failed(hold("ContainerCreating", message, 5));
+                // The news of its supervisor's end may have come before the supervisor did.
+                if self.handle.as_ref().is_some_and(|handle| handle.netns().is_err()) {
+                    self.supervisor_gone();
+                }
+            }
+            Msg::Volumes(Ok(mounted)) => {
+                debug!("volumes are there");
+                self.mounted = Some(mounted);
+                self.view.volumes = Step::Ready;
+                let shared = Arc::clone(&self.shared);
+                self.refresh = self.context.volumes.refresh(move || shared.pod());
+                self.usage = volume::usage::watch(&self.dirs, &self.pod).map(|exceeded| {
+                    let sender = self.sender.clone();
+                    tokio::spawn(async move { drop(sender.send(Msg::Evicted(exceeded.await))) })
+                        .abort_handle()
+                });
+            }
+            Msg::Volumes(Err(failed)) => {
+                if !self.leaving.is_cancelled() {
+                    self.event(None, true, "FailedMount", failed.message.clone());
+                }
+                self.view.volumes = Step::Failed(match failed.image_reason {
+                    None => hold(status::CREATING, failed.message, 2),
+                    Some(reason) => {
+                        self.volume_pull_backoff_s = (self.volume_pull_backoff_s * 2).clamp(10, 300);
+                        hold(reason, failed.message, self.volume_pull_backoff_s)
+                    }
+                });
+            }
+            Msg::Image(name, image, result) => self.image(name, image, result),
+            Msg::Started(name, attempt, result) => self.started(&name, attempt, result),
+            Msg::Resized(name, attempt, given, result) => self.resized(&name, attempt, given, result),
+            Msg::Hooked(name, attempt, result) => self.hooked(&name, attempt, result),
+            Msg::Exited(state) => self.exited(&state),
+            // Of the one before nobody wants to know any more.
+            Msg::SupervisorGone(pid) if self.handle.as_ref().is_some_and(|handle| handle.pid() != pid) => {}
+            Msg::SupervisorGone(_) => self.supervisor_gone(),
+            Msg::Probed(name, attempt, verdict) => self.probed(&name, attempt, verdict),
+            Msg::Evicted(message) => {
+                // It replaces a failure that allows a grace period, but not the outcome of a pod that has just finished.
+                if !self.view.is_evicted() && !self.leaving.is_cancelled() {
+                    self.event(None, true, model::EVICTED, message.clone());
+                    self.view.failure = Some((model::EVICTED.into(), message));
+                }
+            }
+            Msg::NodeShutdown => {
+                if self.view.failure.is_none() && !self.leaving.is_cancelled() {
+                    self.view.failure = Some((model::SHUTDOWN_REASON.into(), model::SHUTDOWN_MESSAGE.into()));
+                }
+            }
+            Msg::Replan => {}
+            Msg::TornDown => self.view.sandbox = Sandbox::Removed,
+        }
+    }
+
+    fn announce(&mut self, plan: &Plan) {
+        for name in &plan.backing_off {
+            let Some(attempt) = self.view.containers.get(name).map(|instance| instance.attempt) else {
+                continue;
+            };
+            if self.announced.insert(name.clone(), attempt) == Some(attempt) {
+                continue;
+            }
+            let text = format!(
+                "Back-off restarting failed container {name} in pod {}_{}({})",
+                pod::name(&self.pod),
+                pod::namespace(&self.pod),
+                pod::uid(&self.pod)
+            );
+            let container = self.container(name);
+            self.event(container.as_ref(), true, "BackOff", text);
+        }
+    }
+
+    fn publish(&mut self, plan: &Plan, now: Timestamp) {
+        let view = self.view.clone();
+        if *self.shared.view.read() != view {
+            *self.shared.view.write() = view;
+            self.shared.changed.send_modify(|count| *count += 1);
+        }
+        if self.view.gone {
+            return;
+        }
+        let status = {
+            let wanted = self.publisher.borrow();
+            let sent = wanted.status.as_ref().map(|(_, status)| status);
+            status::status(
+                &self.pod,
+                sent,
+                &self.view,
+                plan,
+                &self.context.node.host_ips(),
+                now,
+            )
+        };
+        let finalize = plan.actions.contains(&Action::Finalize);
+        let overruled = publish::is_overruled(&self.pod, &status)
+            .then(|| self.pod.metadata.resource_version.clone())
+            .flatten();
+        self.publisher.send_if_modified(|wanted| {
+            let same = wanted.finalize == finalize
+                && (overruled.is_none() || wanted.overruled == overruled)
+                && wanted
+                    .status
+                    .as_ref()
+                    .is_some_and(|(_, old)| restore::same_status(old, &status));
+            if !same {
+                wanted.status = Some((Arc::clone(&self.pod), status));
+                wanted.finalize = finalize;
+                wanted.overruled = overruled.or(wanted.overruled.take());
+            } else if let Some((pod, _)) = &mut wanted.status {
+                // Frees the earlier version.
+                *pod = Arc::clone(&self.pod);
+            }
+            !same
+        });
+    }
+
+    fn save(&mut self) {
+        if let Some(hash) = saved::save(&self.dirs.run, &self.pod, &self.view, self.saved) {
+            self.saved = Some(hash);
+        }
+    }
+
+    /// Removes what the pod leaves on this node.
+    async fn forget(self) {
+        self.context.allocations.release(pod::uid(&self.pod));
+        for task in self
+            .tasks
+            .into_values()
+            .flatten()
+            .chain(self.stops.into_values())
+            .chain(self.usage)
+            .chain(self.host_ports)
+        {
+            task.abort();
+        }
+        drop(self.refresh);
+        let all = [self.dirs.run, self.dirs.data, self.dirs.logs];
+        // The object is gone, so failures are events on the Node.
+        cleanup::retry(&self.context, None, || {
+            volume::remove(&self.context.config.dirs, &all)
+        })
+        .await;
+        self.context.volumes.forget(pod::uid(&self.pod));
+        info!("pod removed");
+    }
+
+    fn ip(&self) -> IpAddr {
+        match self.view.sandbox {
+            Sandbox::Ready(Some(ip)) => IpAddr::V4(ip.v4),
+            _ => self.context.node.host_ip(),
+        }
+    }
+
+    fn container(&self, name: &str) -> Option<Container> {
+        pod::containers(&self.pod)
+            .into_iter()
+            .find(|(_, container)| container.name == name)
+            .map(|(_, c)| c)
+    }
+
+    fn event(&self, container: Option<&Container>, warning: bool, reason: &str, message: String) {
+        let field = container.map(|container| {
+            let ephemeral = pod::containers(&self.pod)
+                .iter()
+                .any(|(kind, other)| *kind == Kind::Ephemeral && other.name == container.name);
+            if ephemeral {
+                format!("spec.ephemeralContainers{{{}}}", container.name)
+            } else {
+                pod::field_path(container, &self.pod)
+            }
+        });
+        self.context
+            .node
+            .events
+            .pod(&self.pod, field, warning, reason, message);
+    }
+}
+
+fn container_name(state: &ContainerState) -> String {
+    state.labels.get("name").cloned().unwrap_or_else(|| {
+        state
+            .id
+            .rsplit_once('-')
+            .map_or_else(|| state.id.clone(), |(name, _)| name.to_owned())
+    })
+}
+
+fn hold(reason: &str, message: String, seconds: i64) -> Hold {
+    let now = Timestamp::now();
+    let until = now.checked_add(SignedDuration::from_secs(seconds)).unwrap_or(now);
+    Hold {
+        reason: reason.into(),
+        message,
+        until,
+    }
+}

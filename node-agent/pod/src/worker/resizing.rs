@@ -1,0 +1,121 @@
+//! Carries out an in-place resize: gets the new requests allocated, then changes the cgroups of running containers.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use tracing::{info, warn};
+
+use super::{Worker, hold};
+use crate::{
+    allocation::Conflict,
+    cgroup,
+    message::Msg,
+    model::{self, PendingResize, Step},
+    resize, steps,
+};
+
+/// Seconds until a failed cgroup update is retried.
+const RETRY_SECONDS: i64 = 5;
+
+impl Worker {
+    /// Returns the pod with the resources that the node has allocated to it, which containers and cgroups are made from.
+    pub(super) fn allocated_pod(&self) -> Arc<Pod> {
+        Arc::clone(self.before_resize.as_ref().unwrap_or(&self.pod))
+    }
+
+    /// Notes the pod's new version, before it replaces `self.pod`. Returns whether its resources changed.
+    pub(super) fn note_resources(&mut self, new: &Pod) -> bool {
+        let resized = resize::differs(&self.pod, new);
+        if resized || self.before_resize.is_some() {
+            let allocated = resize::resources(&self.allocated_pod());
+            self.before_resize = Some(Arc::new(resize::with_resources(new, &allocated)));
+        }
+        resized
+    }
+
+    /// Asks the node for the resources that the pod now requests, if it does not have them.
+    pub(super) fn allocate_resize(&mut self) {
+        let Some(before) = self.before_resize.clone() else {
+            return;
+        };
+        let Err(conflict) = self
+            .context
+            .allocations
+            .resize(&self.pod, &self.context.config.capacity.amounts())
+        else {
+            self.before_resize = None;
+            self.view.resize_pending = None;
+            if let Some(message) = cgroup::unenforced_warning(&self.pod, &self.context.config.cgroups) {
+                self.event(None, true, cgroup::LIMITS_NOT_ENFORCED, message);
+            }
+            return;
+        };
+        let reason = match conflict {
+            Conflict::Capacity { .. } => "Infeasible",
+            Conflict::Resource { .. } | Conflict::HostPort => "Deferred",
+        };
+        let pending = PendingResize {
+            reason,
+            message: conflict.to_string(),
+            allocated: resize::resources(&before),
+        };
+        if self
+            .view
+            .resize_pending
+            .replace(pending)
+            .is_none_or(|known| known.reason != reason)
+        {
+            let message = format!("Pod resize {}: {conflict}", reason.to_lowercase());
+            self.event(None, true, &format!("Resize{reason}"), message);
+        }
+    }
+
+    /// Gives a running container what it asks for.
+    pub(super) fn resize(&mut self, name: String) {
+        let (Some(container), Some(handle)) = (self.container(&name), self.handle.clone()) else {
+            return;
+        };
+        let Some(instance) = self.view.containers.get_mut(&name) else {
+            return;
+        };
+        instance.resize = Step::Doing;
+        let attempt = instance.attempt;
+        let (context, pod, sender) = (self.context.clone(), self.pod.clone(), self.sender.clone());
+        tokio::spawn(async move {
+            let id = model::instance_id(&name, attempt);
+            let result = steps::resize(&context, &pod, &handle, &container, id).await;
+            let given = Some(container.resources.unwrap_or_default());
+            let _ = sender.send(Msg::Resized(name, attempt, given, result));
+        });
+    }
+
+    pub(super) fn resized(
+        &mut self,
+        name: &str,
+        attempt: u32,
+        given: Option<ResourceRequirements>,
+        result: Result<(), String>,
+    ) {
+        let container = self.container(name);
+        let instance = self.view.containers.get_mut(name);
+        let Some(instance) = instance.filter(|instance| instance.attempt == attempt) else {
+            return;
+        };
+        match result {
+            Ok(()) => {
+                info!(container = name, "resized");
+                let message = format!("Pod resize completed: {}", serde_json::json!({ name: given }));
+                instance.given = given;
+                instance.resize = Step::Absent;
+                self.event(container.as_ref(), false, "ResizeCompleted", message);
+            }
+            Err(message) => {
+                warn!(container = name, message, "failed to resize a container");
+                instance.resize = Step::Failed(hold("Error", message, RETRY_SECONDS));
+                // The cause names the current usage, which would make every retry a new event.
+                let message = "Pod resize error: see the PodResizeInProgress condition".to_owned();
+                self.event(container.as_ref(), true, "ResizeError", message);
+            }
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Gets a container's root filesystem: an image under its pull policy, or a plain OCI bundle (`image: bundle:///path`).
+//!
+//! The main path starts at [`Puller::ensure`].
+
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use k8s_openapi::api::core::v1::{Container, Pod, Secret};
+use kube::Api;
+use skiff_error_chain::chain;
+use skiff_image::{Image, ImageStore, Keyring, Progress};
+use skiff_node_client::NodeContext;
+use skiff_pod_spec::NodeDirs;
+use skiff_pod_spec::pod;
+use skiff_tasks::offload::{on_host_path, on_path};
+
+/// Scheme of images that are directories on this node with a `config.json` and a root file system. Pod Security treats images
+/// that start with `bundle:` as hostPath, so no other spelling may lead to a path of the node.
+const BUNDLE: &str = "bundle://";
+
+/// What was found.
+#[derive(Clone, Debug)]
+pub enum Source {
+    /// An image of the store.
+    Image(Box<Image>),
+    /// A bundle directory with its configuration.
+    Bundle {
+        /// Root file system.
+        rootfs: PathBuf,
+        /// Its `config.json`.
+        spec: Box<oci_spec::runtime::Spec>,
+    },
+}
+
+impl Source {
+    /// As `imageID` in the status.
+    pub fn id(&self) -> String {
+        match self {
+            Self::Image(image) => image.digests.first().unwrap_or(&image.id).clone(),
+            Self::Bundle { rootfs, .. } => format!("{BUNDLE}{}", rootfs.display()),
+        }
+    }
+}
+
+/// Why there is no image: reason and message of the waiting container.
+#[derive(Clone, Debug)]
+pub struct Missing {
+    /// `ErrImagePull`, `ErrImageNeverPull`, `InvalidImageName`, …
+    pub reason: &'static str,
+    /// Text for the status.
+    pub message: String,
+}
+
+/// Gets the images of containers and of image volumes. Cheap to clone.
+#[derive(Clone)]
+pub struct Puller {
+    node: Arc<NodeContext>,
+    images: ImageStore,
+    dirs: NodeDirs,
+}
+
+impl Puller {
+    /// Pulls into `images`, with the pull secrets that `node` may read.
+    pub fn new(node: Arc<NodeContext>, images: ImageStore, dirs: NodeDirs) -> Self {
+        Self { node, images, dirs }
+    }
+
+    /// Finds or pulls the image of a container, with the kubelet's events.
+    ///
+    /// # Errors
+    /// The reason and message for the container's status. The caller retries with a backoff.
+    pub async fn ensure(&self, pod: &Pod, container: &Container) -> Result<Source, Missing> {
+        ensure(self, pod, container).await
+    }
+}
+
+async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Source, Missing> {
+    let name = container.image.clone().unwrap_or_default();
+    if let Some(path) = name.strip_prefix(BUNDLE) {
+        let dir = PathBuf::from(path);
+        let found = on_host_path(path.as_ref(), move || bundle(dir)).await;
+        return found.map_err(|error| Missing {
+            reason: "ErrImagePull",
+            message: error.to_string(),
+        })?;
+    }
+    let field = Some(pod::field_path(container, pod));
+    let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
+    // Under any policy: while the disk hangs, the pod waits in its lane, and retried pulls add no threads.
+    let (store, reference) = (puller.images.clone(), name.clone());
+    let dir = puller.dirs.pod(pod).containers();
+    let found = on_path(&dir, move || store.find(&reference)).await;
+    if policy != "Always" {
+        match found {
+            Ok(Some(image)) => {
+                let text = format!(
+                    "Container image \"{name}\" already present on machine and can be accessed by the pod"
+                );
+                puller.node.events.pod(pod, field, false, "Pulled", text);
+                return Ok(Source::Image(Box::new(image)));
+            }
+            Ok(None) => {}
+            Err(error) => return Err(failed(puller, pod, field, &name, &error)),
+        }
+        if policy == "Never" {
+            let message = format!("Container image \"{name}\" is not present with pull policy of Never");
+            puller
+                .node
+                .events
+                .pod(pod, field.clone(), true, "ErrImageNeverPull", message.clone());
+            refused(puller, pod, field, "ErrImageNeverPull");
+            return Err(Missing {
+                reason: "ErrImageNeverPull",
+                message,
+            });
+        }
+    }
+    puller.node.events.pod(
+        pod,
+        field.clone(),
+        false,
+        "Pulling",
+        format!("Pulling image \"{name}\""),
+    );
+    let begin = Instant::now();
+    let keyring = pull_secrets(puller, pod).await;
+    match puller
+        .images
+        .pull_with(&name, &keyring, &Progress::default())
+        .await
+    {
+        Ok(image) => {
+            let took = took(begin.elapsed());
+            let text = format!(
+                "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {} bytes.",
+                image.size
+            );
+            puller.node.events.pod(pod, field, false, "Pulled", text);
+            Ok(Source::Image(Box::new(image)))
+        }
+        Err(error) => Err(failed(puller, pod, field, &name, &error)),
+    }
+}
+
+/// A span of time as Go prints it, to the millisecond: `203ms`, `1.5s`, `1m45.457s`.
+fn took(span: Duration) -> String {
+    let ms = span.as_millis();
+    let (minutes, ms) = (ms / 60_000, ms % 60_000);
+    match (minutes, ms) {
+        (0, 0) => "0s".into(),
+        (0, 1..1000) => format!("{ms}ms"),
+        (0, _) => format!("{}s", Decimal(ms)),
+        (minutes, ms) => format!("{minutes}m{}s", Decimal(ms)),
+    }
+}
+
+/// Thousandths, written as a decimal number without zeros at its end.
+struct Decimal(u128);
+
+impl std::fmt::Display for Decimal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let text = format!("{}.{:03}", self.0 / 1000, self.0 % 1000);
+        f.write_str(text.trim_end_matches('0').trim_end_matches('.'))
+    }
+}
+
+fn failed(
+    puller: &Puller,
+    pod: &Pod,
+    field: Option<String>,
+    name: &str,
+    error: &skiff_image::Error,
+) -> Missing {
+    let message = chain(error);
+    if let skiff_image::Error::InvalidName { .. } = error {
+        let text = format!("Failed to apply default image tag \"{name}\": {message}");
+        puller
+            .node
+            .events
+            .pod(pod, field.clone(), true, "InspectFailed", text.clone());
+        refused(puller, pod, field, "InvalidImageName");
+        return Missing {
+            reason: "InvalidImageName",
+            message: text,
+        };
+    }
+    let text = format!("Failed to pull image \"{name}\": {message}");
+    puller.node.events.pod(pod, field.clone(), true, "Failed", text);
+    refused(puller, pod, field, "ErrImagePull");
+    Missing {
+        reason: "ErrImagePull",
+        message,
+    }
+}
+
+/// The event that ends each vain attempt to have an image.
+fn refused(puller: &Puller, pod: &Pod, field: Option<String>, reason: &str) {
+    puller
+        .node
+        .events
+        .pod(pod, field, true, "Failed", format!("Error: {reason}"));
+}
+
+fn bundle(path: PathBuf) -> Result<Source, Missing> {
+    let bad = |message: String| Missing {
+        reason: "InvalidImageName",
+        message,
+    };
+    if !path.is_absolute() {
+        return Err(bad(format!("{BUNDLE} needs an absolute path, not {path:?}")));
+    }
+    let file = path.join("config.json");
+    let spec = skiff_runtime::cli::read_config(&file).map_err(|error| Missing {
+        reason: "ErrImagePull",
+        message: format!("{file:?}: {}", chain(&error)),
+    })?;
+    let root = spec
+        .root()
+        .as_ref()
+        .map_or_else(|| PathBuf::from("rootfs"), |root| root.path().clone());
+    Ok(Source::Bundle {
+        rootfs: path.join(root),
+        spec,
+    })
+}
+
+/// Reads the pod's pull secrets. One that is missing or malformed gets a warning event.
+async fn pull_secrets(puller: &Puller, pod: &Pod) -> Keyring {
+    let mut keyring = Keyring::default();
+    let secrets = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.image_pull_secrets.clone())
+        .unwrap_or_default();
+    // Templates leave names empty that nobody has set.
+    for reference in secrets.into_iter().filter(|secret| !secret.name.is_empty()) {
+        let api: Api<Secret> = Api::namespaced(puller.node.client.clone(), pod::namespace(pod));
+        match api.get_opt(&reference.name).await {
+            Ok(Some(secret)) => {
+                if let Err(error) = add_secret(&mut keyring, &secret) {
+                    let text = format!("Image pull secret {} is invalid: {error:#}", reference.name);
+                    puller
+                        .node
+                        .events
+                        .pod(pod, None, true, "InvalidImagePullSecret", text);
+                }
+            }
+            Ok(None) | Err(_) => {
+                let text = format!(
+                    "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+                    reference.name
+                );
+                puller
+                    .node
+                    .events
+                    .pod(pod, None, true, "FailedToRetrieveImagePullSecret", text);
+            }
+        }
+    }
+    keyring
+}
+
+fn add_secret(keyring: &mut Keyring, secret: &Secret) -> anyhow::Result<()> {
+    let mut keys = [".dockerconfigjson", ".dockercfg"].into_iter();
+    match keys.find_map(|key| secret.data.as_ref()?.get(key)) {
+        Some(config) => keyring.add_docker_config(&config.0),
+        None => anyhow::bail!("it has no key .dockerconfigjson or .dockercfg"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spans_of_time_are_written_as_go_does() {
+        for (ms, text) in [
+            (0, "0s"),
+            (203, "203ms"),
+            (1000, "1s"),
+            (1661, "1.661s"),
+            (60_000, "1m0s"),
+            (105_450, "1m45.45s"),
+        ] {
+            assert_eq!(took(Duration::from_millis(ms)), text);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! `$(NAME)` references in environment variables, commands and sub-paths.
+
+/// The most that references may multiply an environment or a command line to. The kernel executes nothing above 6 MiB.
+pub const MAX_BYTES: usize = 8 << 20;
+
+/// Replaces `$(NAME)`; `$$` is a dollar sign, an unknown name stays as it is.
+/// Source: Kubernetes, "Define Dependent Environment Variables".
+pub fn expand(text: &str, see: impl Fn(&str) -> Option<String>) -> String {
+    let mut out = String::with_capacity(text.len());
+    let mut rest = text;
+    // Nothing can use a longer result, so the rest is left as it is.
+    while let Some(at) = rest.find('$').filter(|_| out.len() <= MAX_BYTES) {
+        out.push_str(&rest[..at]);
+        let after = &rest[at + 1..];
+        if let Some(tail) = after.strip_prefix('$') {
+            out.push('$');
+            rest = tail;
+        } else if let Some((name, tail)) = after.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
+            match see(name) {
+                Some(value) => out.push_str(&value),
+                None => out.push_str(&format!("$({name})")),
+            }
+            rest = tail;
+        } else {
+            out.push('$');
+            rest = after;
+        }
+    }
+    out.push_str(rest);
+    out
+}

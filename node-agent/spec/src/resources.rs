@@ -1,0 +1,144 @@
+//! Requests, limits and QoS classes of pods, and the capacity of a node.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::{
+    api::core::v1::{Container, Pod, PodSpec, ResourceRequirements},
+    apimachinery::pkg::api::resource::Quantity,
+};
+
+use crate::quantity;
+
+/// What the machine has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Capacity {
+    /// Millicores.
+    pub cpu_milli: i64,
+    /// Bytes.
+    pub memory: i64,
+    /// Bytes of the data directory's file system.
+    pub storage: i64,
+    /// Pods.
+    pub pods: u32,
+}
+
+impl Capacity {
+    /// Returns the capacity by resource name.
+    pub fn amounts(&self) -> BTreeMap<String, i64> {
+        let all = [
+            ("cpu", self.cpu_milli),
+            ("memory", self.memory),
+            ("ephemeral-storage", self.storage),
+            ("pods", self.pods.into()),
+        ];
+        all.map(|(name, amount)| (name.to_owned(), amount)).into()
+    }
+}
+
+/// `Guaranteed`, `Burstable` or `BestEffort`, by what the pod has as a whole or else by all its containers.
+/// Source: Kubernetes, "Pod Quality of Service Classes".
+pub fn qos(pod: &Pod) -> &'static str {
+    let Some(spec) = &pod.spec else {
+        return "BestEffort";
+    };
+    let whole = spec.resources.as_ref();
+    let is_set = |name| amount(whole, true, name).or(amount(whole, false, name)).is_some();
+    let all = if ["cpu", "memory"].into_iter().any(is_set) {
+        vec![whole]
+    } else {
+        let init = spec.init_containers.iter().flatten();
+        let containers = spec.containers.iter().chain(init);
+        containers.map(|container| container.resources.as_ref()).collect()
+    };
+    let mut any = false;
+    let mut guaranteed = true;
+    for resources in all {
+        for name in ["cpu", "memory"] {
+            let limit = amount(resources, true, name);
+            let request = request(resources, name);
+            any |= limit.is_some() || request.is_some();
+            guaranteed &= limit.is_some() && request == limit;
+        }
+    }
+    match (any, guaranteed) {
+        (false, _) => "BestEffort",
+        (true, true) => "Guaranteed",
+        (true, false) => "Burstable",
+    }
+}
+
+/// A limit or request that is set and not zero: millicores or bytes.
+pub fn amount(resources: Option<&ResourceRequirements>, limit: bool, name: &str) -> Option<i64> {
+    let resources = resources?;
+    let map = if limit {
+        resources.limits.as_ref()
+    } else {
+        resources.requests.as_ref()
+    };
+    positive(map?.get(name)?, name)
+}
+
+/// Returns a request that is not zero. An absent one defaults to the limit; an explicit zero does not.
+pub fn request(resources: Option<&ResourceRequirements>, name: &str) -> Option<i64> {
+    let requests = resources.and_then(|resources| resources.requests.as_ref());
+    amount(
+        resources,
+        !requests.is_some_and(|all| all.contains_key(name)),
+        name,
+    )
+}
+
+/// Returns the memory limit of the pod as a whole in bytes, if it has one.
+pub fn memory_limit(pod: &Pod) -> Option<i64> {
+    sum(pod, true, "memory")
+}
+
+/// A pod's resource request: millicores of `cpu`, or whole units of any other resource.
+pub fn requested(pod: &Pod, name: &str) -> i64 {
+    sum(pod, false, name).unwrap_or(0)
+}
+
+/// Returns the pod's limit or request with the overhead of its RuntimeClass; `None` unless all containers have such a limit.
+pub fn sum(pod: &Pod, limit: bool, name: &str) -> Option<i64> {
+    let spec = pod.spec.as_ref()?;
+    let overhead = spec
+        .overhead
+        .as_ref()
+        .and_then(|all| positive(all.get(name)?, name));
+    Some(workload(spec, limit, name)?.saturating_add(overhead.unwrap_or(0)))
+}
+
+/// Limits or requests of the pod as a whole, or of as many containers as run at the same time. None: not all have such a limit.
+fn workload(spec: &PodSpec, limit: bool, name: &str) -> Option<i64> {
+    let of = |resources: Option<&ResourceRequirements>| match limit {
+        true => amount(resources, true, name),
+        false => request(resources, name),
+    };
+    if let Some(whole) = of(spec.resources.as_ref()) {
+        return Some(whole);
+    }
+    let of_container = |container: &Container| match of(container.resources.as_ref()) {
+        None if !limit => Some(0),
+        amount => amount,
+    };
+    // An init container runs beside the sidecars that were started before it.
+    let (mut sidecars, mut most) = (0_i64, 0);
+    for container in spec.init_containers.iter().flatten() {
+        let own = of_container(container)?;
+        most = most.max(sidecars.saturating_add(own));
+        if container.restart_policy.as_deref() == Some("Always") {
+            sidecars = sidecars.saturating_add(own);
+        }
+    }
+    let mut main = spec.containers.iter().map(of_container);
+    Some(most.max(main.try_fold(sidecars, |sum, own| Some(sum.saturating_add(own?)))?))
+}
+
+fn positive(quantity: &Quantity, name: &str) -> Option<i64> {
+    let value = if name == "cpu" {
+        quantity::milli(quantity)
+    } else {
+        quantity::value(quantity)
+    };
+    value.filter(|value| *value > 0)
+}

@@ -1,0 +1,158 @@
+//! The agent's settings, and the share of them that each part gets.
+
+use std::path::PathBuf;
+
+use skiff_pod::cgroup;
+use skiff_pod_network::{DualRange, EgressWay};
+use skiff_pod_spec::{Capacity, NodeDirs};
+use skiff_traffic::{IngressConfig, OwnPorts};
+
+use crate::node::Registration;
+use crate::{
+    endpoint::kubelet::KubeletConfig,
+    enter::Entered,
+    node::{eviction::EvictionConfig, taint::Taint},
+};
+
+/// Settings of the agent.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Data directory (images, pod volumes, logs): `<data>/agent`.
+    pub data_dir: PathBuf,
+    /// Run directory (sockets, state of running pods): `<run>/agent`.
+    pub run_dir: PathBuf,
+    /// Directory for new persistent volumes; `None`: the one given last, or `volumes` in the data directory.
+    pub volume_dir: Option<PathBuf>,
+    /// Kubeconfig with the node's client certificate.
+    pub kubeconfig: PathBuf,
+    /// What names the key of that certificate, for the server to know this node by.
+    pub key: String,
+    /// Node name, lower case.
+    pub node_name: String,
+    /// The node's address; `None`: that of the route to the API server.
+    pub node_ip: Option<std::net::IpAddr>,
+    /// Labels to register with, beside the well-known ones.
+    pub labels: Vec<(String, String)>,
+    /// Taints to register with. A Node that exists keeps its own.
+    pub taints: Vec<Taint>,
+    /// Cluster domain.
+    pub cluster_domain: String,
+    /// Address of the cluster DNS service.
+    pub cluster_dns: std::net::Ipv4Addr,
+    /// All pods of the cluster.
+    pub cluster_cidr: DualRange,
+    /// Service addresses.
+    pub service_cidr: DualRange,
+    /// Addresses of the host that node ports listen on; empty: all.
+    pub node_port_addresses: Vec<std::net::IpAddr>,
+    /// Largest number of pods.
+    pub max_pods: u32,
+    /// Port of loopback that leads to a living API server; `None`: the one before, or one that is free.
+    pub forwarder_port: Option<u16>,
+    /// Ports of an API server that has run on this machine or is configured to. No Service or pod gets them.
+    pub server_ports: Vec<u16>,
+    /// How pods reach the world; `None`: the best way there is.
+    pub egress: Option<EgressWay>,
+    /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
+    pub userspace_proxy: bool,
+    /// Where the built-in Ingress listens.
+    pub ingress: IngressConfig,
+    /// Where the kubelet endpoint listens.
+    pub kubelet: KubeletConfig,
+    /// Sysctls that pods may set beside the safe ones; a `*` at the end stands for any more.
+    pub allowed_unsafe_sysctls: Vec<String>,
+    /// When pods are evicted to protect the node.
+    pub eviction: EvictionConfig,
+    /// Registries that may use plain HTTP or an unverified certificate.
+    pub insecure_registries: Vec<String>,
+    /// Registry mirrors, `(registry, mirror)`.
+    pub mirrors: Vec<(String, String)>,
+}
+
+impl Config {
+    /// Returns the data and run directories.
+    pub fn dirs(&self) -> NodeDirs {
+        NodeDirs {
+            data: self.data_dir.clone(),
+            run: self.run_dir.clone(),
+        }
+    }
+
+    pub(crate) fn client(&self) -> skiff_node_client::Config {
+        skiff_node_client::Config {
+            node_name: self.node_name.clone(),
+            kubeconfig: self.kubeconfig.clone(),
+            key: self.key.clone(),
+            node_ip: self.node_ip,
+            is_dual_stack: self.cluster_cidr.v6.is_some(),
+            forwarder_port: self.forwarder_port,
+        }
+    }
+
+    pub(crate) fn images(&self, entered: Entered) -> skiff_image::Config {
+        skiff_image::Config {
+            dir: self.data_dir.join("images"),
+            insecure_registries: self.insecure_registries.clone(),
+            mirrors: self.mirrors.clone(),
+            user_xattr: entered.rootless,
+            user_files: skiff_image::UserFiles::from_environment(),
+        }
+    }
+
+    pub(crate) fn traffic(&self, entered: Entered) -> skiff_traffic::Config {
+        skiff_traffic::Config {
+            data_dir: self.data_dir.clone(),
+            run_dir: self.run_dir.clone(),
+            rootless: entered.rootless,
+            cluster_domain: self.cluster_domain.clone(),
+            cluster_dns: self.cluster_dns,
+            cluster_cidr: self.cluster_cidr,
+            service_cidr: self.service_cidr,
+            node_port_addresses: self.node_port_addresses.clone(),
+            egress: self.egress,
+            userspace_proxy: self.userspace_proxy,
+            ingress: self.ingress.clone(),
+            own_ports: OwnPorts {
+                servers: self.server_ports.clone(),
+                forwarder: self.forwarder_port,
+                kubelet_address: self.kubelet.address,
+                kubelet: self.kubelet.preferred_port(),
+            },
+        }
+    }
+
+    pub(crate) fn volumes(&self, entered: Entered, capacity: Capacity) -> skiff_volume::Config {
+        skiff_volume::Config {
+            dirs: self.dirs(),
+            rootless: entered.rootless,
+            capacity,
+        }
+    }
+
+    pub(crate) fn pods(
+        &self,
+        entered: Entered,
+        capacity: Capacity,
+        cgroups: cgroup::Support,
+    ) -> skiff_pod::Config {
+        skiff_pod::Config {
+            dirs: self.dirs(),
+            rootless: entered.rootless,
+            single_id: entered.single_id,
+            cgroups,
+            capacity,
+            cluster_domain: self.cluster_domain.clone(),
+            cluster_dns: self.cluster_dns,
+            allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
+        }
+    }
+
+    pub(crate) fn registration(&self) -> Registration {
+        Registration {
+            labels: self.labels.clone(),
+            taints: self.taints.clone(),
+            cluster_cidr: self.cluster_cidr,
+            service_cidr: self.service_cidr,
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! Logs, exec, attach and port-forward of this node's pods, for [`skiff_streaming`].
+
+mod counted;
+mod dial;
+mod session;
+
+use std::{io, sync::Arc};
+
+use async_trait::async_trait;
+use futures::FutureExt as _;
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+use skiff_error_chain::chain;
+use skiff_node_client::NodeContext;
+use skiff_pod::Handle;
+use skiff_pod::exec;
+use skiff_pod::{
+    PodState, Pods,
+    model::{self, Instance, State},
+};
+use skiff_pod_spec::pod;
+use skiff_runtime::supervisor::Exec;
+use skiff_streaming::{
+    Destination, Duplex, ExecRequest, LogFiles, Node, NodeError, Session, monitoring::UsageFormat,
+};
+use skiff_tasks::offload::on_path;
+use skiff_traffic::Traffic;
+use skiff_volume::Volumes;
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    counted::{Counted, PER_SESSION, admit},
+    session::Control,
+};
+use crate::{descriptors, stats};
+
+/// What the streams need.
+pub(crate) struct Streams {
+    node: Arc<NodeContext>,
+    pods: Pods,
+    traffic: Traffic,
+    volumes: Volumes,
+    usage: stats::Collector,
+}
+
+impl Streams {
+    pub fn new(node: Arc<NodeContext>, pods: Pods, traffic: Traffic, volumes: Volumes) -> Self {
+        Self {
+            usage: stats::Collector::new(node.name.clone(), pods.clone(), volumes.clone()),
+            node,
+            pods,
+            traffic,
+            volumes,
+        }
+    }
+
+    fn pod(&self, ns: &str, pod: &str) -> Result<Arc<PodState>, NodeError> {
+        self.pods
+            .find(ns, pod)
+            .ok_or_else(|| failed(404, format!("pod \"{pod}\" not found in namespace \"{ns}\"")))
+    }
+
+    /// A running container: its pod, supervisor and attempt; or what to say when it does not run.
+    fn running(
+        &self,
+        ns: &str,
+        pod: &str,
+        container: &str,
+        otherwise: impl FnOnce() -> String,
+    ) -> Result<(Arc<PodState>, Arc<Handle>, u32), NodeError> {
+        let shared = self.pod(ns, pod)?;
+        let (_, instance) = find(&shared, pod, container)?;
+        let handle = shared.supervisor();
+        match (handle, instance.state.started_at()) {
+            (Some(handle), Some(_)) => Ok((shared, handle, instance.attempt)),
+            _ => Err(failed(500, otherwise())),
+        }
+    }
+}
+
+fn find(shared: &PodState, pod: &str, container: &str) -> Result<(Container, Instance), NodeError> {
+    let object = shared.pod();
+    let wanted = pod::containers(&object)
+        .into_iter()
+        .find(|(_, candidate)| candidate.name == container)
+        .map(|(_, candidate)| candidate)
+        .ok_or_else(|| failed(400, format!("container {container} is not valid for pod {pod}")))?;
+    let instance = shared
+        .view()
+        .containers
+        .get(container)
+        .cloned()
+        .unwrap_or_default();
+    Ok((wanted, instance))
+}
+
+/// Containers wait for others to end first.
+fn has_init(spec: &PodSpec) -> bool {
+    spec.init_containers.iter().flatten().next().is_some()
+}
+
+fn failed(code: u16, message: String) -> NodeError {
+    NodeError { code, message }
+}
+
+fn broken(error: io::Error) -> NodeError {
+    failed(500, chain(&error))
+}
+
+#[async_trait]
+impl Node for Streams {
+    fn admit_log(&self, ns: &str) -> Result<Box<dyn Send>, NodeError> {
+        // The second descriptor is for the next file at a rotation.
+        Ok(Box::new(admit(ns, 2)?))
+    }
+
+    async fn logs(
+        &self,
+        ns: &str,
+        pod: &str,
+        container: &str,
+        previous: bool,
+    ) -> Result<LogFiles, NodeError> {
+        let shared = self.pod(ns, pod)?;
+        let (_, instance) = find(&shared, pod, container)?;
+        let object = shared.pod();
+        let dirs = self.pods.config().dirs.pod(&object);
+        let path = |attempt| dirs.log(container, attempt);
+        let waiting = || {
+            let text = format!("container \"{container}\" in pod \"{pod}\" is waiting to start");
+            let hold = match &instance.image {
+                model::Image::Failed { hold, .. } => Some(hold),
+                model::Image::Pulling { hold, .. } => hold.as_ref(),
+                _ => instance.hold.as_ref(),
+            };
+            match hold {
+                Some(hold) if hold.reason.contains("ImagePull") => {
+                    failed(400, format!("{text}: trying and failing to pull image"))
+                }
+                Some(hold) => failed(400, format!("{text}: {}", hold.reason)),
+                None if object.spec.as_ref().is_some_and(has_init) => {
+                    failed(400, format!("{text}: PodInitializing"))
+                }
+                None => failed(400, format!("{text}: ContainerCreating")),
+            }
+        };
+        let (mut file, old) = (path(instance.attempt), instance.attempt.checked_sub(1).map(path));
+        let current = file.clone();
+        let look = move || (current.exists(), old.filter(|path| path.exists()));
+        let (exists, old) = on_path(&dirs.logs, look).await;
+        if previous {
+            let old = old.ok_or_else(|| {
+                let text =
+                    format!("previous terminated container \"{container}\" in pod \"{pod}\" not found");
+                failed(400, text)
+            })?;
+            return Ok(LogFiles {
+                path: old,
+                stopped: None,
+            });
+        }
+        let running = instance.state.started_at().is_some();
+        if !exists {
+            // Between two instances the last one's log is what there is.
+            match old {
+                Some(old) if !running => file = old,
+                _ if running => {}
+                _ => return Err(waiting()),
+            }
+        } else if instance.state == State::Waiting {
+            return Err(waiting());
+        }
+        Ok(LogFiles {
+            path: file,
+            stopped: running.then(|| shared.stopped(container.to_owned(), instance.attempt).boxed()),
+        })
+    }
+
+    async fn exec(
+        &self,
+        ns: &str,
+        pod: &str,
+        container: &str,
+        request: ExecRequest,
+    ) -> Result<Session, NodeError> {
+        let gone = || format!("container not found (\"{container}\")");
+        let (shared, handle, attempt) = self.running(ns, pod, container, gone)?;
+        let id = model::instance_id(container, attempt);
+        let object = shared.pod();
+        let dirs = self.pods.config().dirs.pod(&object);
+        let process = exec::process(&dirs, &id, request.command.clone(), request.tty)
+            .await
+            .map_err(|message| failed(500, message))?;
+        let permit = admit(ns, PER_SESSION)?;
+        let exec = Exec {
+            container: id.clone(),
+            process,
+        };
+        let (exec, streams, exit) = match handle.exec(exec).await {
+            Ok(begun) => begun,
+            // A command that can't be run is told where its end would be, on the connection.
+            Err(error) => {
+                let text = format!(
+                    "Internal error occurred: error executing command in container: {}",
+                    chain(&error)
+                );
+                return Ok(session::refused(failed(500, text)));
+            }
+        };
+        let control = Control::exec(handle, id, exec, exit, request.tty);
+        let control = Counted::new(control, permit);
+        session::open(streams, &request, Box::new(control)).map_err(broken)
+    }
+
+    async fn attach(
+        &self,
+        ns: &str,
+        pod: &str,
+        container: &str,
+        request: ExecRequest,
+    ) -> Result<Session, NodeError> {
+        let gone = || format!("container {container} not found in pod {pod}_{ns}");
+        let (shared, handle, attempt) = self.running(ns, pod, container, gone)?;
+        let id = model::instance_id(container, attempt);
+        let permit = admit(ns, PER_SESSION)?;
+        let streams = handle.call(move |pod| pod.attach(&id)).await.map_err(broken)?;
+        let specs = pod::containers(&shared.pod());
+        let stdin_once = specs
+            .iter()
+            .any(|(_, spec)| spec.name == container && spec.stdin_once == Some(true));
+        let detached = CancellationToken::new();
+        let control = Control::attach(handle, shared, container.to_owned(), attempt, detached.clone());
+        let control = Counted::new(control, permit);
+        let mut session = session::open(streams, &request, Box::new(control)).map_err(broken)?;
+        // The container's input stays open, so it will not end by itself: the end of the client's input detaches, as in containerd.
+        if !stdin_once {
+            session.stdin = session
+                .stdin
+                .map(|stdin| session::cancel_on_close(stdin, detached));
+        }
+        Ok(session)
+    }
+
+    async fn dial(
+        &self,
+        ns: &str,
+        pod: &str,
+        to: Destination,
+        port: u16,
+    ) -> Result<Box<dyn Duplex>, NodeError> {
+        let shared = self.pod(ns, pod)?;
+        let permit = admit(ns, 1)?;
+        let socket = dial::dial(&self.node, &self.traffic, &shared, to, port).await?;
+        Ok(Box::new(Counted::new(socket, permit)))
+    }
+
+    async fn packets(&self, from: &str, stream: Box<dyn Duplex>) -> Result<(), NodeError> {
+        let network = self.traffic.network().await;
+        network
+            .carry(from, stream, false)
+            .await
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => failed(404, format!("node \"{from}\" is not known here")),
+                _ => broken(error),
+            })
+    }
+
+    async fn pods(&self) -> Result<serde_json::Value, NodeError> {
+        let items: Vec<_> = self
+            .pods
+            .list()
+            .into_iter()
+            .map(|pod| serde_json::json!(*pod))
+            .collect();
+        Ok(serde_json::json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items }))
+    }
+
+    async fn metrics(&self) -> String {
+        let mut text = String::from("# TYPE skiff_pods gauge\n");
+        text.push_str(&format!("skiff_pods {}\n", self.pods.list().len()));
+        text.push_str(&self.traffic.metrics().await);
+        text.push_str(&descriptors::metrics());
+        text.push_str(&self.volumes.stats().metrics());
+        text
+    }
+
+    async fn usage(&self, format: UsageFormat) -> Result<String, NodeError> {
+        let report = self.usage.report(format);
+        report.await.map_err(broken)
+    }
+
+    async fn ingress(&self) -> serde_json::Value {
+        self.traffic.ingress_report()
+    }
+
+    async fn services(&self) -> serde_json::Value {
+        self.traffic.services_report().await
+    }
+}

@@ -1,0 +1,204 @@
+//! Descriptors of a process as async streams, and control over it.
+
+use std::{io, os::fd::OwnedFd, sync::Arc};
+
+use async_trait::async_trait;
+use skiff_pod::Fd;
+use skiff_pod::Handle;
+use skiff_pod::{PodState, model::instance_id};
+use skiff_runtime::supervisor::{Exit, Streams};
+use skiff_streaming::{ExecRequest, NodeError, Session, SessionControl};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::{Mutex, oneshot},
+};
+use tokio_util::{io::InspectWriter, sync::CancellationToken};
+
+/// A session over the streams the client wants.
+pub(super) fn open(
+    streams: Streams,
+    request: &ExecRequest,
+    control: Box<dyn SessionControl>,
+) -> io::Result<Session> {
+    let terminal = request.tty;
+    let stdin = match streams.stdin {
+        Some(fd) if request.stdin => Some(fd),
+        // A terminal is one descriptor for both ways.
+        None if request.stdin && terminal => streams.stdout.as_ref().map(OwnedFd::try_clone).transpose()?,
+        _ => None,
+    };
+    let stdin = stdin.map(Fd::new).transpose()?;
+    let read = |fd: Option<OwnedFd>, wanted: bool| -> io::Result<Option<Box<dyn AsyncRead + Send + Unpin>>> {
+        match fd.filter(|_| wanted) {
+            Some(fd) => Ok(Some(Box::new(Fd::new(fd)?))),
+            None => Ok(None),
+        }
+    };
+    Ok(Session {
+        stdin: stdin.map(|fd| Box::new(fd) as Box<dyn AsyncWrite + Send + Unpin>),
+        stdout: read(streams.stdout, request.stdout || terminal)?,
+        stderr: read(streams.stderr, request.stderr && !terminal)?,
+        control,
+    })
+}
+
+/// Cancels `closed` when the returned input is dropped, which is how a session closes it.
+pub(super) fn cancel_on_close(
+    stdin: Box<dyn AsyncWrite + Send + Unpin>,
+    closed: CancellationToken,
+) -> Box<dyn AsyncWrite + Send + Unpin> {
+    let guard = closed.drop_guard();
+    Box::new(InspectWriter::new(stdin, move |_| {
+        let _held = &guard;
+    }))
+}
+
+/// The session of a command that could not be run: nothing but why.
+pub(super) fn refused(error: NodeError) -> Session {
+    Session {
+        stdin: None,
+        stdout: None,
+        stderr: None,
+        control: Box::new(Refused(error)),
+    }
+}
+
+struct Refused(NodeError);
+
+#[async_trait]
+impl SessionControl for Refused {
+    fn resize(&self, _columns: u16, _rows: u16) {}
+
+    async fn wait(&self) -> Result<i32, NodeError> {
+        Err(self.0.clone())
+    }
+
+    fn close(&self) {}
+}
+
+/// Control of an exec or an attachment.
+pub(super) struct Control {
+    handle: Arc<Handle>,
+    id: String,
+    kind: Kind,
+}
+
+enum Kind {
+    Exec {
+        exec: u64,
+        exit: Mutex<Pending>,
+        tty: bool,
+    },
+    Attach {
+        shared: Arc<PodState>,
+        container: String,
+        attempt: u32,
+        detached: CancellationToken,
+    },
+}
+
+/// The end of an exec.
+enum Pending {
+    Awaited(oneshot::Receiver<Exit>),
+    /// `None`: the container went first.
+    Known(Option<i32>),
+}
+
+impl Control {
+    /// Of an exec.
+    pub fn exec(
+        handle: Arc<Handle>,
+        id: String,
+        exec: u64,
+        exit: oneshot::Receiver<Exit>,
+        tty: bool,
+    ) -> Self {
+        Self {
+            handle,
+            id,
+            kind: Kind::Exec {
+                exec,
+                exit: Mutex::new(Pending::Awaited(exit)),
+                tty,
+            },
+        }
+    }
+
+    /// Of an attachment to a container's own process.
+    pub fn attach(
+        handle: Arc<Handle>,
+        shared: Arc<PodState>,
+        container: String,
+        attempt: u32,
+        detached: CancellationToken,
+    ) -> Self {
+        Self {
+            handle,
+            id: instance_id(&container, attempt),
+            kind: Kind::Attach {
+                shared,
+                container,
+                attempt,
+                detached,
+            },
+        }
+    }
+}
+
+#[async_trait]
+impl SessionControl for Control {
+    fn resize(&self, columns: u16, rows: u16) {
+        let (handle, id) = (Arc::clone(&self.handle), self.id.clone());
+        let exec = match &self.kind {
+            Kind::Exec { exec, .. } => Some(*exec),
+            Kind::Attach { .. } => None,
+        };
+        tokio::spawn(async move {
+            let _ = handle.call(move |pod| pod.resize(&id, exec, columns, rows)).await;
+        });
+    }
+
+    async fn wait(&self) -> Result<i32, NodeError> {
+        let ended = || NodeError {
+            code: 500,
+            message: "the container has exited".into(),
+        };
+        match &self.kind {
+            Kind::Exec { exit, .. } => {
+                // May be dropped half-way and called again.
+                let mut exit = exit.lock().await;
+                if let Pending::Awaited(receiver) = &mut *exit {
+                    *exit = Pending::Known(receiver.await.ok().map(|exit| exit.code));
+                }
+                match &*exit {
+                    Pending::Known(Some(code)) => Ok(*code),
+                    _ => Err(ended()),
+                }
+            }
+            // Nobody's command has failed: how the container ended is told in the pod's status.
+            Kind::Attach {
+                shared,
+                container,
+                attempt,
+                detached,
+            } => {
+                detached
+                    .run_until_cancelled(Arc::clone(shared).stopped(container.clone(), *attempt))
+                    .await;
+                Ok(0)
+            }
+        }
+    }
+
+    fn close(&self) {
+        // Without a terminal a command goes on, as it does with other runtimes; a terminal that is gone hangs up.
+        if let Kind::Exec { exec, tty: true, .. } = self.kind {
+            let handle = Arc::clone(&self.handle);
+            tokio::spawn(async move {
+                let _ = handle
+                    .call(move |pod| pod.kill_exec(exec, nix::libc::SIGHUP))
+                    .await;
+            });
+        }
+    }
+}

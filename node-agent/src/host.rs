@@ -1,0 +1,41 @@
+//! Measures the machine.
+
+use std::{fs, path::Path};
+
+use skiff_pod_spec::Capacity;
+
+/// Measures the CPUs, the memory and the filesystem of `data_dir`.
+pub(crate) fn capacity(data_dir: &Path, pods: u32) -> Capacity {
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let storage = nix::sys::statvfs::statvfs(data_dir)
+        .map(|stat| stat.blocks().saturating_mul(stat.fragment_size()))
+        .unwrap_or(0);
+    let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let memory = proc_bytes(&meminfo, "MemTotal").unwrap_or(0);
+    Capacity {
+        cpu_milli: i64::try_from(cpus).unwrap_or(1) * 1000,
+        memory: i64::try_from(memory).unwrap_or(i64::MAX),
+        storage: i64::try_from(storage).unwrap_or(i64::MAX),
+        pods,
+    }
+}
+
+/// Returns the bytes of a `Name: 123 kB` line, as in `/proc/meminfo`.
+pub(crate) fn proc_bytes(text: &str, name: &str) -> Option<u64> {
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_machine_has_memory_and_processors() {
+        let capacity = capacity(Path::new("/"), 110);
+        assert!(capacity.cpu_milli >= 1000 && capacity.memory > 0 && capacity.storage > 0);
+    }
+}

@@ -1,0 +1,172 @@
+//! Keeps images from filling up the disk: past the high mark those that no pod of this node uses are removed, the longest
+//! unused first, down to the low mark. Source: Kubernetes, "Garbage Collection", container image lifecycle.
+
+use std::{
+    collections::BTreeSet,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_error_chain::chain;
+use skiff_image::{Image, ImageStore};
+use skiff_node_client::NodeContext;
+use skiff_pod::Pods;
+use skiff_pod_spec::pod;
+use tracing::warn;
+
+/// The kubelet's defaults: pause between two looks, marks in percent of the disk, and how long an image stays at least.
+const PERIOD: Duration = Duration::from_secs(300);
+const HIGH: u64 = 85;
+const LOW: u64 = 80;
+const MIN_AGE: Duration = Duration::from_secs(120);
+
+/// A goal that removes all unused images, and is not expected to be met.
+const EVERYTHING: u64 = u64::MAX;
+
+/// Removes the images that the pods of this node do not use. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct ImageCollector {
+    pub node: Arc<NodeContext>,
+    pub pods: Pods,
+    pub images: ImageStore,
+}
+
+impl ImageCollector {
+    /// Checks the disk periodically.
+    pub async fn run(self) {
+        loop {
+            // Also before the first check: not all pods are known until the API has answered.
+            tokio::time::sleep(PERIOD).await;
+            collect(&self, &self.pods.list(), excess).await;
+        }
+    }
+
+    /// Removes every image that no unfinished pod uses, to relieve disk pressure.
+    pub async fn remove_unused(&self) {
+        if self.pods.is_synced() {
+            let mut active = self.pods.list();
+            active.retain(|pod| pod::ended(pod).is_none());
+            collect(self, &active, |_, _| EVERYTHING).await;
+        }
+    }
+}
+
+/// Frees the bytes that `goal` returns for the disk's size and available bytes, keeping the images of `pods`.
+async fn collect(collector: &ImageCollector, pods: &[Arc<Pod>], goal: fn(u64, u64) -> u64) {
+    let names = pods.iter().flat_map(|pod| names(pod)).collect();
+    let (store, dir) = (
+        collector.images.clone(),
+        collector.pods.config().dirs.data.join("images"),
+    );
+    let look = tokio::task::spawn_blocking(move || look(&store, &dir, &names, goal));
+    if let Ok(Err((reason, message))) = look.await {
+        warn!(reason, message, "image garbage collection failed");
+        if let Some(node) = &*collector.node.object.borrow() {
+            collector.node.events.node(node, true, reason, message);
+        }
+    }
+}
+
+/// Images a pod uses: those it names, and those its containers were started from, which may have lost their names since.
+fn names(pod: &Pod) -> Vec<String> {
+    let named = pod::containers(pod)
+        .into_iter()
+        .filter_map(|(_, container)| container.image);
+    let status = pod.status.iter();
+    let started = status.flat_map(|status| {
+        let lists = [
+            &status.init_container_statuses,
+            &status.container_statuses,
+            &status.ephemeral_container_statuses,
+        ];
+        lists.into_iter().flatten().flatten()
+    });
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    named
+        .chain(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()))
+        .chain(started.map(|container| container.image_id.clone()))
+        .collect()
+}
+
+/// Removes images if the disk is too full; reason and message of an event if that does not help.
+fn look(
+    store: &ImageStore,
+    dir: &Path,
+    names: &BTreeSet<String>,
+    goal: fn(u64, u64) -> u64,
+) -> Result<(), (&'static str, String)> {
+    // None of these is removed as long as we have them.
+    let used: Vec<Image> = names
+        .iter()
+        .filter_map(|name| store.find(name).ok().flatten())
+        .collect();
+    // A full disk takes no notes, and needs room all the more.
+    if let Err(error) = store.note_used(&used) {
+        warn!(error = chain(&error), "failed to record which images are in use");
+    }
+    let failed = |message| ("ImageGCFailed", message);
+    let disk = nix::sys::statvfs::statvfs(dir).map_err(|error| failed(format!("{dir:?}: {error}")))?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+    let wanted = goal(bytes(disk.blocks()), bytes(disk.blocks_available()));
+    let freed = store
+        .free(wanted, SystemTime::now() - MIN_AGE)
+        .map_err(|error| failed(chain(&error)))?;
+    if freed >= wanted || wanted == EVERYTHING {
+        return Ok(());
+    }
+    let message = format!(
+        "the image filesystem is more than {HIGH}% full, and removing unused images has freed {freed} \
+         bytes: the rest is images in use, logs, volumes or other data"
+    );
+    Err(("FreeDiskSpaceFailed", message))
+}
+
+/// Bytes to free on a disk of this size: none up to the high mark, else all above the low one.
+fn excess(size: u64, available: u64) -> u64 {
+    let percent = size / 100;
+    if available >= percent * (100 - HIGH) {
+        return 0;
+    }
+    percent * (100 - LOW) - available
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_disk_past_the_high_mark_is_emptied_to_the_low_one() {
+        for (available, wanted) in [(1000, 0), (150, 0), (149, 51), (0, 200)] {
+            assert_eq!(excess(1000, available), wanted, "{available}");
+        }
+        assert_eq!(excess(0, 0), 0);
+    }
+
+    #[test]
+    fn a_pod_uses_what_it_names_and_what_it_was_started_from() {
+        let started =
+            |id: &str| json!([{"name": "c", "imageID": id, "image": "", "ready": true, "restartCount": 0}]);
+        let pod = json!({
+            "spec": {
+                "initContainers": [{"name": "i", "image": "r.test/i:1"}],
+                "containers": [{"name": "c", "image": "r.test/c:1"}],
+            },
+            "status": {
+                "initContainerStatuses": started("r.test/i@sha256:1"),
+                "containerStatuses": started("r.test/c@sha256:2"),
+            },
+        });
+        let names = names(&serde_json::from_value(pod).expect("pod"));
+        let all = [
+            "r.test/i:1",
+            "r.test/c:1",
+            "r.test/i@sha256:1",
+            "r.test/c@sha256:2",
+        ];
+        assert_eq!(names, all);
+    }
+}

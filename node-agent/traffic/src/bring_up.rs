@@ -1,0 +1,136 @@
+//! Brings up the pod network, the Service proxy, DNS, the paths to other nodes and the Ingress, in that order.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use skiff_backoff::Backoff;
+use skiff_netns_proxy::{Handover, Proxy, dns};
+use skiff_pod_network::PodNetwork;
+use tokio::sync::{oneshot, watch};
+use tracing::{info, warn};
+
+use crate::{
+    context::Context, ingress, peers, pod_network, relay::ClusterDialer, services, status::NetworkStatus,
+};
+
+/// How long services wait for the ways to other nodes.
+const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The network, the proxy and DNS; the node is ready after them. Services come last. Then it reports changes of egress.
+pub(crate) async fn run(
+    context: Arc<Context>,
+    state: watch::Sender<NetworkStatus>,
+    proxy_up: watch::Sender<Option<services::Outputs>>,
+    mut handover: Handover,
+    services: Arc<services::Table>,
+    ingress: Arc<ingress::State>,
+) {
+    let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+    loop {
+        match try_bring_up(&context, &state, &mut handover).await {
+            Ok((outputs, dialer, peers)) => {
+                let mut egress = context.network().await.egress_status();
+                state.send_modify(|state| {
+                    state.network = Ok(());
+                    state.egress = Some(egress.borrow_and_update().clone());
+                });
+                info!("pod network is up");
+                // Clients that have waited for the next listener may want backends of other nodes.
+                let _ = tokio::time::timeout(PEERS_TIMEOUT, peers).await;
+                let _ = proxy_up.send(Some(outputs));
+                ingress::start(Arc::clone(&context), dialer, services, ingress);
+                while egress.changed().await.is_ok() {
+                    state.send_modify(|state| state.egress = Some(egress.borrow_and_update().clone()));
+                }
+                return;
+            }
+            Err(error) => {
+                let message = format!("{error:#}");
+                warn!(error = message, "failed to bring up the pod network");
+                state.send_modify(|state| state.network = Err(message));
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}
+
+async fn try_bring_up(
+    context: &Arc<Context>,
+    state: &watch::Sender<NetworkStatus>,
+    handover: &mut Handover,
+) -> anyhow::Result<(services::Outputs, Arc<ClusterDialer>, oneshot::Receiver<()>)> {
+    let wanted = pod_network::settings(context).await?;
+    let network = match context.network_now() {
+        Some(network) => network,
+        None => {
+            let network = PodNetwork::start(wanted).await.context("pod network")?;
+            // Addresses of pods that left nothing else are free. Before the network is shown to anybody, so that no
+            // new pod has one yet.
+            let pods = std::fs::read_dir(context.config.run_dir.join("pods"))
+                .into_iter()
+                .flatten()
+                .flatten();
+            let known: Vec<String> = pods
+                .filter_map(|pod| pod.file_name().into_string().ok())
+                .collect();
+            network
+                .retain(&known)
+                .await
+                .context("restore the addresses of existing pods")?;
+            network
+        }
+    };
+    let kubeconfig = kube::config::Kubeconfig::read_from(context.node.kubeconfig())
+        .with_context(|| format!("read kubeconfig {:?}", context.node.kubeconfig()))?;
+    let dialer = Arc::new(
+        ClusterDialer::new(Arc::clone(&network), &kubeconfig)
+            .context("set up the tunnel and relay to peer nodes")?,
+    );
+    let proxy = match context.proxy() {
+        Some(proxy) => proxy,
+        None => {
+            let proxy = Proxy::start(skiff_netns_proxy::Config {
+                node: network.node(),
+                host: network.host(),
+                dialer: Arc::clone(&dialer) as Arc<dyn skiff_netns_proxy::Dialer>,
+                translator: network
+                    .translation()
+                    .filter(|_| !context.config.userspace_proxy)
+                    .map(|translation| translation as Arc<dyn skiff_netns_proxy::Translator>),
+                handover: std::mem::take(handover),
+            })
+            .context("start the Service proxy")?;
+            services::reserved::guard(context, &proxy).await;
+            context.proxy.get_or_init(|| Arc::new(proxy))
+        }
+    };
+    network.set_predialer(proxy.predialer());
+    let listen = SocketAddr::new(IpAddr::V4(context.config.cluster_dns), 53);
+    let dns = dns::Dns::start(dns::Config {
+        domain: context.config.cluster_domain.clone(),
+        listen,
+        node: network.node(),
+        upstream: network.host(),
+        resolv_conf: "/etc/resolv.conf".into(),
+    })
+    .await
+    .with_context(|| format!("cluster DNS on {listen}"))?;
+    context.network.send_replace(Some(Arc::clone(&network)));
+    let (tried, peers) = oneshot::channel();
+    context.tasks.spawn(peers::follow(
+        Arc::clone(context),
+        network,
+        Arc::clone(&dialer),
+        state.clone(),
+        tried,
+    ));
+    let outputs = services::Outputs {
+        proxy: Arc::clone(proxy),
+        dns: Arc::new(dns),
+    };
+    Ok((outputs, dialer, peers))
+}

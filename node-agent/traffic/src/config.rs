@@ -1,0 +1,64 @@
+//! Settings of a node's traffic.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    path::PathBuf,
+};
+
+use ipnet::IpNet;
+use skiff_pod_network::{DualRange, EgressWay};
+
+/// Settings of the pod network, Services and the Ingress.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The agent's data directory.
+    pub data_dir: PathBuf,
+    /// The agent's run directory.
+    pub run_dir: PathBuf,
+    /// Whether the agent runs in a user namespace.
+    pub rootless: bool,
+    /// The cluster's DNS domain.
+    pub cluster_domain: String,
+    /// The address of the cluster DNS Service.
+    pub cluster_dns: Ipv4Addr,
+    /// The addresses of all pods of the cluster.
+    pub cluster_cidr: DualRange,
+    /// The addresses of Services.
+    pub service_cidr: DualRange,
+    /// The host addresses that node ports listen on; empty: all.
+    pub node_port_addresses: Vec<IpAddr>,
+    /// How pods reach external networks; `None`: the best available mode.
+    pub egress: Option<EgressWay>,
+    /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
+    pub userspace_proxy: bool,
+    /// Where the built-in Ingress listens.
+    pub ingress: IngressConfig,
+    /// The ports of skiff's other listeners.
+    pub own_ports: OwnPorts,
+}
+
+/// The configured ports of skiff's other listeners, which no Service or pod gets.
+#[derive(Clone, Debug)]
+pub struct OwnPorts {
+    /// The ports of an API server that has run on this machine or is configured to.
+    pub servers: Vec<u16>,
+    /// The forwarder's loopback port, if one is configured.
+    pub forwarder: Option<u16>,
+    /// The address of the kubelet endpoint; `None`: all.
+    pub kubelet_address: Option<IpAddr>,
+    /// The preferred port of the kubelet endpoint; `None` if it is off.
+    pub kubelet: Option<u16>,
+}
+
+/// Where the built-in Ingress listens.
+#[derive(Clone, Debug, Default)]
+pub struct IngressConfig {
+    /// The host address to listen on; `None`: all.
+    pub address: Option<IpAddr>,
+    /// The HTTP port; `None`: 80 if permitted, else 8080.
+    pub http_port: Option<u16>,
+    /// The HTTPS port; `None`: 443 if permitted, else 8443.
+    pub https_port: Option<u16>,
+    /// The clients whose forwarded headers are believed.
+    pub trusted_proxies: Vec<IpNet>,
+}

@@ -1,0 +1,48 @@
+//! The state that Services, the Ingress, policies and peers share.
+
+use std::sync::{Arc, OnceLock};
+
+use skiff_netns_proxy::Proxy;
+use skiff_node_client::NodeContext;
+use skiff_pod_network::PodNetwork;
+use skiff_tasks::Tasks;
+use tokio::sync::watch;
+
+use crate::config::Config;
+
+pub(crate) struct Context {
+    pub config: Config,
+    pub node: Arc<NodeContext>,
+    pub tasks: Tasks,
+    /// The port that the kubelet endpoint has bound; 0 if it is off.
+    pub kubelet_port: u16,
+    /// Set once, when the pod network is up.
+    pub network: watch::Sender<Option<Arc<PodNetwork>>>,
+    pub proxy: OnceLock<Arc<Proxy>>,
+}
+
+impl Context {
+    /// The pod network, once it is up.
+    pub async fn network(&self) -> Arc<PodNetwork> {
+        let mut receiver = self.network.subscribe();
+        match receiver
+            .wait_for(Option::is_some)
+            .await
+            .map(|network| network.clone())
+        {
+            Ok(Some(network)) => network,
+            // The sender lives as long as we do.
+            _ => std::future::pending().await,
+        }
+    }
+
+    /// The pod network if it is up.
+    pub fn network_now(&self) -> Option<Arc<PodNetwork>> {
+        self.network.borrow().clone()
+    }
+
+    /// The proxy if it is up.
+    pub fn proxy(&self) -> Option<&Arc<Proxy>> {
+        self.proxy.get()
+    }
+}

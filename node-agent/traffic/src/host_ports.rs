@@ -1,0 +1,179 @@
+//! The host ports of pods, which the Service proxy serves.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+    time::Duration,
+};
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_backoff::Backoff;
+use skiff_error_chain::chain;
+use skiff_netns_proxy::{Proxy, Service};
+use skiff_pod_network::PodAddress;
+use skiff_pod_spec::pod::{self, uid};
+use tokio::task::AbortHandle;
+
+use crate::context::Context;
+
+/// Listens on the host ports of a pod, if it has any. The task ends when it listens on all of them.
+pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Option<AbortHandle> {
+    let services = host_ports(pod, ip.v4);
+    if services.is_empty() {
+        return None;
+    }
+    let (context, pod) = (Arc::clone(context), Arc::clone(pod));
+    let task = tokio::spawn(async move {
+        let Some(proxy) = context.proxy() else { return };
+        let failed = |message| {
+            context
+                .node
+                .events
+                .pod(&pod, None, true, "FailedHostPort", message)
+        };
+        listen(proxy, services, failed).await;
+    });
+    Some(task.abort_handle())
+}
+
+/// Has the proxy listen for services; a port that somebody else has is tried again until it is free.
+async fn listen(proxy: &Proxy, mut services: Vec<Service>, failed: impl Fn(String)) {
+    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+    loop {
+        let mut left = Vec::new();
+        for service in services {
+            if let Err(error) = proxy.set(service.clone()).await {
+                failed(chain(&error));
+                left.push(service);
+            }
+        }
+        if left.is_empty() {
+            return;
+        }
+        services = left;
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// The host ports of a pod as services without a cluster address, with one backend each. `skiff services` shows of their names the pod and
+/// the port; the rest tells them from those of a pod of this name that still ends.
+fn host_ports(pod: &Pod, ip: Ipv4Addr) -> Vec<Service> {
+    let containers = pod::containers(pod);
+    let ports = containers
+        .iter()
+        .flat_map(|(_, container)| container.ports.iter().flatten());
+    ports
+        .filter_map(|port| {
+            let number = u16::try_from(port.container_port).ok()?;
+            let host_port = u16::try_from(port.host_port?).ok().filter(|port| *port != 0)?;
+            let protocol = match port.protocol.as_deref().unwrap_or("TCP") {
+                "TCP" => skiff_netns_proxy::Protocol::Tcp,
+                "UDP" => skiff_netns_proxy::Protocol::Udp,
+                _ => return None,
+            };
+            let address = port.host_ip.as_deref().and_then(|ip| ip.parse::<IpAddr>().ok());
+            let address = address.filter(|ip| !ip.is_unspecified());
+            let at = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+            let (namespace, pod_name) = (pod::namespace(pod), pod::name(pod));
+            Some(Service {
+                name: format!(
+                    "{namespace}/{pod_name}:hostport:{host_port}:{protocol:?}:{at}:{}",
+                    uid(pod)
+                ),
+                addresses: Vec::new(),
+                ports: vec![skiff_netns_proxy::Port {
+                    name: String::new(),
+                    protocol,
+                    port: number,
+                    node_port: Some(host_port),
+                    backends: vec![skiff_netns_proxy::Backend {
+                        address: (ip, number).into(),
+                        terminating: false,
+                    }],
+                }],
+                affinity: None,
+                host_addresses: address.into_iter().collect(),
+                external: Vec::new(),
+                clients: None,
+            })
+        })
+        .collect()
+}
+
+/// Stops listening on the host ports of a pod.
+pub(crate) async fn close(context: &Context, pod: &Pod) {
+    if let Some(proxy) = context.proxy() {
+        for service in host_ports(pod, Ipv4Addr::UNSPECIFIED) {
+            proxy.remove(&service.name).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skiff_netns_proxy::{Dialer, netns::Namespace};
+
+    use super::*;
+
+    #[test]
+    fn host_ports_become_services_of_the_host() {
+        let pod: Pod = serde_json::from_value(serde_json::json!({
+            "metadata": {"namespace": "default", "name": "web", "uid": "u"},
+            "spec": {"containers": [{"name": "a", "ports": [
+                {"containerPort": 80, "hostPort": 8080, "hostIP": "127.0.0.1"}, {"containerPort": 81}]}]}
+        }))
+        .expect("pod");
+        let services = host_ports(&pod, [10, 1, 0, 5].into());
+        assert_eq!(services.len(), 1);
+        assert_eq!(services[0].name, "default/web:hostport:8080:Tcp:127.0.0.1:u");
+        assert_eq!(services[0].ports[0].node_port, Some(8080));
+        assert_eq!(services[0].host_addresses, [IpAddr::from([127, 0, 0, 1])]);
+    }
+
+    #[test]
+    fn a_port_on_two_addresses_of_the_host_is_two_services() {
+        let port = |ip: &str| serde_json::json!({"containerPort": 80, "hostPort": 8080, "hostIP": ip});
+        let pod: Pod = serde_json::from_value(serde_json::json!({
+            "metadata": {"uid": "u"},
+            "spec": {"containers": [{"name": "a", "ports": [port("192.0.2.1"), port("192.0.2.2")]}]}
+        }))
+        .expect("pod");
+        let services = host_ports(&pod, [10, 1, 0, 5].into());
+        assert_eq!(services.len(), 2);
+        assert_ne!(services[0].name, services[1].name);
+    }
+
+    struct Here(Arc<Namespace>);
+
+    impl Dialer for Here {
+        fn namespace(&self, _backend: IpAddr) -> Arc<Namespace> {
+            Arc::clone(&self.0)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_host_port_that_somebody_has_is_listened_on_when_it_is_free() {
+        let here = Namespace::current("here").expect("a thread");
+        let proxy = Proxy::start(skiff_netns_proxy::Config {
+            node: Arc::clone(&here),
+            host: Arc::clone(&here),
+            dialer: Arc::new(Here(here)),
+            translator: None,
+            handover: skiff_netns_proxy::Handover::default(),
+        })
+        .expect("threads");
+        let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = taken.local_addr().expect("its address");
+        let pod: Pod = serde_json::from_value(serde_json::json!({
+            "metadata": {"uid": "u"},
+            "spec": {"containers": [{"name": "a", "ports": [
+                {"containerPort": 80, "hostPort": address.port(), "hostIP": "127.0.0.1"}]}]}
+        }))
+        .expect("pod");
+        let taken = parking_lot::Mutex::new(Some(taken));
+        let failed = |_| drop(taken.lock().take());
+        listen(&proxy, host_ports(&pod, [127, 0, 0, 1].into()), failed).await;
+        assert!(taken.lock().is_none(), "it was taken at first");
+        std::net::TcpStream::connect(address).expect("somebody listens");
+    }
+}

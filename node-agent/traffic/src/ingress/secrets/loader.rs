@@ -1,0 +1,249 @@
+//! The task that keeps the wanted Secrets current.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
+
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream, FuturesUnordered},
+};
+use k8s_openapi::api::core::v1::Secret;
+use kube::{Api, Client, api::ListParams};
+use skiff_backoff::jittered;
+use skiff_error_chain::chain;
+use skiff_ingress::Certificate;
+use skiff_ingress_rules::secret_changes::bucket;
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, interval, sleep, timeout},
+};
+use tracing::debug;
+
+use super::{
+    Loaded,
+    queue::{Queue, namespace_of},
+    signal::{self, Signal},
+};
+
+/// Each takes a connection.
+pub(super) const MAX_READS: usize = 4;
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause of a failed read before it returns to the queue.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A server of release 0.2.0 signals no changes. Then up to [`POLL_BATCH`] Secrets are read again this often.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_BATCH: usize = 20;
+/// The limit on the `tls.crt` of all Secrets of one namespace, which every node holds. A usual chain has 2 to 6 KiB.
+const NAMESPACE_BYTES: usize = 32 << 20;
+
+/// A read failed, and has been logged.
+struct ReadFailed;
+
+type ReadResult = Result<Option<Secret>, ReadFailed>;
+
+struct Loader {
+    client: Client,
+    /// The bucket of each wanted Secret.
+    wanted: BTreeMap<String, u16>,
+    loaded: watch::Sender<BTreeMap<String, Loaded>>,
+    /// The size of each certificate in use, and the sum for each namespace.
+    sizes: HashMap<String, usize>,
+    namespace_sizes: HashMap<String, usize>,
+    due: Queue,
+    reads: FuturesUnordered<BoxFuture<'static, (String, ReadResult)>>,
+    /// The Secrets being read, and whether each became due again. Two reads of one could finish in the wrong order.
+    reading: HashMap<String, bool>,
+    signals: BoxStream<'static, Signal>,
+    /// While the server signals no changes: all wanted Secrets, in the order in which they are read again.
+    polled: Option<Queue>,
+}
+
+/// Keeps `loaded` current until the sender of `wanted` is dropped.
+pub(super) async fn run(
+    client: Client,
+    mut wanted: watch::Receiver<BTreeSet<String>>,
+    loaded: watch::Sender<BTreeMap<String, Loaded>>,
+) {
+    let mut loader = Loader {
+        client,
+        loaded,
+        wanted: BTreeMap::new(),
+        sizes: HashMap::new(),
+        namespace_sizes: HashMap::new(),
+        due: Queue::default(),
+        reads: FuturesUnordered::new(),
+        reading: HashMap::new(),
+        signals: stream::pending().boxed(),
+        polled: None,
+    };
+    let mut polls = interval(POLL_INTERVAL);
+    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            changed = wanted.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                let keys = wanted.borrow_and_update().clone();
+                loader.want(keys);
+            }
+            Some(signal) = loader.signals.next() => loader.signalled(&signal),
+            Some((key, result)) = loader.reads.next() => loader.finish(&key, result),
+            _ = polls.tick(), if loader.polled.is_some() => loader.poll(),
+        }
+        loader.start_reads();
+    }
+}
+
+impl Loader {
+    fn want(&mut self, keys: BTreeSet<String>) {
+        if keys.is_empty() {
+            (self.signals, self.polled) = (stream::pending().boxed(), None);
+        } else if self.wanted.is_empty() {
+            self.signals = signal::follow(self.client.clone());
+        }
+        let dropped: Vec<_> = self.wanted.extract_if(.., |key, _| !keys.contains(key)).collect();
+        for (key, _) in dropped {
+            self.set_size(&key, 0);
+        }
+        // The controller has dropped them itself, so it needs no notice.
+        self.loaded.send_if_modified(|loaded| {
+            loaded.retain(|key, _| keys.contains(key));
+            false
+        });
+        for queue in self.polled.iter_mut().chain([&mut self.due]) {
+            queue.retain(|key| keys.contains(key));
+        }
+        for key in keys {
+            if !self.wanted.contains_key(&key) {
+                for queue in self.polled.iter_mut().chain([&mut self.due]) {
+                    queue.push(&key);
+                }
+                let bucket = bucket(&key);
+                self.wanted.insert(key, bucket);
+            }
+        }
+    }
+
+    fn signalled(&mut self, signal: &Signal) {
+        let queue = match signal {
+            Signal::Unavailable => self.polled.get_or_insert_default(),
+            Signal::Changed(_) | Signal::Reset => {
+                self.polled = None;
+                &mut self.due
+            }
+        };
+        for (key, bucket) in &self.wanted {
+            if !matches!(signal, Signal::Changed(buckets) if !buckets.contains(bucket)) {
+                queue.push(key);
+            }
+        }
+    }
+
+    fn poll(&mut self) {
+        let Some(polled) = &mut self.polled else { return };
+        let batch: Vec<_> = std::iter::from_fn(|| polled.pop()).take(POLL_BATCH).collect();
+        for key in batch {
+            polled.push(&key);
+            self.due.push(&key);
+        }
+    }
+
+    fn start_reads(&mut self) {
+        while self.reads.len() < MAX_READS
+            && let Some(key) = self.due.pop()
+        {
+            if let Some(is_due_again) = self.reading.get_mut(&key) {
+                *is_due_again = true;
+                continue;
+            }
+            self.reading.insert(key.clone(), false);
+            let client = self.client.clone();
+            let read = async move {
+                let result = read(client, &key).await;
+                (key, result)
+            };
+            self.reads.push(read.boxed());
+        }
+    }
+
+    fn finish(&mut self, key: &str, result: ReadResult) {
+        let is_due_again = self.reading.remove(key) == Some(true);
+        if !self.wanted.contains_key(key) {
+            return;
+        }
+        if is_due_again || result.is_err() {
+            self.due.push(key);
+        }
+        let state = match result {
+            Err(ReadFailed) => return,
+            Ok(Some(secret)) => self.parse(key, &secret),
+            Ok(None) => {
+                self.set_size(key, 0);
+                Loaded::Missing
+            }
+        };
+        self.loaded
+            .send_if_modified(|loaded| loaded.insert(key.to_owned(), state).as_ref() != loaded.get(key));
+    }
+
+    fn parse(&mut self, key: &str, secret: &Secret) -> Loaded {
+        let data = |name: &str| {
+            let bytes = secret.data.as_ref().and_then(|data| data.get(name));
+            bytes.map_or(&[][..], |bytes| &bytes.0)
+        };
+        let (size, own) = (data("tls.crt").len(), self.sizes.get(key).unwrap_or(&0));
+        let others = self.namespace_sizes.get(namespace_of(key)).unwrap_or(&0) - own;
+        let error = if others + size > NAMESPACE_BYTES {
+            format!(
+                "the certificates of its namespace exceed {} MiB",
+                NAMESPACE_BYTES >> 20
+            )
+        } else {
+            match Certificate::from_pem(data("tls.crt"), data("tls.key")) {
+                Ok(certificate) => {
+                    self.set_size(key, size);
+                    return Loaded::Valid(certificate.into());
+                }
+                Err(error) => chain(&error),
+            }
+        };
+        let previous = self
+            .loaded
+            .borrow()
+            .get(key)
+            .and_then(Loaded::certificate)
+            .cloned();
+        Loaded::Invalid { error, previous }
+    }
+
+    fn set_size(&mut self, key: &str, size: usize) {
+        let before = match size {
+            0 => self.sizes.remove(key),
+            _ => self.sizes.insert(key.to_owned(), size),
+        };
+        let namespace = namespace_of(key);
+        let sum = self.namespace_sizes.remove(namespace).unwrap_or(0) + size - before.unwrap_or(0);
+        if sum > 0 {
+            self.namespace_sizes.insert(namespace.to_owned(), sum);
+        }
+    }
+}
+
+/// Reads a Secret; `None` if it does not exist or has another type.
+async fn read(client: Client, key: &str) -> ReadResult {
+    let (namespace, name) = key.split_once('/').unwrap_or_default();
+    // The Node authorizer allows exactly this selector.
+    let selected = ListParams::default().fields(&format!("metadata.name={name},type=kubernetes.io/tls"));
+    let api = Api::<Secret>::namespaced(client, namespace);
+    match timeout(READ_TIMEOUT, api.list(&selected)).await {
+        Ok(Ok(list)) => return Ok(list.items.into_iter().next()),
+        Ok(Err(error)) => debug!(%error, key, "reading a TLS Secret failed; retrying"),
+        Err(_) => debug!(key, "reading a TLS Secret timed out; retrying"),
+    }
+    sleep(jittered(RETRY_DELAY)).await;
+    Err(ReadFailed)
+}

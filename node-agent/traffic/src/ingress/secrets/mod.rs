@@ -1,0 +1,95 @@
+//! Reads the TLS Secrets that Ingresses name, over a fixed number of connections.
+//!
+//! ```text
+//! wanted names ───────────────────┐
+//! the server's changes (signal) ──┼─► queue ─► at most four requests ─► loaded
+//! a timer, with an older server ──┘
+//! ```
+
+mod loader;
+mod queue;
+mod signal;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use kube::Client;
+use skiff_tasks::Tasks;
+use tokio::{sync::watch, time::Instant};
+
+use super::certificate::NamedCertificate;
+
+/// Each change is followed by a translation of all Ingresses, so many Secrets that arrive one by one share a few.
+const BATCH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The state of one Secret.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Loaded {
+    /// It does not exist, or has another type.
+    Missing,
+    Valid(NamedCertificate),
+    /// It cannot be used. The certificate that it held before stays in service.
+    Invalid {
+        error: String,
+        previous: Option<NamedCertificate>,
+    },
+}
+
+impl Loaded {
+    pub fn certificate(&self) -> Option<&NamedCertificate> {
+        match self {
+            Self::Missing => None,
+            Self::Valid(certificate) => Some(certificate),
+            Self::Invalid { previous, .. } => previous.as_ref(),
+        }
+    }
+}
+
+/// The handle of the task that reads the Secrets. Dropping it ends the task.
+pub(super) struct Secrets {
+    wanted: watch::Sender<BTreeSet<String>>,
+    loaded: watch::Receiver<BTreeMap<String, Loaded>>,
+    next_batch: Instant,
+}
+
+impl Secrets {
+    pub fn new(client: Client, tasks: &Tasks) -> Self {
+        let (wanted, (results, loaded)) = (watch::Sender::default(), watch::channel(BTreeMap::new()));
+        tasks.spawn(loader::run(client, wanted.subscribe(), results));
+        Self {
+            wanted,
+            loaded,
+            next_batch: Instant::now(),
+        }
+    }
+
+    /// Replaces the set of Secrets to follow, each as `namespace/name`.
+    pub fn request(&self, wanted: BTreeSet<String>) {
+        self.wanted
+            .send_if_modified(|known| std::mem::replace(known, wanted) != *known);
+    }
+
+    /// Returns the Secrets by `namespace/name`. One that is absent has not been read yet. Reading waits while this is held.
+    pub fn loaded(&self) -> watch::Ref<'_, BTreeMap<String, Loaded>> {
+        self.loaded.borrow()
+    }
+
+    /// Whether every requested Secret has been read.
+    pub fn is_complete(&self) -> bool {
+        let (wanted, loaded) = (self.wanted.borrow(), self.loaded());
+        wanted.iter().all(|key| loaded.contains_key(key))
+    }
+
+    /// Returns when a Secret has been read or has changed. Cancel-safe.
+    pub async fn changed(&mut self) {
+        tokio::time::sleep_until(self.next_batch).await;
+        if self.loaded.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+        self.next_batch = Instant::now() + BATCH_INTERVAL;
+    }
+}

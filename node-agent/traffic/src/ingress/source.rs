@@ -1,0 +1,228 @@
+//! The part of an Ingress that routing depends on.
+
+use std::collections::{BTreeSet, HashSet};
+
+use jiff::Timestamp;
+use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressSpec};
+use kube::ResourceExt as _;
+use skiff_ingress::{Host, PathMatch};
+use skiff_ingress_rules::{
+    Size,
+    claims::{self, Claim, Record},
+};
+
+use super::class;
+use crate::access::Restriction;
+
+/// An Ingress without its status and most of its metadata, so that changes to those cause no work.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Source {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    pub created: Option<Timestamp>,
+    pub class: Option<String>,
+    /// Empty if the Ingress is too large.
+    pub spec: IngressSpec,
+    /// The limit that the Ingress exceeds, such as `1000 paths`.
+    pub exceeded: Option<String>,
+    pub restriction: Option<Restriction>,
+    /// The Services of an Ingress that is too large and has a restriction. Other routes to them must not be open.
+    pub unserved_services: BTreeSet<String>,
+    late_claims: Record,
+    shared_with: BTreeSet<String>,
+}
+
+/// A path or a default backend of an Ingress.
+pub(super) struct SourceRoute<'a> {
+    pub host: Host,
+    pub path: PathMatch,
+    pub backend: &'a IngressBackend,
+    pub standing: Standing<'a>,
+}
+
+/// The seniority of one claim of an Ingress.
+#[derive(Clone, Copy)]
+pub(super) struct Standing<'a> {
+    pub ingress: &'a Source,
+    /// Whether another namespace named an overlapping host when the claim was made.
+    pub is_late: bool,
+    rank: i64,
+}
+
+impl<'a> Standing<'a> {
+    /// Orders claims, the senior first.
+    pub fn order(self) -> impl Ord + use<'a> {
+        (self.is_late, self.rank, self.ingress.seniority())
+    }
+
+    /// Whether the claim must leave the requests of a `senior` Ingress alone.
+    pub fn yields_to(self, senior: &Source) -> bool {
+        self.is_late && !senior.shares_with(self.ingress)
+    }
+}
+
+impl Source {
+    pub fn of(ingress: Ingress) -> Self {
+        let exceeded = ingress.spec.as_ref().and_then(exceeded_limit);
+        let restriction = Restriction::of(&ingress.metadata);
+        let unserved = ingress
+            .spec
+            .as_ref()
+            .filter(|_| exceeded.is_some() && restriction.is_some());
+        let annotation = |key| ingress.annotations().get(key).map_or("", String::as_str);
+        let shared_with = annotation(claims::SHARED_WITH_ANNOTATION)
+            .split(',')
+            .map(str::trim);
+        Self {
+            restriction,
+            unserved_services: unserved.map(service_names).unwrap_or_default(),
+            late_claims: Record::parse(annotation(claims::ANNOTATION)),
+            shared_with: shared_with
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned)
+                .collect(),
+            class: class::name(&ingress).cloned(),
+            namespace: ingress.metadata.namespace.unwrap_or_default(),
+            name: ingress.metadata.name.unwrap_or_default(),
+            uid: ingress.metadata.uid.unwrap_or_default(),
+            created: ingress.metadata.creation_timestamp.map(|time| time.0),
+            spec: ingress.spec.filter(|_| exceeded.is_none()).unwrap_or_default(),
+            exceeded,
+        }
+    }
+
+    /// Returns `namespace/name` of an object in the Ingress's namespace.
+    pub fn qualify(&self, name: &str) -> String {
+        format!("{}/{name}", self.namespace)
+    }
+
+    /// Returns `namespace/name` of the Ingress.
+    pub fn key(&self) -> String {
+        self.qualify(&self.name)
+    }
+
+    /// Orders Ingresses oldest first, and those of the same second by namespace and name.
+    pub fn seniority(&self) -> (Option<Timestamp>, &str, &str) {
+        (self.created, &self.namespace, &self.name)
+    }
+
+    /// Returns the seniority of one of its claims. The server derives the same claims (`admission/ingress_claims.rs`).
+    pub fn standing(&self, claim: Claim<'_>) -> Standing<'_> {
+        let created = self.created.map_or(0, Timestamp::as_second);
+        let late = self.late_claims.get(claim);
+        Standing {
+            ingress: self,
+            is_late: late.is_some(),
+            rank: late.unwrap_or(created),
+        }
+    }
+
+    /// Whether `other` is in the same namespace, or in one that this Ingress shares its hosts with.
+    pub fn shares_with(&self, other: &Self) -> bool {
+        self.namespace == other.namespace
+            || self.shared_with.contains(&other.namespace)
+            || self.shared_with.contains("*")
+    }
+
+    /// Returns the hosts of the rules as they are spelled, or an empty one if there are no rules.
+    fn host_names(&self) -> impl Iterator<Item = &str> {
+        let rules = self.spec.rules.as_deref().unwrap_or_default();
+        let names = rules.iter().map(|rule| rule.host.as_deref().unwrap_or_default());
+        names.chain((rules.is_empty() && self.exceeded.is_none()).then_some(""))
+    }
+
+    /// Returns the hosts of the rules, or [`Host::Any`] if there are none.
+    pub fn hosts(&self) -> Vec<Host> {
+        self.host_names().map(Host::parse).collect()
+    }
+
+    /// Returns the hosts of the rules, and of the `tls` entries that name a Secret.
+    pub fn claimed_hosts(&self) -> impl Iterator<Item = &str> {
+        let entries = self.spec.tls.iter().flatten();
+        let entries = entries.filter(|tls| tls.secret_name.as_ref().is_some_and(|name| !name.is_empty()));
+        let hosts = entries.flat_map(|tls| tls.hosts.iter().flatten());
+        self.host_names().chain(hosts.map(String::as_str))
+    }
+
+    /// Returns every path of every rule, then the default backend once for each host.
+    pub fn routes(&self) -> Vec<SourceRoute<'_>> {
+        let mut routes = Vec::new();
+        for (host, rule) in self.host_names().zip(self.spec.rules.iter().flatten()) {
+            for path in rule.http.iter().flat_map(|http| &http.paths) {
+                let text = path
+                    .path
+                    .as_deref()
+                    .filter(|text| !text.is_empty())
+                    .unwrap_or("/");
+                let (condition, claim) = match path.path_type.as_str() {
+                    "Exact" => (PathMatch::Exact(text.to_owned()), Claim::Exact(host, text)),
+                    _ => (PathMatch::Prefix(text.to_owned()), Claim::Prefix(host, text)),
+                };
+                routes.push(SourceRoute {
+                    host: Host::parse(host),
+                    path: condition,
+                    backend: &path.backend,
+                    standing: self.standing(claim),
+                });
+            }
+        }
+        if let Some(backend) = &self.spec.default_backend {
+            routes.extend(self.host_names().map(|host| SourceRoute {
+                host: Host::parse(host),
+                path: PathMatch::Default,
+                backend,
+                standing: self.standing(Claim::DefaultBackend(host)),
+            }));
+        }
+        routes
+    }
+
+    /// Returns `namespace/name` of each Service that it names.
+    pub fn services(&self) -> impl Iterator<Item = String> {
+        service_names(&self.spec)
+            .into_iter()
+            .map(|name| self.qualify(&name))
+    }
+
+    /// Returns the name of each Secret with the hosts of its entry. Repeated entries are skipped.
+    pub fn secrets(&self) -> impl Iterator<Item = (&str, Vec<Host>)> {
+        let mut seen = HashSet::new();
+        self.spec.tls.iter().flatten().filter_map(move |tls| {
+            let name = tls.secret_name.as_deref().filter(|name| !name.is_empty())?;
+            let hosts = tls.hosts.as_deref().unwrap_or_default();
+            seen.insert((name, hosts))
+                .then(|| (name, hosts.iter().map(|host| Host::parse(host)).collect()))
+        })
+    }
+}
+
+fn exceeded_limit(spec: &IngressSpec) -> Option<String> {
+    let rules = spec.rules.as_deref().unwrap_or_default();
+    let tls = spec.tls.as_deref().unwrap_or_default();
+    let paths = rules
+        .iter()
+        .flat_map(|rule| &rule.http)
+        .flat_map(|http| &http.paths);
+    let tls_hosts = tls.iter().flat_map(|entry| &entry.hosts).flatten();
+    let size = Size {
+        rules: rules.len(),
+        paths: paths.count(),
+        tls_entries: tls.len(),
+        tls_hosts: tls_hosts.count(),
+    };
+    size.exceeded_limit()
+}
+
+fn service_names(spec: &IngressSpec) -> BTreeSet<String> {
+    let paths = spec
+        .rules
+        .iter()
+        .flatten()
+        .flat_map(|rule| &rule.http)
+        .flat_map(|http| &http.paths);
+    let backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
+    backends
+        .filter_map(|backend| Some(backend.service.as_ref()?.name.clone()))
+        .collect()
+}

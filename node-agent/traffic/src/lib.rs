@@ -1,0 +1,257 @@
+//! The traffic of a node: the pod network, Services, DNS, the Ingress, NetworkPolicies and the paths to other nodes.
+//!
+//! The main path starts at [`Traffic::new`] and [`Starter::start`], and goes on in `bring_up.rs`. Pods come in at [`Traffic::attach`].
+//!
+//! ```text
+//! API server ──Services, EndpointSlices──► services ──► netns-proxy (listeners, DNS)
+//! API server ──Ingresses, Secrets────────► ingress ───► skiff-ingress
+//! API server ──Nodes─────────────────────► peers ─────► pod network (tunnel), relay (streams between agents)
+//! API server ──policies, pods────────────► policy ────► pod network (rules)
+//! ```
+
+mod access;
+mod bring_up;
+mod config;
+mod context;
+mod host_ports;
+mod ingress;
+mod peers;
+mod pod_network;
+mod policy;
+mod relay;
+mod services;
+mod status;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    os::fd::OwnedFd,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+use skiff_error_chain::chain;
+use skiff_netns_proxy::Handover;
+use skiff_node_client::NodeContext;
+use skiff_pod_network::{PodAddress, PodNetwork};
+use skiff_pod_spec::pod;
+use skiff_tasks::Tasks;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::AbortHandle,
+};
+use tracing::{Instrument as _, warn};
+
+pub use self::{
+    config::{Config, IngressConfig, OwnPorts},
+    peers::KEY,
+    pod_network::destroy_network,
+    services::reserved::release_inherited,
+    status::NetworkStatus,
+};
+use self::{context::Context, services::host_network};
+
+/// How long a stopping agent waits for its load balancer addresses to be released.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The traffic of this node, as pods and the node's endpoints use it. Cheap to clone.
+#[derive(Clone)]
+pub struct Traffic {
+    context: Arc<Context>,
+    services: Arc<services::Table>,
+    ingress: Arc<ingress::State>,
+    policies: mpsc::UnboundedSender<policy::News>,
+    status: watch::Sender<NetworkStatus>,
+}
+
+/// Starts a [`Traffic`]. This is a second step because pods need a `Traffic`, and NetworkPolicies need the pods.
+#[must_use]
+pub struct Starter {
+    traffic: Traffic,
+    news: mpsc::UnboundedReceiver<policy::News>,
+}
+
+/// A [`Traffic`] that has been started.
+#[must_use]
+pub struct Running {
+    bring_up: AbortHandle,
+    released: oneshot::Receiver<()>,
+}
+
+impl Starter {
+    /// Starts the watches, and brings the network up in the background. `local_pods` returns the pods of this node, and `handover` has
+    /// the listeners of the previous agent.
+    pub fn start(
+        self,
+        local_pods: impl Fn() -> Vec<Arc<Pod>> + Send + Sync + 'static,
+        handover: Handover,
+    ) -> Running {
+        let Traffic {
+            context,
+            services,
+            ingress,
+            status,
+            ..
+        } = self.traffic;
+        policy::start(Arc::clone(&context), local_pods, self.news);
+        let (outputs, outputs_up) = watch::channel(None);
+        let released = services::start(Arc::clone(&context), Arc::clone(&services), outputs_up);
+        let bring_up = bring_up::run(Arc::clone(&context), status, outputs, handover, services, ingress);
+        Running {
+            bring_up: context.tasks.spawn(bring_up),
+            released,
+        }
+    }
+}
+
+impl Running {
+    /// Waits briefly, after [`Tasks::stop`], until this node's load balancer addresses are released. Other nodes then take them over at
+    /// once, and not only when their leases expire.
+    pub async fn finish(self) {
+        self.bring_up.abort();
+        let _ = tokio::time::timeout(RELEASE_TIMEOUT, self.released).await;
+    }
+}
+
+impl Traffic {
+    /// Creates the traffic of a node, which does nothing until it is started. `kubelet_port` is the port that the kubelet endpoint has bound.
+    pub fn new(config: Config, node: Arc<NodeContext>, kubelet_port: u16, tasks: &Tasks) -> (Self, Starter) {
+        let (policies, news) = mpsc::unbounded_channel();
+        let traffic = Self {
+            context: Arc::new(Context {
+                config,
+                node,
+                tasks: tasks.clone(),
+                kubelet_port,
+                network: watch::Sender::new(None),
+                proxy: OnceLock::new(),
+            }),
+            services: Arc::default(),
+            ingress: Arc::default(),
+            policies,
+            status: watch::Sender::default(),
+        };
+        (traffic.clone(), Starter { traffic, news })
+    }
+
+    /// Follows the state of the network.
+    pub fn status(&self) -> watch::Receiver<NetworkStatus> {
+        self.status.subscribe()
+    }
+
+    /// Waits until the pod network is up, and returns it.
+    pub async fn network(&self) -> Arc<PodNetwork> {
+        self.context.network().await
+    }
+
+    /// Returns the pod network if it is up.
+    pub fn network_now(&self) -> Option<Arc<PodNetwork>> {
+        self.context.network_now()
+    }
+
+    /// Attaches the network namespace of a pod, once the network is up, and returns its addresses. A pod that is attached already keeps them.
+    /// For a new pod it returns when its NetworkPolicies are in force. An adopted one still has its rules, and does not wait for the API.
+    ///
+    /// # Errors
+    /// The pod has no address, or its rules are not in force. It must not run containers; the caller retries.
+    pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, String> {
+        let attached = self.network().await.attach(pod::uid(pod), netns).await;
+        let address = attached.map_err(|error| chain(&error))?;
+        if is_new {
+            let isolated = policy::isolate(&self.policies, address).await;
+            isolated.map_err(|message| format!("network policies: {message}"))?;
+        }
+        Ok(address)
+    }
+
+    /// Closes the host ports of a pod and frees its addresses. If the network is not up, the addresses are freed once it is.
+    pub async fn detach(&self, pod: &Pod) {
+        host_ports::close(&self.context, pod).await;
+        if pod::host_network(pod) {
+            return;
+        }
+        let is_up = self.network_now().is_some();
+        let (context, uid) = (Arc::clone(&self.context), pod::uid(pod).to_owned());
+        let free = async move {
+            if let Err(error) = context.network().await.detach(&uid).await {
+                warn!(error = chain(&error), "failed to detach a pod from the network");
+            }
+        };
+        let freed = tokio::spawn(free.in_current_span());
+        if is_up {
+            let _ = freed.await;
+        }
+    }
+
+    /// Listens on the host ports of a pod; `None` if it has none. The task retries ports that are taken, and ends when it has all.
+    pub fn open_host_ports(&self, pod: &Arc<Pod>, address: PodAddress) -> Option<AbortHandle> {
+        host_ports::open(&self.context, pod, address)
+    }
+
+    /// Evaluates the NetworkPolicies again, because the labels of a local pod may have changed.
+    pub fn note_relabelled(&self) {
+        let _ = self.policies.send(policy::News::Relabelled);
+    }
+
+    /// Returns the service link variables of a pod. Waits for the first list of Services.
+    pub async fn service_links(&self, pod: &Pod) -> BTreeMap<String, String> {
+        services::links(&self.context, &self.services, pod).await
+    }
+
+    /// Emits an event with the limits of a `hostNetwork` pod on a rootless node. Does nothing for other pods.
+    pub fn warn_of_host_network_limits(&self, pod: &Pod) {
+        host_network::warn_of_limits(&self.context, pod);
+    }
+
+    /// Makes cluster names resolve for such a pod, by changing the `resolv.conf` and `etc-hosts` that were just written to `dir`.
+    /// Waits for the first list of Services.
+    ///
+    /// # Errors
+    /// The files cannot be read or written.
+    pub async fn adapt_host_network_names(&self, pod: &Pod, dir: &Path) -> io::Result<()> {
+        host_network::adapt_names(&self.context, &self.services.host_pods, pod, dir).await
+    }
+
+    /// Removes the pod network of a node that has lost its name, after its pods. The next Node of this machine gets other ranges.
+    pub async fn leave(&self) {
+        if let Some(network) = self.network_now()
+            && let Err(error) = network.destroy().await
+        {
+            warn!(%error, "failed to remove the pod network");
+        } else {
+            let _ = std::fs::remove_file(pod_network::note_of_ranges(&self.context.config.run_dir));
+        }
+    }
+
+    /// Returns the JSON of the node's `/services` path.
+    pub async fn services_report(&self) -> Value {
+        let reports = match self.context.proxy() {
+            Some(proxy) => proxy.report().await,
+            None => Vec::new(),
+        };
+        json!({ "ports": reports.iter().map(services::report).collect::<Vec<_>>() })
+    }
+
+    /// Returns the JSON of the node's `/ingress` path.
+    pub fn ingress_report(&self) -> Value {
+        self.ingress.report()
+    }
+
+    /// Returns the metrics of the proxy, the pod network, the relay and the Ingress in Prometheus text format.
+    pub async fn metrics(&self) -> String {
+        let proxy = match self.context.proxy() {
+            Some(proxy) => proxy.metrics().await,
+            None => String::new(),
+        };
+        [
+            proxy,
+            skiff_pod_network::metrics(),
+            relay::metrics(),
+            self.ingress.metrics(),
+        ]
+        .concat()
+    }
+}

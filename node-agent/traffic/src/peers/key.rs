@@ -1,0 +1,143 @@
+//! The tunnel's key and port, which stay the same for as long as the node does.
+
+use std::{io, io::Write as _, path::Path};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use serde::{Deserialize, Serialize};
+use skiff_pod_network::versioned;
+
+/// Tried first, so that firewalls can be told; what other WireGuards listen on, too.
+const USUAL_PORT: u16 = 51820;
+
+/// The format of the file. 0.1.0 writes no version and ignores it.
+const VERSION: u64 = 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Saved {
+    version: Option<u64>,
+    private_key: String,
+    port: u16,
+}
+
+/// What others know this node by.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Key {
+    /// Private half.
+    pub secret: [u8; 32],
+    /// Port of the tunnel (UDP) and of the relay (TCP).
+    pub port: u16,
+}
+
+impl Key {
+    /// Reads the key, or makes one, and keeps it in `file`, which nobody else may read. A corrupt or newer file is an error.
+    pub fn load_or_make(file: &Path) -> io::Result<Self> {
+        let refuse = |problem: String| {
+            let remedy = "run the skiff version that wrote it, restore it, or delete it to have a new tunnel key generated";
+            io::Error::new(io::ErrorKind::InvalidData, format!("{problem}; {remedy}"))
+        };
+        let saved = versioned::read::<Saved>(file, VERSION).map_err(|error| refuse(error.to_string()))?;
+        if let Some(saved) = saved {
+            let secret = parse(&saved.private_key)
+                .ok_or_else(|| refuse(format!("{file:?} holds no valid private key")))?;
+            return Ok(Self {
+                secret,
+                port: saved.port,
+            });
+        }
+        let made = Self {
+            secret: rand::random(),
+            port: USUAL_PORT,
+        };
+        made.save(file)?;
+        Ok(made)
+    }
+
+    /// Returns the port in `file`, or the one that a new key gets.
+    pub fn port_in(file: &Path) -> u16 {
+        let saved = versioned::read::<Saved>(file, VERSION).ok().flatten();
+        saved.map_or(USUAL_PORT, |saved| saved.port)
+    }
+
+    /// Keeps it in `file`.
+    pub fn save(&self, file: &Path) -> io::Result<()> {
+        let saved = Saved {
+            version: Some(VERSION),
+            private_key: BASE64_STANDARD.encode(self.secret),
+            port: self.port,
+        };
+        // Replaced in one step; a temporary file of ours is readable by nobody else from the start.
+        let dir = file.parent().unwrap_or(Path::new("."));
+        let mut temporary = tempfile::NamedTempFile::new_in(dir)?;
+        temporary.write_all(&serde_json::to_vec(&saved)?)?;
+        temporary.as_file().sync_all()?;
+        temporary.persist(file)?;
+        Ok(())
+    }
+
+    /// The public half, as it is written in annotations.
+    pub fn public_text(&self) -> String {
+        BASE64_STANDARD.encode(skiff_pod_network::public_key(self.secret))
+    }
+}
+
+/// Decodes a key from base64.
+pub(super) fn parse(text: &str) -> Option<[u8; 32]> {
+    BASE64_STANDARD.decode(text).ok()?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+
+    use super::*;
+
+    #[test]
+    fn a_key_is_made_once_and_nobody_else_reads_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("tunnel.json");
+        let made = Key::load_or_make(&file).unwrap();
+        assert_eq!(Key::load_or_make(&file).unwrap(), made);
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            parse(&made.public_text()),
+            Some(skiff_pod_network::public_key(made.secret))
+        );
+        assert_eq!(parse("short"), None);
+    }
+
+    #[test]
+    fn a_key_of_0_1_0_is_read_and_saved_with_the_same_fields() {
+        const GOLDEN: &str = include_str!("../../../tests/golden/v1/tunnel.json");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("tunnel.json");
+        fs::write(&file, GOLDEN).unwrap();
+        let key = Key::load_or_make(&file).unwrap();
+        assert!(include_str!("../../../tests/golden/v1/node.json").contains(&key.public_text()));
+        key.save(&file).unwrap();
+        let mut expected: serde_json::Value = serde_json::from_str(GOLDEN).unwrap();
+        expected["version"] = 1.into();
+        let saved: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+        assert_eq!(saved, expected);
+    }
+
+    #[test]
+    fn a_corrupt_or_newer_file_is_refused_by_name_and_left_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("tunnel.json");
+        for (text, problem) in [
+            ("{", "is corrupt"),
+            (r#"{"private_key":"AAAA","port":1}"#, "no valid private key"),
+            (r#"{"version":2}"#, "format version 2"),
+        ] {
+            fs::write(&file, text).unwrap();
+            let error = Key::load_or_make(&file).unwrap_err().to_string();
+            assert!(
+                ["tunnel.json", problem, "delete it"]
+                    .iter()
+                    .all(|part| error.contains(part)),
+                "{error}"
+            );
+            assert_eq!(fs::read_to_string(&file).unwrap(), text);
+        }
+    }
+}

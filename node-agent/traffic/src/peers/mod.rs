@@ -1,0 +1,289 @@
+//! The other nodes: who they are is read from their Node objects, where this node says the same of itself.
+//!
+//! Nothing listens and no device is made while this node is the only one.
+
+mod carry;
+mod key;
+mod ranges;
+mod roster;
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::Node;
+use kube::{
+    Api,
+    api::{Patch, PatchParams},
+    runtime::watcher,
+};
+use serde_json::json;
+use skiff_node_client::retry;
+use skiff_pod_network::{HostAddresses, PodNetwork, TunnelKind};
+use tokio::sync::{oneshot, watch};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use self::{key::Key, roster::Roster};
+use crate::status::NetworkStatus;
+use crate::{context::Context, relay::ClusterDialer};
+
+/// Annotation: what names the key this node has joined with. The server gives its name to no other key.
+pub const KEY: &str = "skiff.dev/key";
+
+/// Annotation of a Node: public key of its tunnel, base64.
+const TUNNEL_KEY: &str = "skiff.dev/tunnel-key";
+/// Annotation: where its tunnel is, address and UDP port.
+const TUNNEL_ENDPOINT: &str = "skiff.dev/tunnel-endpoint";
+/// Annotation: where its agent takes streams of others, address and TCP port.
+const RELAY_ENDPOINT: &str = "skiff.dev/relay-endpoint";
+
+/// The file of the tunnel's key and port, in the data directory.
+const KEY_FILE: &str = "tunnel.json";
+
+/// Pause between two looks at the host's address. Nothing is sent for it.
+const LOOK: Duration = Duration::from_secs(2);
+/// Pause between two checks of the path MTUs. A peer with a smaller MTU drops large packets until the next one.
+const MTU_CHECK: Duration = Duration::from_secs(10);
+/// Each check visits every node, so large clusters pause this long per node, up to [`MAX_MTU_CHECK`].
+const MTU_CHECK_PER_NODE: Duration = Duration::from_millis(500);
+const MAX_MTU_CHECK: Duration = Duration::from_secs(60);
+const RANGES_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest pause after a failure.
+const MAX_RETRY: Duration = Duration::from_secs(5);
+/// A reconfiguration visits every node, so the next one waits this long per node, and changes meanwhile are applied together.
+const REST_PER_NODE: Duration = Duration::from_micros(500);
+
+/// What is open for other nodes.
+struct Open {
+    key: Key,
+    relay_port: u16,
+    _relay: AbortOnDropHandle<()>,
+}
+
+/// Follows the other nodes for ever. `tried` is dropped when those there are can be reached, or could not.
+pub(crate) async fn follow(
+    context: Arc<Context>,
+    network: Arc<PodNetwork>,
+    dialer: Arc<ClusterDialer>,
+    state: watch::Sender<NetworkStatus>,
+    tried: oneshot::Sender<()>,
+) {
+    let mut tried = Some(tried);
+    let api: Api<Node> = Api::all(context.node.client.clone());
+    let mut nodes = retry::watch(api, watcher::Config::default());
+    let mut roster = Roster::new(&context.node.name);
+    let mut open: Option<Open> = None;
+    let mut renewals = context.node.renewals.clone();
+    let mut streams = carry::Streams::default();
+    let mut looks = tokio::time::interval(LOOK);
+    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut mtu_checks = tokio::time::interval(MTU_CHECK);
+    mtu_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // What could not be carried out, or has changed, is due.
+    let mut due = None;
+    let mut rested_at = tokio::time::Instant::now();
+    let mut backoff = retry::backoff(MAX_RETRY);
+    loop {
+        tokio::select! {
+            Some(event) = nodes.next() => {
+                if roster.take(event) {
+                    due.get_or_insert(rested_at);
+                }
+            },
+            Ok(()) = renewals.changed() => {
+                if let Err(error) = renew_dialer(&context, &dialer) {
+                    warn!(error = format!("{error:#}"), "failed to update the tunnel and relay to peer nodes");
+                }
+            },
+            _ = looks.tick() => {
+                streams.look(&context, &network);
+                if open.is_some() {
+                    say(&state, &network, &dialer);
+                }
+                if !context.node.look_at_address() {
+                    continue;
+                }
+                info!(address = %context.node.host_ip(), "the host's address has changed");
+                network.greet_peers();
+                state.send_modify(|state| state.address = Some(context.node.host_ip()));
+                due = Some(tokio::time::Instant::now());
+            },
+            _ = mtu_checks.tick(), if open.is_some() => {
+                mtu_checks.reset_after((MTU_CHECK_PER_NODE * roster.size()).clamp(MTU_CHECK, MAX_MTU_CHECK));
+                due.get_or_insert_with(tokio::time::Instant::now);
+            },
+            () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
+                due = None;
+                let _tried = tried.take();
+                // The peers in known ranges are set even if the API does not answer.
+                let ranges = tokio::time::timeout(RANGES_TIMEOUT, ranges::read(&context, &network, &roster)).await;
+                let mut outcome = match ranges.context("read the cluster's pod ranges") {
+                    Ok(Ok(ranges)) => ranges::apply(&network, ranges).await,
+                    Ok(Err(error)) | Err(error) => Err(error),
+                };
+                if !roster.is_alone() || open.is_some() {
+                    outcome = outcome.and(carry_over(&context, &network, &dialer, &roster, &mut open).await);
+                }
+                context.node.node_count.send_replace(roster.size());
+                rested_at = tokio::time::Instant::now() + REST_PER_NODE * roster.size();
+                if let Err(error) = outcome {
+                    let message = format!("{error:#}");
+                    warn!(error = message, "failed to configure the tunnel and relay to peer nodes");
+                    state.send_modify(|state| state.tunnel = Some(Err(message)));
+                    due = Some(tokio::time::Instant::now() + backoff.next_jittered());
+                } else {
+                    backoff.reset();
+                    state.send_if_modified(|state| state.tunnel.take_if(|tunnel| tunnel.is_err()).is_some());
+                    if open.is_some() {
+                        say(&state, &network, &dialer);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Has the Node say how its ways to others are, unless they are in trouble.
+fn say(state: &watch::Sender<NetworkStatus>, network: &PodNetwork, dialer: &ClusterDialer) {
+    let mut text = describe(network);
+    text.push_str(&besides(
+        "UDP",
+        "a server relays the packets",
+        network.carried_peers(),
+    ));
+    text.push_str(&besides("TCP", "connections take the tunnel", dialer.unreached()));
+    let incompatible = dialer.incompatible().join(", ");
+    if !incompatible.is_empty() {
+        text.push_str(&format!(
+            "; no common relay protocol version with {incompatible}: connections take the tunnel until the older skiff is upgraded"
+        ));
+    }
+    state.send_if_modified(|state| {
+        let new = Some(Ok(text));
+        let changed = state.tunnel != new && !matches!(state.tunnel, Some(Err(_)));
+        if changed {
+            state.tunnel = new;
+        }
+        changed
+    });
+}
+
+/// What the Node says of its ways to others. It has no count of peers: each join would make every node write its status.
+fn describe(network: &PodNetwork) -> String {
+    let device = match network.tunnel_kind() {
+        Some(TunnelKind::Tun) => "a TUN device".to_owned(),
+        Some(TunnelKind::Veth(reason)) => format!("a veth pair and a packet socket ({reason})"),
+        None => "nothing yet".to_owned(),
+    };
+    format!("WireGuard tunnel to other nodes by {device}")
+}
+
+/// What is said if a protocol does not get through to some nodes.
+fn besides(protocol: &str, instead: &str, mut nodes: Vec<String>) -> String {
+    if nodes.is_empty() {
+        return String::new();
+    }
+    nodes.sort();
+    let nodes = nodes.join(", ");
+    format!("; {protocol} does not get through to {nodes}: {instead}")
+}
+
+fn renew_dialer(context: &Context, dialer: &ClusterDialer) -> anyhow::Result<()> {
+    let kubeconfig =
+        kube::config::Kubeconfig::read_from(context.node.kubeconfig()).context("read the kubeconfig")?;
+    dialer.renew(&kubeconfig)
+}
+
+async fn carry_over(
+    context: &Context,
+    network: &Arc<PodNetwork>,
+    dialer: &Arc<ClusterDialer>,
+    roster: &Roster,
+    open: &mut Option<Open>,
+) -> anyhow::Result<()> {
+    // Before the relay listens.
+    dialer.keys.set(roster.node_keys());
+    let opened = match open {
+        Some(opened) => opened,
+        None => open.insert(open_listeners(context, network, dialer).await?),
+    };
+    let own = context.node.host_ip();
+    let wanted = [
+        // A restored Node may name an earlier key, for which peers would refuse this node.
+        (KEY, context.node.key().to_owned()),
+        (TUNNEL_KEY, opened.key.public_text()),
+        (TUNNEL_ENDPOINT, SocketAddr::new(own, opened.key.port).to_string()),
+        (
+            RELAY_ENDPOINT,
+            SocketAddr::new(own, opened.relay_port).to_string(),
+        ),
+    ];
+    if !roster.own_has(&wanted) {
+        let annotations: std::collections::BTreeMap<_, _> = wanted.into_iter().collect();
+        let body = json!({ "metadata": { "annotations": annotations } });
+        Api::<Node>::all(context.node.client.clone())
+            .patch(&context.node.name, &PatchParams::default(), &Patch::Merge(body))
+            .await
+            .context("publish this node's tunnel endpoints")?;
+    }
+    network
+        .set_host_addresses(HostAddresses::Nodes, roster.addresses())
+        .await;
+    let peers = roster.peers();
+    network
+        .set_peers(&peers)
+        .await
+        .context("configure the tunnel's peers")?;
+    dialer
+        .set_peers(&roster.relay_peers())
+        .context("configure the relay's peers")
+}
+
+/// Returns the port that the tunnel and the relay try first.
+pub(crate) fn port(data_dir: &Path) -> u16 {
+    Key::port_in(&data_dir.join(KEY_FILE))
+}
+
+/// Opens tunnel and relay. The ports are the same as before if they are free.
+async fn open_listeners(
+    context: &Context,
+    network: &Arc<PodNetwork>,
+    dialer: &Arc<ClusterDialer>,
+) -> anyhow::Result<Open> {
+    let file: PathBuf = context.config.data_dir.join(KEY_FILE);
+    let mut key = Key::load_or_make(&file).with_context(|| format!("the tunnel's key {file:?}"))?;
+    let port = key.port;
+    let host = network.host();
+    let bound = host.run(move || {
+        let bind = |port| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port));
+        bind(port).or_else(|_| bind(0))
+    });
+    let socket = bound.await?.context("a UDP socket for the tunnel")?;
+    let bound = socket.local_addr().context("the tunnel's port")?.port();
+    if bound != key.port {
+        key.port = bound;
+        key.save(&file)
+            .with_context(|| format!("the tunnel's key {file:?}"))?;
+    }
+    let towards = match context.node.server_address().await {
+        Some(IpAddr::V4(address)) => address,
+        _ => Ipv4Addr::LOCALHOST,
+    };
+    network
+        .open_tunnel(socket, key.secret, towards)
+        .await
+        .context("the tunnel")?;
+    let (relay_port, relay) = dialer.serve(key.port).await.context("the relay's port")?;
+    info!(port = key.port, relay_port, kind = ?network.tunnel_kind(), "listening for peer nodes");
+    Ok(Open {
+        key,
+        relay_port,
+        _relay: relay,
+    })
+}

@@ -1,0 +1,89 @@
+//! The settings of this node's pod network, and its removal.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::Node;
+use skiff_pod_network::{DualRange, PodNetwork};
+
+use crate::{config::Config, context::Context};
+
+/// This node's ranges of pod addresses: given by the node controller, and kept for a start without the API.
+async fn pod_ranges(context: &Context) -> anyhow::Result<DualRange> {
+    if let Some(ranges) = noted_ranges(&context.config.run_dir) {
+        return Ok(ranges);
+    }
+    let cidrs = |node: &Option<Arc<Node>>| {
+        let cidrs = node.as_ref()?.spec.as_ref()?.pod_cidrs.as_ref()?;
+        (!cidrs.is_empty()).then(|| cidrs.join(","))
+    };
+    let mut nodes = context.node.object.subscribe();
+    let node = nodes.wait_for(|node| cidrs(node).is_some()).await?.clone();
+    let text = cidrs(&node).unwrap_or_default();
+    let ranges = text.parse().with_context(|| format!("podCIDRs {text:?}"))?;
+    let _ = std::fs::write(note_of_ranges(&context.config.run_dir), text);
+    Ok(ranges)
+}
+
+/// File that keeps them as long as the machine is up.
+pub(crate) fn note_of_ranges(run_dir: &Path) -> PathBuf {
+    run_dir.join("pod-cidr")
+}
+
+fn noted_ranges(run_dir: &Path) -> Option<DualRange> {
+    let text = std::fs::read_to_string(note_of_ranges(run_dir)).ok()?;
+    text.trim().parse().ok()
+}
+
+/// How the pod network of this node is to be, as soon as the node has its ranges.
+pub(crate) async fn settings(context: &Context) -> anyhow::Result<skiff_pod_network::Config> {
+    let ranges = pod_ranges(context).await?;
+    anyhow::ensure!(
+        ranges.v6.is_some() == context.config.cluster_cidr.v6.is_some(),
+        "the Node has podCIDRs {ranges} in a cluster with {}: delete the Node so that it is assigned new ones",
+        context.config.cluster_cidr
+    );
+    Ok(network_with(&context.config, ranges))
+}
+
+/// How the pod network of this node was, if it ever came up.
+fn earlier_network(config: &Config) -> Option<skiff_pod_network::Config> {
+    Some(network_with(config, noted_ranges(&config.run_dir)?))
+}
+
+fn network_with(config: &Config, pod_cidr: DualRange) -> skiff_pod_network::Config {
+    skiff_pod_network::Config {
+        dir: config.run_dir.join("network"),
+        cluster_cidr: config.cluster_cidr,
+        pod_cidr,
+        service_cidr: config.service_cidr,
+        rootless: config.rootless,
+        egress: config.egress,
+    }
+}
+
+/// Removes the pod network of a node whose agent is not running. Does nothing if the network never came up.
+///
+/// # Errors
+/// The network cannot be entered or removed. Calling it again is harmless.
+pub async fn destroy_network(config: &Config) -> anyhow::Result<()> {
+    let Some(network) = earlier_network(config).filter(|network| network.dir.exists()) else {
+        return Ok(());
+    };
+    let network = PodNetwork::start(network).await.context("find the pod network")?;
+    network.destroy().await.context("remove the pod network")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pod_range_file_of_version_1_is_read() {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/v1");
+        assert_eq!(noted_ranges(&golden).unwrap().to_string(), "10.244.0.0/24");
+    }
+}

@@ -1,0 +1,238 @@
+//! NetworkPolicies: watches them, and the namespaces and pods that those of this node's pods name as peers, and gives the pod
+//! network its rules. A pod's rules are in force before its first container starts.
+
+mod scope;
+mod seen;
+mod select;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, select_all},
+};
+use k8s_openapi::api::{
+    core::v1::{Namespace, Pod},
+    networking::v1::NetworkPolicy,
+};
+use kube::{Api, Client, runtime::watcher::Config};
+use skiff_error_chain::chain;
+use skiff_pod_network::{PodAddress, policy::Rules};
+use skiff_pod_spec::pod::uid;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
+use tracing::warn;
+
+use self::{
+    scope::{Needs, Scope},
+    seen::Seen,
+    select::{PodFacts, World},
+};
+use crate::context::Context;
+
+/// Changes that come together are carried over together.
+const GATHER: Duration = Duration::from_millis(50);
+/// Pause after a failure.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The watches that rules are made from.
+struct Watches {
+    client: Client,
+    node: String,
+    policies: Seen<NetworkPolicy, NetworkPolicy>,
+    namespaces: Option<Seen<Namespace, Namespace>>,
+    pods: BTreeMap<Scope, Seen<Pod, PodFacts>>,
+}
+
+impl Watches {
+    fn new(client: Client, node: &str) -> Self {
+        let keep = |policy: &NetworkPolicy| Some(policy.clone());
+        Self {
+            policies: Seen::watch(Api::all(client.clone()), Config::default(), keep),
+            client,
+            node: node.to_owned(),
+            namespaces: None,
+            pods: BTreeMap::new(),
+        }
+    }
+
+    fn are_listed(&self) -> bool {
+        self.policies.is_listed
+            && self.namespaces.iter().all(|seen| seen.is_listed)
+            && self.pods.values().all(|seen| seen.is_listed)
+    }
+
+    /// Takes the next event of any; true when something is different. Safe to cancel.
+    async fn next(&mut self) -> bool {
+        let mut all: Vec<BoxFuture<'_, bool>> = vec![self.policies.next().boxed()];
+        all.extend(self.namespaces.as_mut().map(|seen| seen.next().boxed()));
+        for seen in self.pods.values_mut() {
+            all.push(seen.next().boxed());
+        }
+        select_all(all).await.0
+    }
+
+    /// Starts and ends watches as the pods of this node need, and returns their rules; `None` until new watches have listed,
+    /// because rules from a part of the peers would deny the rest.
+    fn rules(&mut self, own: &[PodFacts]) -> Option<Rules> {
+        let needs = Needs::of(self.policies.objects.values(), own);
+        if !needs.has_namespace_selectors() {
+            self.namespaces = None;
+        } else if self.namespaces.is_none() {
+            let keep = |namespace: &Namespace| Some(namespace.clone());
+            self.namespaces = Some(Seen::watch(
+                Api::all(self.client.clone()),
+                Config::default(),
+                keep,
+            ));
+        }
+        if self.namespaces.as_ref().is_some_and(|seen| !seen.is_listed) {
+            return None;
+        }
+        let none = BTreeMap::new();
+        let namespaces = self.namespaces.as_ref().map_or(&none, |seen| &seen.objects);
+        let scopes = needs.scopes(namespaces);
+        self.pods.retain(|scope, _| scopes.contains(scope));
+        for scope in scopes {
+            let watch = |scope: &Scope| watch_pods(self.client.clone(), scope, self.node.clone());
+            self.pods.entry(scope).or_insert_with_key(watch);
+        }
+        let others: Vec<_> = self
+            .pods
+            .values()
+            .flat_map(|seen| seen.objects.values())
+            .collect();
+        let world = World {
+            policies: &self.policies.objects,
+            own,
+            others: &others,
+            namespaces,
+        };
+        self.are_listed().then(|| world.rules())
+    }
+}
+
+/// Watches the pods of a scope that are not on `node`. They are filtered here, so that the server can share one watch among nodes.
+fn watch_pods(client: Client, scope: &Scope, node: String) -> Seen<Pod, PodFacts> {
+    let api = match &scope.namespace {
+        Some(namespace) => Api::namespaced(client, namespace),
+        None => Api::all(client),
+    };
+    let config = Config {
+        label_selector: Some(scope.labels.clone()).filter(|labels| !labels.is_empty()),
+        ..Config::default()
+    };
+    Seen::watch(api, config, move |pod: &Pod| {
+        let is_own = pod.spec.as_ref()?.node_name.as_ref() == Some(&node);
+        PodFacts::of(pod).filter(|_| !is_own)
+    })
+}
+
+/// What is to be known of the pods of this node.
+pub(crate) enum News {
+    /// One has these addresses, and no container yet. The answer comes when its rules are in force.
+    Attached(PodAddress, oneshot::Sender<Result<(), String>>),
+    /// One may have other labels.
+    Relabelled,
+}
+
+/// Returns when the rules of a pod that has just got its addresses are in force; never when the agent ends. Source: Kubernetes,
+/// "Network Policies", pod lifecycle: a pod is isolated before any of its containers is started.
+///
+/// # Errors
+/// What the kernel refused, if the pod has any rules.
+pub(crate) async fn isolate(news: &mpsc::UnboundedSender<News>, address: PodAddress) -> Result<(), String> {
+    let (answer, answered) = oneshot::channel();
+    let _ = news.send(News::Attached(address, answer));
+    match answered.await {
+        Ok(outcome) => outcome,
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// Follows the policies for as long as there may be news.
+pub(crate) fn start(
+    context: Arc<Context>,
+    local_pods: impl Fn() -> Vec<Arc<Pod>> + Send + Sync + 'static,
+    news: mpsc::UnboundedReceiver<News>,
+) {
+    let tasks = context.tasks.clone();
+    let (client, node) = (context.node.client.clone(), context.node.name.clone());
+    let own = {
+        let context = Arc::clone(&context);
+        async move || {
+            let addresses = context.network().await.addresses().await;
+            let pods = local_pods();
+            let pods = pods.iter();
+            pods.filter_map(|pod| Some(PodFacts::at(pod, addresses.get(uid(pod))?.all())))
+                .collect()
+        }
+    };
+    let set = async move |rules| {
+        let network = context.network().await;
+        network.set_rules(rules).await.map_err(|error| chain(&error))
+    };
+    let task = async move { follow(client, &node, own, set, news).await };
+    tasks.spawn_essential("network policies", task);
+}
+
+/// Has `set` put rules in force for the pods that `own` says this node has. What these are is never asked of the API, which
+/// gets to know their addresses late.
+async fn follow(
+    client: Client,
+    node: &str,
+    own: impl AsyncFn() -> Vec<PodFacts>,
+    set: impl AsyncFn(Rules) -> Result<(), String>,
+    mut news: mpsc::UnboundedReceiver<News>,
+) {
+    let mut watches = Watches::new(client, node);
+    let mut due = None;
+    let mut waiting = Vec::new();
+    let mut in_force = None;
+    loop {
+        let has_policies = watches.policies.is_listed;
+        let changed = tokio::select! {
+            // What is there already goes into the same rules.
+            biased;
+            changed = watches.next() => changed,
+            Some(news) = news.recv() => match news {
+                News::Attached(address, answer) => {
+                    waiting.push((address, answer));
+                    due = Some(Instant::now());
+                    false
+                }
+                News::Relabelled => true,
+            },
+            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if has_policies && due.is_some() => {
+                let own = own().await;
+                // Each watch that finishes its list is a change, and so is the deletion of the policy that needs one.
+                let Some(rules) = watches.rules(&own) else {
+                    due = None;
+                    continue;
+                };
+                let outcome = if in_force.as_ref() == Some(&rules) {
+                    Ok(())
+                } else {
+                    set(rules.clone()).await
+                };
+                due = outcome.as_ref().err().map(|error| {
+                    warn!(error, "failed to apply NetworkPolicies");
+                    Instant::now() + RETRY
+                });
+                for (address, answer) in waiting.drain(..) {
+                    let has_rules = rules.contains_key(&address.v4.into());
+                    let _ = answer.send(if has_rules { outcome.clone() } else { Ok(()) });
+                }
+                in_force = outcome.is_ok().then_some(rules);
+                false
+            }
+        };
+        if changed {
+            due.get_or_insert_with(|| Instant::now() + GATHER);
+        }
+    }
+}

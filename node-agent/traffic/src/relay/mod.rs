@@ -1,0 +1,345 @@
+//! Service connections to backends of other nodes: the two agents relay them as streams over TLS, which costs a fraction of
+//! what packets through the tunnel cost.
+//!
+//! ```text
+//! client ─► proxy ═ dial ═ TLS over TCP, host to host ═ serve ═► socket made inside the backend's pod
+//! ```
+
+mod dial;
+pub(crate) mod keys;
+mod predial;
+#[cfg(test)]
+#[path = "../../../client/src/socket/testing.rs"]
+mod testing;
+mod tls;
+mod version;
+mod wire;
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::RwLock;
+use skiff_netns_proxy::{
+    Dialer, Predial, Protocol,
+    accept::{Reserve, Shed, accept_all},
+    budget::{DESCRIPTORS, Holder, Pool},
+    netns::Namespace,
+    relay::{LONGEST_CONNECT, Moved, abort},
+    remote::{self, Opener},
+};
+use skiff_node_client::socket::{ReadsAhead, settle};
+use skiff_pod_network::{DualRange, PodNetwork, policy::Flow};
+use tokio::{
+    io::AsyncReadExt as _,
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    time::timeout,
+};
+use tokio_rustls::{TlsAcceptor, TlsStream};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, warn};
+
+use self::{
+    dial::NodeDialer,
+    predial::Predials,
+    tls::Identity,
+    wire::{Connection, Purpose, Question, Stream},
+};
+
+/// How long a handshake may take.
+const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
+/// A connection that nobody asks anything of is closed after this long.
+const LONGEST_IDLE: Duration = Duration::from_secs(90);
+/// A peer that is silent for this long is gone: see `silence`.
+const GONE_AFTER: Duration = Duration::from_secs(20);
+
+/// The client of a stream that an Ingress proxy opens. No real client has port 0.
+pub(crate) const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+static SHED: Shed = Shed::new(
+    "skiff_relay_connections_shed_total",
+    "Connections of other agents reset for want of descriptors, or of a share of them",
+);
+
+/// How many connections of other agents were not served, in Prometheus text.
+pub(crate) fn metrics() -> String {
+    SHED.metrics()
+}
+
+/// Another node, as the relay sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RelayPeer {
+    /// Name of the node.
+    pub name: String,
+    /// Addresses of its pods.
+    pub range: DualRange,
+    /// Where its agent listens.
+    pub address: SocketAddr,
+    /// The key of its certificate, if the server shows it.
+    pub key: Option<String>,
+}
+
+/// How the proxy reaches backends: in their own namespace here, or by the agent of their node.
+pub(crate) struct ClusterDialer {
+    network: Arc<PodNetwork>,
+    identity: RwLock<Arc<Identity>>,
+    peers: RwLock<Peers>,
+    pub keys: keys::NodeKeys,
+    predials: Predials,
+    /// The backends of served Ingresses.
+    ingress_backends: RwLock<HashSet<SocketAddr>>,
+}
+
+/// The other nodes, each with the way to it.
+#[derive(Default)]
+struct Peers {
+    all: Vec<(RelayPeer, Arc<NodeDialer>)>,
+    /// PodDirs in `all` by the first addresses of ranges, which don't overlap.
+    by_first: BTreeMap<IpAddr, usize>,
+}
+
+impl Peers {
+    fn add(&mut self, peer: RelayPeer, dialer: Arc<NodeDialer>) {
+        let ranges = peer.range.all().map(|range| (range.network(), self.all.len()));
+        self.by_first.extend(ranges);
+        self.all.push((peer, dialer));
+    }
+
+    /// The node that has the pod with this address.
+    fn at(&self, address: IpAddr) -> Option<&(RelayPeer, Arc<NodeDialer>)> {
+        let (_, place) = self.by_first.range(..=address).next_back()?;
+        self.all
+            .get(*place)
+            .filter(|(peer, _)| peer.range.contains(address))
+    }
+}
+
+impl ClusterDialer {
+    /// Without any other node. `kubeconfig` holds the node's certificate.
+    pub fn new(network: Arc<PodNetwork>, kubeconfig: &kube::config::Kubeconfig) -> anyhow::Result<Self> {
+        Ok(Self {
+            network,
+            identity: RwLock::new(Arc::new(Identity::of(kubeconfig)?)),
+            peers: RwLock::default(),
+            keys: keys::NodeKeys::default(),
+            predials: Predials::default(),
+            ingress_backends: RwLock::default(),
+        })
+    }
+
+    /// Uses the certificate that `kubeconfig` holds now. Streams that are open stay.
+    pub fn renew(&self, kubeconfig: &kube::config::Kubeconfig) -> anyhow::Result<()> {
+        *self.identity.write() = Arc::new(Identity::of(kubeconfig)?);
+        for (peer, dialer) in &mut self.peers.write().all {
+            *dialer = self.dialer(peer)?;
+        }
+        Ok(())
+    }
+
+    fn dialer(&self, peer: &RelayPeer) -> anyhow::Result<Arc<NodeDialer>> {
+        let tls = self.identity().client(&peer.name, peer.key.as_deref())?;
+        let network = Arc::clone(&self.network);
+        Ok(Arc::new(NodeDialer::new(
+            &peer.name,
+            peer.address,
+            tls,
+            self.network.host(),
+            Box::new(move |client| origin(&network, client)),
+        )))
+    }
+
+    /// The nodes whose agents did not answer last, so that connections to their pods take the tunnel.
+    pub fn unreached(&self) -> Vec<String> {
+        self.names(|dialer| dialer.is_looking() && !dialer.is_incompatible())
+    }
+
+    /// The nodes whose agents share no relay protocol version with this one; connections to their pods take the tunnel too.
+    pub fn incompatible(&self) -> Vec<String> {
+        self.names(NodeDialer::is_incompatible)
+    }
+
+    fn names(&self, matches: impl Fn(&NodeDialer) -> bool) -> Vec<String> {
+        let peers = self.peers.read();
+        let matching = peers.all.iter().filter(|(_, dialer)| matches(dialer));
+        matching.map(|(peer, _)| peer.name.clone()).collect()
+    }
+
+    fn identity(&self) -> Arc<Identity> {
+        Arc::clone(&self.identity.read())
+    }
+
+    /// Sets who the other nodes are. Streams that are open stay.
+    pub fn set_peers(&self, wanted: &[RelayPeer]) -> anyhow::Result<()> {
+        let mut peers = self.peers.write();
+        let mut new = Peers::default();
+        for peer in wanted {
+            let known = peers
+                .at(peer.range.v4.network().into())
+                .filter(|(known, _)| known == peer)
+                .map(|(_, dialer)| Arc::clone(dialer));
+            let dialer = match known {
+                Some(dialer) => dialer,
+                None => self.dialer(peer)?,
+            };
+            new.add(peer.clone(), dialer);
+        }
+        *peers = new;
+        Ok(())
+    }
+
+    /// Sets the backends that other nodes' Ingress proxies may reach whatever NetworkPolicies say, as this node's proxy does.
+    pub fn set_ingress_backends(&self, backends: HashSet<SocketAddr>) {
+        *self.ingress_backends.write() = backends;
+    }
+
+    /// Listens on the host's port `port`, or any other if that is taken, for the agents of other nodes. Returns the port;
+    /// ends with the handle.
+    pub async fn serve(self: &Arc<Self>, port: u16) -> io::Result<(u16, AbortOnDropHandle<()>)> {
+        let host = self.network.host();
+        let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        let listener = match host.tcp_listener(any(port)).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => host.tcp_listener(any(0)).await?,
+            other => other?,
+        };
+        let port = listener.local_addr()?.port();
+        let listener = TcpListener::from_std(listener)?;
+        let dialer = Arc::clone(self);
+        let task = tokio::spawn(async move {
+            let serve = |stream: TcpStream, from: SocketAddr| {
+                // The second descriptor is for the backend.
+                let Ok(permit) = DESCRIPTORS.take(Pool::Relay, Holder::outside(from.ip()), 2) else {
+                    SHED.add();
+                    return abort(&stream);
+                };
+                let dialer = Arc::clone(&dialer);
+                tokio::spawn(async move {
+                    let _permit = permit;
+                    if let Err(error) = dialer.serve_agent(stream, from.ip()).await {
+                        debug!(%from, %error, "a connection of another agent ended");
+                    }
+                });
+            };
+            let shed = || {
+                warn!("reset a peer agent's connection: too many open files");
+                SHED.add();
+            };
+            accept_all(listener, &Reserve::default(), shed, serve).await;
+        });
+        Ok((port, AbortOnDropHandle::new(task)))
+    }
+
+    /// Serves one connection of another agent: one stream after another.
+    async fn serve_agent(&self, stream: TcpStream, from: IpAddr) -> io::Result<()> {
+        let server = Arc::clone(&self.identity().server);
+        let (node, mut connection) = authenticate(server, stream).await?;
+        let key = tls::peer_key(connection.get_ref().1);
+        let (home, mut returned) = mpsc::unbounded_channel();
+        loop {
+            let asked = timeout(LONGEST_IDLE, wire::asked(&mut connection)).await;
+            let Ok(question) = asked else { return Ok(()) };
+            let question = question?;
+            let dial = async {
+                self.keys.check(&node, &key)?;
+                match question.purpose {
+                    Purpose::Stream => self.dial(&node, question).await.map(Some),
+                    Purpose::Predial => self.predial_for(&node, from, question).await.map(|()| None),
+                }
+            };
+            let dialled = tokio::select! {
+                dialled = dial => dialled,
+                // It says nothing before the answer: it has given up.
+                _ = connection.read_u8() => return Ok(()),
+            };
+            wire::answer(&mut connection, dialled.as_ref().map(drop)).await?;
+            let Ok(Some(backend)) = dialled else { continue };
+            let far = Stream::new(connection, home.downgrade());
+            let moved = Moved::default();
+            tokio::select! {
+                relayed = remote::relay(&backend, Box::new(far), &moved) => relayed?,
+                () = self.keys.replaced(&node, &key) => return Err(io::ErrorKind::PermissionDenied.into()),
+            };
+            let back = returned.try_recv();
+            connection = back.map_err(|_| io::Error::from(io::ErrorKind::ConnectionReset))?;
+        }
+    }
+
+    /// Connects to a backend of this node from inside its own namespace, with the client's address. Whoever asked gives up sooner if there are other backends.
+    async fn dial(&self, node: &str, question: Question) -> io::Result<TcpStream> {
+        let Question { backend, client, .. } = question;
+        if !self.may_speak_for(node, client.ip()) {
+            return Err(io::Error::from_raw_os_error(libc::EACCES));
+        }
+        let is_ingress = client == INGRESS_CLIENT && self.ingress_backends.read().contains(&backend);
+        // A client on the loopback is one of that node's, which is nobody special here.
+        if !is_ingress && !self.network.allows(Flow::between(Protocol::Tcp, client, backend)) {
+            return Err(io::Error::from_raw_os_error(libc::EACCES));
+        }
+        let Some(pod) = self.network.pod(backend.ip()) else {
+            return Err(io::Error::from_raw_os_error(libc::EHOSTUNREACH));
+        };
+        timeout(LONGEST_CONNECT, pod.tcp_connect_as(backend, client)).await?
+    }
+
+    /// A node may name its own pods as clients, and anybody outside of the cluster.
+    fn may_speak_for(&self, node: &str, client: IpAddr) -> bool {
+        let peers = self.peers.read();
+        let owner = peers.at(client.to_canonical());
+        owner.map_or(!self.network.has(client), |(peer, _)| peer.name == node)
+    }
+}
+
+/// Completes the TLS handshake with another agent within [`HANDSHAKE_DEADLINE`]; returns its node's name.
+async fn authenticate(
+    server: Arc<rustls::ServerConfig>,
+    stream: TcpStream,
+) -> io::Result<(String, Connection)> {
+    let accept = TlsAcceptor::from(server).accept(settle(stream, GONE_AFTER)?);
+    let accepted = timeout(HANDSHAKE_DEADLINE, accept)
+        .await?
+        .map_err(version::explain)?;
+    let certificate = accepted.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let node = tls::node_of(certificate.ok_or(io::ErrorKind::PermissionDenied)?)?;
+    Ok((node, TlsStream::from(accepted)))
+}
+
+/// Where packets of `client` to pods of other nodes begin: in its own namespace if it is a pod, so that they have its address, which policies
+/// there know.
+fn origin(network: &PodNetwork, client: IpAddr) -> Arc<Namespace> {
+    network
+        .pod(client.to_canonical())
+        .unwrap_or_else(|| network.node())
+}
+
+#[async_trait::async_trait]
+impl Dialer for ClusterDialer {
+    fn namespace(&self, backend: IpAddr) -> Arc<Namespace> {
+        self.network.namespace(backend)
+    }
+
+    fn remote(&self, backend: IpAddr) -> Option<Arc<dyn Opener>> {
+        let peers = self.peers.read();
+        let (_, dialer) = peers.at(backend.to_canonical())?;
+        Some(Arc::clone(dialer) as Arc<dyn Opener>)
+    }
+
+    fn origin(&self, client: IpAddr, backend: IpAddr) -> Arc<Namespace> {
+        if self.peers.read().at(backend.to_canonical()).is_some() {
+            origin(&self.network, client)
+        } else {
+            self.network.namespace(backend)
+        }
+    }
+
+    fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
+        Dialer::allows(&*self.network, protocol, client, backend)
+    }
+
+    async fn predial_remote(&self, client: IpAddr, to: SocketAddr) -> Predial {
+        self.predial_at_owner(client, to).await
+    }
+}

@@ -1,0 +1,222 @@
+//! Tells the `loadbalancer` controller, by annotations of the Node, which LoadBalancer services this node can listen for.
+//!
+//! The ports are tested whether or not the service has this node's address or any backend, so the answer does not depend on what the
+//! controller makes of it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use k8s_openapi::api::core::v1::{Node, Service};
+use kube::{
+    Api, ResourceExt as _,
+    api::{Patch, PatchParams},
+};
+use serde_json::json;
+use skiff_netns_proxy::{Port, Protocol, Proxy};
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::convert;
+use crate::context::Context;
+
+/// Annotation: the comma-separated UIDs of the services that the node can listen for at its own addresses.
+const SERVED: &str = "skiff.dev/load-balancers";
+/// Annotation: the lowest port that the node may listen on.
+const LOWEST_PORT: &str = "skiff.dev/lowest-port";
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns the lowest port that the agent and its pods may bind in the host's network namespace.
+pub(super) fn lowest_port(context: &Context) -> u16 {
+    if !context.config.rootless {
+        return 0;
+    }
+    let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
+    text.ok()
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or(1024)
+}
+
+/// The services that this node can listen for.
+pub(super) struct Balancers {
+    /// UIDs by service name.
+    served: BTreeMap<String, String>,
+    annotations: watch::Sender<Option<Annotations>>,
+}
+
+type Annotations = BTreeMap<&'static str, String>;
+
+impl Balancers {
+    /// Starts the task that writes the annotations; it ends with this value.
+    pub fn start(context: Arc<Context>) -> Self {
+        let (annotations, wanted) = watch::channel(None);
+        context.tasks.spawn(annotate(Arc::clone(&context), wanted));
+        Self {
+            served: BTreeMap::new(),
+            annotations,
+        }
+    }
+
+    /// Records the UID of a service that can be served, or that it cannot.
+    pub fn set(&mut self, name: &str, uid: Option<String>) {
+        match uid {
+            Some(uid) => self.served.insert(name.to_owned(), uid),
+            None => self.served.remove(name),
+        };
+    }
+
+    /// Has what was recorded written to the Node.
+    pub fn publish(&self, context: &Context) {
+        let uids: Vec<&str> = self.served.values().map(String::as_str).collect();
+        let new = Some(
+            [
+                (SERVED, uids.join(",")),
+                (LOWEST_PORT, lowest_port(context).to_string()),
+            ]
+            .into(),
+        );
+        self.annotations
+            .send_if_modified(|known| std::mem::replace(known, new) != *known);
+    }
+}
+
+/// Writes the annotations whenever they change or the Node lacks them.
+async fn annotate(context: Arc<Context>, mut wanted: watch::Receiver<Option<Annotations>>) {
+    let api: Api<Node> = Api::all(context.node.client.clone());
+    let mut nodes = context.node.object.subscribe();
+    loop {
+        let (node, annotations) = (
+            nodes.borrow_and_update().clone(),
+            wanted.borrow_and_update().clone(),
+        );
+        if let Some((node, annotations)) = node.zip(annotations)
+            && annotations
+                .iter()
+                .any(|(key, value)| node.annotations().get(*key) != Some(value))
+        {
+            let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+            if let Err(error) = api
+                .patch(&context.node.name, &PatchParams::default(), &patch)
+                .await
+            {
+                warn!(%error, "failed to publish the load balancers that this node can serve");
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+        }
+        tokio::select! {
+            changed = wanted.changed() => if changed.is_err() { return },
+            Ok(()) = nodes.changed() => {}
+        }
+    }
+}
+
+/// Whether the controller may give this service the addresses of nodes.
+pub(super) fn wants_node_addresses(service: &Service) -> bool {
+    let is_ours = service.spec.as_ref().is_some_and(|spec| {
+        spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none()
+    });
+    is_ours && !convert::is_from_pool(service)
+}
+
+/// Returns each port once, with the backends of all its traffic policies and families.
+pub(super) fn merge<'p>(ports: impl Iterator<Item = &'p Port>) -> Vec<Port> {
+    let mut merged: BTreeMap<_, Port> = BTreeMap::new();
+    for port in ports {
+        merged
+            .entry((port.protocol, port.port))
+            .and_modify(|known| known.backends.extend_from_slice(&port.backends))
+            .or_insert_with(|| port.clone());
+    }
+    merged.into_values().collect()
+}
+
+/// Returns why the service `name` cannot have this node's addresses. `ports` are its ports with all their backends.
+pub(super) async fn obstacle(
+    context: &Context,
+    proxy: &Proxy,
+    services: &BTreeMap<String, Arc<Service>>,
+    name: &str,
+    ports: &[Port],
+) -> Option<String> {
+    let own = convert::names(name);
+    for ip in context.node.host_ips() {
+        for port in ports {
+            let address = SocketAddr::new(ip, port.port);
+            // A pod on the host's network answers there itself.
+            if port.backends.iter().any(|backend| backend.address == address) {
+                continue;
+            }
+            let cause = match older_holder(services, name, port.protocol, address) {
+                Some(holder) => format!("service {holder} has this port"),
+                None => match proxy.can_listen(&own, port.protocol, address).await {
+                    Ok(()) => continue,
+                    Err(error) if error.kind() == io::ErrorKind::PermissionDenied => format!(
+                        "a rootless node may not use this port; choose one from {}, or run `sysctl net.ipv4.ip_unprivileged_port_start={}` as root",
+                        lowest_port(context),
+                        port.port
+                    ),
+                    Err(error) => error.to_string(),
+                },
+            };
+            return Some(format!(
+                "the load balancer does not get the address of node {}: listen on {address}: {cause}",
+                context.node.name
+            ));
+        }
+    }
+    None
+}
+
+/// Finds an older service that shows this address and port. It keeps them while it has no backends, and so no listener.
+fn older_holder<'s>(
+    services: &'s BTreeMap<String, Arc<Service>>,
+    name: &str,
+    protocol: Protocol,
+    address: SocketAddr,
+) -> Option<&'s str> {
+    let own = (services.get(name)?.creation_timestamp(), name);
+    let holds = |service: &Service| {
+        let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+        let ports: BTreeSet<_> = ports
+            .map(|port| (convert::protocol(port.protocol.as_deref()), port.port))
+            .collect();
+        ports.contains(&(Some(protocol), address.port().into()))
+            && convert::balancer_addresses(service).any(|ip| ip == address.ip())
+    };
+    let all = services.iter().map(|(name, service)| (name.as_str(), service));
+    all.filter(|(_, service)| wants_node_addresses(service))
+        .find(|(name, service)| (service.creation_timestamp(), *name) < own && holds(service))
+        .map(|(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_older_of_two_services_keeps_a_port() {
+        let service = |name: &str, year: u32| {
+            let service = json!({
+                "metadata": {"creationTimestamp": format!("{year}-01-01T00:00:00Z")},
+                "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]},
+                "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}},
+            });
+            (
+                name.to_owned(),
+                Arc::new(serde_json::from_value(service).unwrap()),
+            )
+        };
+        let services = BTreeMap::from([service("n/new", 2021), service("n/old", 2020)]);
+        let holder = |name, protocol, at: &str| older_holder(&services, name, protocol, at.parse().unwrap());
+        assert_eq!(holder("n/new", Protocol::Tcp, "192.0.2.1:80"), Some("n/old"));
+        assert_eq!(holder("n/old", Protocol::Tcp, "192.0.2.1:80"), None);
+        assert_eq!(holder("n/new", Protocol::Udp, "192.0.2.1:80"), None);
+        assert_eq!(holder("n/new", Protocol::Tcp, "192.0.2.2:80"), None);
+    }
+}

@@ -1,0 +1,515 @@
+//! Services: watches Services and EndpointSlices of all namespaces and hands them to the proxy and to DNS as plain values.
+
+mod announce;
+mod balancer;
+mod convert;
+mod health;
+pub(crate) mod host_network;
+mod links;
+pub(crate) mod reserved;
+mod retry;
+pub(crate) mod subscription;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::StreamExt as _;
+use k8s_openapi::api::{
+    core::v1::{Pod, Service},
+    discovery::v1::EndpointSlice,
+};
+use kube::{
+    Api, ResourceExt as _,
+    runtime::watcher::{self, Event},
+};
+use parking_lot::RwLock;
+use serde_json::json;
+use skiff_netns_proxy::{
+    Claimant, PortGuard as _, PortReport, Protocol, Proxy,
+    dns::{Dns, ServiceRecord},
+};
+use skiff_pod_network::HostAddresses;
+use skiff_pod_spec::pod;
+use tokio::sync::oneshot;
+use tokio::sync::watch;
+use tracing::warn;
+
+use self::{
+    announce::Announcer, balancer::Balancers, convert::Place, health::Healths, reserved::Reservations,
+    retry::Retries,
+};
+use crate::context::Context;
+
+/// Label of a slice with the name of its service.
+const SERVICE_NAME: &str = "kubernetes.io/service-name";
+
+/// The service of the API servers.
+const API_SERVICE: &str = "default/kubernetes";
+
+/// Label of a node with its zone.
+const ZONE: &str = "topology.kubernetes.io/zone";
+
+/// Label of a node that load balancers leave out.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// The services as last seen, for service links.
+#[derive(Debug)]
+pub(crate) struct Table {
+    services: RwLock<BTreeMap<String, Arc<Service>>>,
+    synced: watch::Sender<bool>,
+    pub host_pods: host_network::Requests,
+    pub subscription: subscription::Subscription,
+}
+
+impl Default for Table {
+    fn default() -> Self {
+        Self {
+            services: RwLock::default(),
+            synced: watch::Sender::new(false),
+            host_pods: host_network::Requests::default(),
+            subscription: subscription::Subscription::default(),
+        }
+    }
+}
+
+impl Table {
+    /// Service links of a pod. Waits for the first list of services. `api` replaces the cluster address of the API server.
+    async fn links(&self, pod: &Pod, api: Option<SocketAddr>) -> BTreeMap<String, String> {
+        let mut synced = self.synced.subscribe();
+        let _ = synced.wait_for(|synced| *synced).await;
+        let all = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.enable_service_links)
+            .unwrap_or(true);
+        let services = self.services.read();
+        let moved = api.zip(services.get(API_SERVICE)).map(|(api, service)| {
+            let mut service = Service::clone(service);
+            let spec = service.spec.get_or_insert_default();
+            spec.cluster_ip = Some(api.ip().to_string());
+            spec.ports
+                .iter_mut()
+                .flatten()
+                .for_each(|port| port.port = api.port().into());
+            service
+        });
+        let listed = services.iter().map(|(name, service)| match &moved {
+            Some(moved) if name == API_SERVICE => moved,
+            _ => service,
+        });
+        links::variables(listed, pod::namespace(pod), all)
+    }
+}
+
+/// Returns the service links of a pod, with an address of the API server that it can reach.
+pub(crate) async fn links(context: &Context, table: &Table, pod: &Pod) -> BTreeMap<String, String> {
+    let api = host_network::is_outside(context, pod).then_some(context.node.forwarder);
+    table.links(pod, api).await
+}
+
+/// Where services go.
+#[derive(Clone)]
+pub(crate) struct Outputs {
+    pub proxy: Arc<Proxy>,
+    pub dns: Arc<Dns>,
+}
+
+/// Watches until the agent ends. Services are carried over once `outputs` is there. What is returned resolves after the stop, when this
+/// node no longer answers for addresses that another one may have.
+pub(crate) fn start(
+    context: Arc<Context>,
+    table: Arc<Table>,
+    outputs: watch::Receiver<Option<Outputs>>,
+) -> oneshot::Receiver<()> {
+    let (announcer, announcing) = Announcer::start(Arc::clone(&context));
+    let task = run(Arc::clone(&context), table, outputs, announcer);
+    context.tasks.spawn_essential("services", task);
+    announcing
+}
+
+/// Both kinds, as the watches have them.
+#[derive(Default)]
+struct Known {
+    services: BTreeMap<String, Arc<Service>>,
+    /// By service, then by slice name.
+    slices: BTreeMap<String, BTreeMap<String, EndpointSlice>>,
+    services_listed: bool,
+    slices_listed: bool,
+    /// Where this node is.
+    place: Place,
+}
+
+/// What has been made of services.
+struct Made {
+    /// Names the proxy knows.
+    proxied: BTreeSet<String>,
+    healths: Healths,
+    /// Services with ports nobody serves, which have been told so.
+    warned: BTreeSet<String>,
+    announcer: Announcer,
+    balancers: Balancers,
+    reservations: Reservations,
+}
+
+async fn run(
+    context: Arc<Context>,
+    table: Arc<Table>,
+    mut outputs: watch::Receiver<Option<Outputs>>,
+    announcer: Announcer,
+) {
+    let services: Api<Service> = Api::all(context.node.client.clone());
+    let slices: Api<EndpointSlice> = Api::all(context.node.client.clone());
+    let config = || watcher::Config::default();
+    let mut services = skiff_node_client::retry::watch(services, config());
+    let slice_config = config().labels(SERVICE_NAME);
+    let mut slices = skiff_node_client::retry::watch(slices, slice_config);
+    let mut own = context.node.object.subscribe();
+    own.mark_changed();
+    let mut known = Known::default();
+    known.place.node.clone_from(&context.node.name);
+    known
+        .place
+        .node_port_addresses
+        .clone_from(&context.config.node_port_addresses);
+    known.place.server = context.node.server_here();
+    known.place.address = Some(context.node.host_ip());
+    known.place.addresses = own_addresses();
+    let mut listing_services: BTreeMap<String, Arc<Service>> = BTreeMap::new();
+    let mut listing_slices: Vec<EndpointSlice> = Vec::new();
+    let mut dirty: BTreeSet<String> = BTreeSet::new();
+    let mut made = Made {
+        proxied: BTreeSet::new(),
+        healths: Healths::default(),
+        warned: BTreeSet::new(),
+        announcer,
+        balancers: Balancers::start(Arc::clone(&context)),
+        reservations: Reservations::load(&context),
+    };
+    let mut names = host_network::Names::default();
+    let mut retries = Retries::default();
+    let mut waiting = true;
+    let mut is_first = true;
+    let mut services_changed = false;
+    loop {
+        let due = retries.next();
+        tokio::select! {
+            Some(event) = services.next() => match event {
+                Event::Init => listing_services.clear(),
+                Event::InitApply(service) => {
+                    listing_services.insert(key(&service), Arc::new(service));
+                }
+                Event::InitDone => {
+                    dirty.extend(known.services.keys().cloned());
+                    known.services = std::mem::take(&mut listing_services);
+                    dirty.extend(known.services.keys().cloned());
+                    known.services_listed = true;
+                    services_changed = true;
+                    table.services.write().clone_from(&known.services);
+                    table.synced.send_replace(true);
+                }
+                Event::Apply(service) => {
+                    let key = key(&service);
+                    let service = Arc::new(service);
+                    table.services.write().insert(key.clone(), Arc::clone(&service));
+                    known.services.insert(key.clone(), service);
+                    services_changed = true;
+                    dirty.insert(key);
+                }
+                Event::Delete(service) => {
+                    let key = key(&service);
+                    table.services.write().remove(&key);
+                    known.services.remove(&key);
+                    services_changed = true;
+                    dirty.insert(key);
+                }
+            },
+            Some(event) = slices.next() => match event {
+                Event::Init => listing_slices.clear(),
+                Event::InitApply(slice) => listing_slices.push(slice),
+                Event::InitDone => {
+                    dirty.extend(known.slices.keys().cloned());
+                    known.slices.clear();
+                    for slice in std::mem::take(&mut listing_slices) {
+                        dirty.extend(known.add(slice));
+                    }
+                    known.slices_listed = true;
+                }
+                Event::Apply(slice) => dirty.extend(known.add(slice)),
+                Event::Delete(slice) => dirty.extend(known.remove(&slice)),
+            },
+            Ok(()) = own.changed() => {
+                let Some(node) = own.borrow_and_update().clone() else { continue };
+                made.reservations.note_node(&node);
+                let place = Place {
+                    zone: node.labels().get(ZONE).cloned(),
+                    is_excluded: node.labels().contains_key(EXCLUDED),
+                    address: Some(context.node.host_ip()),
+                    addresses: own_addresses(),
+                    ..known.place.clone()
+                };
+                if known.place != place {
+                    known.place = place;
+                    dirty.extend(known.services.keys().cloned());
+                }
+            }
+            () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
+                dirty.extend(retries.due(tokio::time::Instant::now()));
+            }
+            () = table.host_pods.arrived.notified() => {}
+            () = table.subscription.requested.notified() => {}
+            changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
+        }
+        let ready = known.services_listed && known.slices_listed && made.reservations.is_ready();
+        let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
+            continue;
+        };
+        // The Ingress listens once it has its Services. A load balancer that had its port before a restart gets there first.
+        if is_first && made.reservations.is_ingress_waiting() {
+            table.subscription.requested.notify_one();
+        } else {
+            table.subscription.publish(&known, &dirty);
+        }
+        if is_first {
+            // In one step: a name that is missing would be taken for one that does not exist.
+            outputs.dns.replace(known.records());
+        }
+        let has_new_claims = std::mem::take(&mut services_changed);
+        dirty.extend(
+            made.reservations
+                .update(&context, &known, has_new_claims, &outputs.proxy)
+                .await,
+        );
+        let changed = is_first || !dirty.is_empty();
+        if let Some(network) = context.network_now().filter(|_| changed) {
+            network
+                .set_host_addresses(HostAddresses::Services, known.host_addresses())
+                .await;
+        }
+        for name in std::mem::take(&mut dirty) {
+            let listening = carry_over(&context, &known, &name, &outputs, &mut made).await;
+            retries.note(&name, listening, tokio::time::Instant::now());
+        }
+        if changed {
+            made.balancers.publish(&context);
+        }
+        names
+            .update(&context, &table.host_pods, &outputs.dns, changed, || {
+                known.records()
+            })
+            .await;
+        if std::mem::take(&mut is_first) {
+            let proxy = Arc::clone(&outputs.proxy);
+            context.tasks.spawn(async move { proxy.close_unwanted().await });
+            if let Some(translation) = context.network_now().and_then(|network| network.translation()) {
+                translation.complete().await;
+            }
+        }
+    }
+}
+
+/// All addresses of this machine.
+fn own_addresses() -> Vec<IpAddr> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let addresses = interfaces.filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|known| known.ip().into());
+        v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+    });
+    addresses.collect()
+}
+
+/// Hands a service as it is now to the proxy and to DNS. False: one of its ports could not be listened on.
+async fn carry_over(
+    context: &Context,
+    known: &Known,
+    name: &str,
+    outputs: &Outputs,
+    made: &mut Made,
+) -> bool {
+    let service = known.services.get(name);
+    let slices = known.slices_of(name);
+    let record = service.map(|service| convert::record(service, &slices));
+    outputs.dns.set(name, record);
+    let announced = service.and_then(|service| {
+        let address = convert::announced(service, &slices, &known.place)?;
+        Some((address, Arc::clone(service)))
+    });
+    made.announcer.set(name, announced);
+    let proxied = service
+        .map(|service| convert::service(name, service, &slices, &known.place))
+        .unwrap_or_default();
+    // What goes is closed first: an address may move from one of the two to the other.
+    for name in convert::names(name) {
+        if !proxied.services.iter().any(|service| service.name == name) && made.proxied.remove(&name) {
+            outputs.proxy.remove(&name).await;
+        }
+    }
+    let mut failures = Vec::new();
+    let balanced = service.filter(|service| balancer::wants_node_addresses(service));
+    let ports = proxied.services.iter().filter(|_| balanced.is_some());
+    let ports = balancer::merge(ports.flat_map(|service| &service.ports));
+    for service in proxied.services {
+        made.proxied.insert(service.name.clone());
+        if let Err(error) = outputs.proxy.set(service).await {
+            failures.push(skiff_error_chain::chain(&error));
+        }
+    }
+    let obstacle = balancer::obstacle(context, &outputs.proxy, &known.services, name, &ports).await;
+    let uid = balanced.and_then(|service| service.uid());
+    made.balancers.set(name, uid.filter(|_| obstacle.is_none()));
+    failures.extend(obstacle);
+    let reserved = proxied.health.and_then(|(port, _)| {
+        let address = health::everywhere(port);
+        let checked = made
+            .reservations
+            .rules
+            .check(Claimant::HostPort, Protocol::Tcp, address);
+        Some((address, checked.err()?.into()))
+    });
+    let health = made
+        .healths
+        .set(name, proxied.health.filter(|_| reserved.is_none()))
+        .await;
+    if let Some((address, error)) = reserved.or(health.err()) {
+        failures.push(format!(
+            "listen on {address} for health checks of service {name}: {error}"
+        ));
+    }
+    let Some(service) = service else {
+        made.warned.remove(name);
+        return true;
+    };
+    if !convert::has_unserved_ports(service) {
+        made.warned.remove(name);
+    } else if made.warned.insert(name.to_owned()) {
+        let message = "SCTP ports are not supported: skiff proxies only TCP and UDP".to_owned();
+        context
+            .node
+            .events
+            .service(service, true, "UnsupportedProtocol", message);
+    }
+    for message in &failures {
+        warn!(error = message, "failed to listen on a Service port");
+        context
+            .node
+            .events
+            .service(service, true, "FailedToListen", message.clone());
+    }
+    failures.is_empty()
+}
+
+impl Known {
+    fn slices_of(&self, service: &str) -> Vec<&EndpointSlice> {
+        self.slices
+            .get(service)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .collect()
+    }
+
+    /// This host's addresses and the external addresses of all services.
+    fn host_addresses(&self) -> BTreeSet<IpAddr> {
+        let external = self
+            .services
+            .values()
+            .flat_map(|service| convert::external_addresses(service));
+        external.chain(self.place.addresses.iter().copied()).collect()
+    }
+
+    /// What DNS says of all services.
+    fn records(&self) -> BTreeMap<String, ServiceRecord> {
+        let record = |(name, service): (&String, &Arc<Service>)| {
+            (name.clone(), convert::record(service, &self.slices_of(name)))
+        };
+        self.services.iter().map(record).collect()
+    }
+
+    /// Adds or replaces a slice; returns its service, and before it the one that had the slice until now.
+    fn add(&mut self, slice: EndpointSlice) -> impl Iterator<Item = String> + use<> {
+        let before = self.remove(&slice);
+        let owner = owner(&slice);
+        self.slices
+            .entry(owner.clone())
+            .or_default()
+            .insert(slice.name_any(), slice);
+        before.into_iter().chain([owner])
+    }
+
+    /// Removes a slice; returns the service that had it, whatever its label says now.
+    fn remove(&mut self, slice: &EndpointSlice) -> Option<String> {
+        let name = slice.name_any();
+        let namespace = format!("{}/", namespace(slice));
+        let of_namespace = self
+            .slices
+            .range_mut(namespace.clone()..)
+            .take_while(|(service, _)| service.starts_with(&namespace));
+        let mut removed = of_namespace.filter_map(|(service, slices)| {
+            slices.remove(&name)?;
+            Some((service.clone(), slices.is_empty()))
+        });
+        let (service, is_last) = removed.next()?;
+        if is_last {
+            self.slices.remove(&service);
+        }
+        Some(service)
+    }
+}
+
+/// What a port has done, as `skiff services` reads it. Times in microseconds.
+pub(crate) fn report(port: &PortReport) -> serde_json::Value {
+    let micros = |time: Option<Duration>| time.map(|time| time.as_micros() as u64);
+    let backends = port.backends.iter().map(|backend| {
+        json!({
+            "address": backend.address, "connections": backend.connections, "inFlight": backend.in_flight,
+            "failing": backend.failing,
+        })
+    });
+    json!({
+        "service": port.service, "port": port.port, "protocol": port.protocol, "connections": port.connections,
+        "inFlight": port.in_flight, "failures": port.failures, "retries": port.retries, "received": port.received,
+        "sent": port.sent, "connectP50": micros(port.connect_p50), "connectP99": micros(port.connect_p99),
+        "backends": backends.collect::<Vec<_>>(),
+    })
+}
+
+fn key(service: &Service) -> String {
+    format!(
+        "{}/{}",
+        service.metadata.namespace.as_deref().unwrap_or("default"),
+        service.name_any()
+    )
+}
+
+fn namespace(slice: &EndpointSlice) -> &str {
+    slice.metadata.namespace.as_deref().unwrap_or("default")
+}
+
+fn owner(slice: &EndpointSlice) -> String {
+    let name = slice.labels().get(SERVICE_NAME).cloned().unwrap_or_default();
+    format!("{}/{name}", namespace(slice))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slice_that_is_given_to_another_service_leaves_the_one_before() {
+        let slice = |service: &str| -> EndpointSlice {
+            let labels = json!({ SERVICE_NAME: service });
+            let slice =
+                json!({"metadata": {"name": "s", "namespace": "n", "labels": labels}, "addressType": "IPv4"});
+            serde_json::from_value(slice).expect("slice")
+        };
+        let mut known = Known::default();
+        assert_eq!(Vec::from_iter(known.add(slice("a"))), ["n/a"]);
+        assert_eq!(Vec::from_iter(known.add(slice("b"))), ["n/a", "n/b"]);
+        assert_eq!(Vec::from_iter(known.slices.keys()), ["n/b"]);
+        assert_eq!(known.remove(&slice("a")).as_deref(), Some("n/b"));
+        assert!(known.slices.is_empty());
+    }
+}

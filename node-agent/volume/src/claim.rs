@@ -1,0 +1,201 @@
+//! PersistentVolumeClaims and generic ephemeral volumes, bound to `local` or `hostPath` PersistentVolumes. Containers bind the
+//! volume's own directory, so the pod's directories hold none of its data.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::Volume;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
+use kube::{Api, ResourceExt as _};
+use skiff_pod_spec::pod;
+
+use crate::error::Error;
+use crate::fs::unblock;
+use crate::plugin::Teardown;
+use crate::provisioned;
+use crate::{
+    fsgroup::FsGroup,
+    holds::{self, Hold},
+    hostpath,
+    plugin::{self, Plugin, Ready, Request},
+};
+
+pub(super) struct Claim;
+
+#[async_trait]
+impl Plugin for Claim {
+    fn name(&self) -> &'static str {
+        "claim"
+    }
+
+    fn serves(&self, volume: &Volume) -> bool {
+        volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some()
+    }
+
+    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+        let (claim, read_only) = match &request.volume.persistent_volume_claim {
+            Some(source) => (source.claim_name.clone(), source.read_only == Some(true)),
+            None => (
+                format!("{}-{}", pod::name(request.pod), request.volume.name),
+                false,
+            ),
+        };
+        let volume = bound_volume(request, claim).await?;
+        let spec = volume.spec.clone().unwrap_or_default();
+        if spec.volume_mode.as_deref() == Some("Block") || is_used_as_device(request) {
+            return Err(Error::Block);
+        }
+        if spec.local.is_none() && spec.host_path.is_none() {
+            return Err(plugin::unsupported(&spec));
+        }
+        let name = volume.name_any();
+        let is_provisioned = provisioned::is_stored_on(&volume, &request.context.node.name);
+        if !is_provisioned && !is_reachable(request, &spec).await? {
+            return Err(Error::NodeAffinity(name));
+        }
+        let is_exclusive = spec
+            .access_modes
+            .iter()
+            .flatten()
+            .any(|mode| mode == "ReadWriteOncePod");
+        request.save_record(self, Some(&name)).await?;
+        hold(request, &name, is_exclusive).await?;
+        let path = if is_provisioned {
+            provisioned::open(request.context, &volume).await?
+        } else {
+            existing_path(request, &spec).await?
+        };
+        let read_only = read_only || spec.mount_options.iter().flatten().any(|option| option == "ro");
+        // As in Kubernetes, hostPath and read-only volumes keep their owners.
+        if let Some(group) = FsGroup::of(request.pod).filter(|_| spec.local.is_some() && !read_only) {
+            apply_group(request, &name, &path, group).await?;
+        }
+        Ok(Ready { path, read_only })
+    }
+
+    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
+        let Some(name) = volume.record.handle.clone() else {
+            return Ok(());
+        };
+        let run_dir = volume.run_dir.to_owned();
+        unblock(move || holds::release(&run_dir, &name))
+            .await
+            .map_err(Error::Remove)
+    }
+}
+
+/// Reads the claim and its volume, and checks that they refer to each other.
+async fn bound_volume(request: &Request<'_>, name: String) -> Result<PersistentVolume, Error> {
+    let client = &request.context.node.client;
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), pod::namespace(request.pod));
+    let Some(claim) = claims.get_opt(&name).await? else {
+        let kind = "persistentvolumeclaim";
+        return Err(Error::NotFound { kind, name });
+    };
+    let mut owners = claim.owner_references().iter();
+    let is_owned = owners.any(|owner| owner.controller == Some(true) && owner.uid == pod::uid(request.pod));
+    if request.volume.ephemeral.is_some() && !is_owned {
+        return Err(Error::NotOwner(name));
+    }
+    // `status.phase` is not checked: the scheduler does not wait for it either.
+    let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
+    let bound = bound
+        .filter(|name| !name.is_empty())
+        .ok_or(Error::Unbound(name))?;
+    let volume: PersistentVolume = Api::all(client.clone()).get(bound).await?;
+    let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    match reference.and_then(|reference| reference.uid.clone()) {
+        None => Err(Error::Unbound(claim.name_any())),
+        uid if uid == claim.uid() => Ok(volume),
+        Some(_) => Err(Error::OtherClaim(bound.to_owned())),
+    }
+}
+
+fn is_used_as_device(request: &Request<'_>) -> bool {
+    pod::containers(request.pod).iter().any(|(_, container)| {
+        let mut devices = container.volume_devices.iter().flatten();
+        devices.any(|device| device.name == request.volume.name)
+    })
+}
+
+/// Checks the node affinity, which the scheduler has not done for a pod that sets `nodeName`.
+async fn is_reachable(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Result<bool, Error> {
+    let Some(required) = spec
+        .node_affinity
+        .as_ref()
+        .and_then(|affinity| affinity.required.as_ref())
+    else {
+        return Ok(true);
+    };
+    let nodes: Api<Node> = Api::all(request.context.node.client.clone());
+    let node = nodes.get(&request.context.node.name).await?;
+    Ok(skiff_pod_spec::placement::matches(required, &node))
+}
+
+/// Records that the pod uses the volume, unless it is exclusive and another pod does.
+async fn hold(request: &Request<'_>, volume: &str, is_exclusive: bool) -> Result<(), Error> {
+    let store = request.context.store();
+    let (own, volume) = (Hold::new(&request.dirs.run, volume), volume.to_owned());
+    unblock(move || {
+        let _lock = store.lock()?;
+        if is_exclusive && store.holds(&volume)?.iter().any(|hold| *hold != own) {
+            return Err(Error::InUse(volume));
+        }
+        own.take().map_err(Error::io("create", own.path()))
+    })
+    .await
+}
+
+/// Returns the path of a volume that an administrator has written.
+async fn existing_path(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Result<PathBuf, Error> {
+    if let Some(source) = &spec.host_path {
+        return hostpath::prepare(request, source).await;
+    }
+    let path = PathBuf::from(spec.local.as_ref().map_or("", |source| &source.path));
+    let open = |path: &Path| {
+        fs::read_dir(path)
+            .map(drop)
+            .map_err(Error::io("open the local volume's directory", path))
+    };
+    request.on_host_path(&path, open).await?;
+    Ok(path)
+}
+
+/// Applies `fsGroup`, unless that was done for a pod that still uses the volume: this one before a restart of the agent, or
+/// another. A failure is an event and does not stop the pod, as with a kubelet.
+async fn apply_group(request: &Request<'_>, volume: &str, path: &Path, group: FsGroup) -> Result<(), Error> {
+    let warn = |reason, message| {
+        request
+            .context
+            .node
+            .events
+            .pod(request.pod, None, true, reason, message)
+    };
+    let holds = request.context.store().holds(volume)?;
+    let gid = match holds.iter().find_map(Hold::group) {
+        Some(gid) => gid,
+        None => {
+            let path = path.to_owned();
+            if let Err(error) = unblock(move || group.apply(&path)).await {
+                let message = format!(
+                    "Cannot set the group of volume {volume} to fsGroup {}: {error}",
+                    group.gid
+                );
+                warn("VolumePermissionChangeFailed", message);
+            }
+            group.gid
+        }
+    };
+    if gid != group.gid {
+        let message = format!(
+            "The requested fsGroup is {}, but the volume {volume} is in use with fsGroup {gid}",
+            group.gid
+        );
+        warn("AlreadyMountedVolume", message);
+    }
+    let own = Hold::new(&request.dirs.run, volume);
+    skiff_tasks::offload::in_place(|| own.set_group(gid)).map_err(Error::io("write to", own.path()))
+}

@@ -1,0 +1,51 @@
+//! The settings and caches that all volumes of a node share.
+
+use std::{collections::HashMap, sync::Arc};
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use skiff_image_pull::Puller;
+use skiff_node_client::NodeContext;
+use skiff_pod_spec::{Capacity, NodeDirs};
+
+use crate::{
+    local::{Store, stats::Stats},
+    objects::Objects,
+};
+
+/// Settings of a node's volumes.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The agent's directories.
+    pub dirs: NodeDirs,
+    /// Whether the agent runs in a user namespace.
+    pub rootless: bool,
+    /// The machine's resources: the default of the downward API, and the limit of memory volumes.
+    pub capacity: Capacity,
+}
+
+/// A cached ServiceAccount token.
+pub(crate) struct Token {
+    pub text: String,
+    pub renew_at: Timestamp,
+    /// [`NodeContext::renewals`] when it was requested. After a renewal, its signing key may be about to be retired.
+    pub renewals: u64,
+}
+
+pub(crate) struct Context {
+    pub config: Config,
+    pub node: Arc<NodeContext>,
+    pub puller: Puller,
+    /// The ConfigMaps, Secrets and trust bundles of pods' volumes.
+    pub objects: Arc<Objects>,
+    /// By pod UID, then by account, audience and lifetime.
+    pub tokens: Mutex<HashMap<String, HashMap<String, Token>>>,
+    /// The latest usage of provisioned volumes.
+    pub stats: Stats,
+}
+
+impl Context {
+    pub fn store(&self) -> Store {
+        Store::new(&self.config.dirs)
+    }
+}

@@ -1,0 +1,116 @@
+//! emptyDir volumes, on disk or in memory.
+
+use std::{
+    fs, io,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    path::Path,
+};
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
+use k8s_openapi::api::core::v1::Volume;
+use skiff_pod_spec::quantity;
+use skiff_pod_spec::resources;
+use tracing::warn;
+
+use crate::error::Error;
+use crate::fs::tmpfs;
+use crate::plugin::Teardown;
+use crate::{
+    fsgroup::FsGroup,
+    plugin::{Plugin, Ready, Request},
+};
+
+pub(super) struct EmptyDir;
+
+#[async_trait]
+impl Plugin for EmptyDir {
+    fn name(&self) -> &'static str {
+        "emptyDir"
+    }
+
+    fn serves(&self, volume: &Volume) -> bool {
+        volume.empty_dir.is_some()
+    }
+
+    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+        let source = request.volume.empty_dir.clone().unwrap_or_default();
+        let path = request.scratch_dir();
+        let memory = resources::memory_limit(request.pod).unwrap_or(i64::MAX);
+        let memory = memory.min(request.context.config.capacity.memory);
+        let group = FsGroup::of(request.pod).map(|group| group.gid);
+        let dir = path.clone();
+        request
+            .on_pod_dir(move || empty_dir(&dir, &source, group, memory))
+            .await?;
+        let read_only = false;
+        Ok(Ready { path, read_only })
+    }
+
+    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
+        volume.unmount_scratch_dir().await
+    }
+}
+
+/// Makes an emptyDir, for all users and the pod's group. A group that is not mapped here is left out: the files stay root's.
+/// One in memory holds at most `memory` bytes.
+///
+/// It has no mode until all else is done: so one that is only half made is known, and that of another is the pod's own to change.
+fn empty_dir(
+    path: &Path,
+    wanted: &EmptyDirVolumeSource,
+    group: Option<u32>,
+    memory: i64,
+) -> Result<(), Error> {
+    let failed = |error| Error::io("create", path)(error);
+    fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
+    match fs::DirBuilder::new().mode(0o0).create(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(error)),
+        _ => {}
+    }
+    match wanted.medium.as_deref().unwrap_or_default() {
+        "" => {}
+        "Memory" => {
+            let limit = wanted.size_limit.as_ref().and_then(quantity::value);
+            let size = limit
+                .filter(|bytes| (1..memory).contains(bytes))
+                .unwrap_or(memory);
+            tmpfs(path, Some(size), 0).map_err(Error::io("mount tmpfs at", path))?;
+        }
+        other => return Err(Error::UnsupportedMedium(other.into())),
+    }
+    if fs::metadata(path).map_err(failed)?.mode() & 0o777 != 0 {
+        return Ok(());
+    }
+    let mut mode = wanted.mode.map_or(0o777, |mode| mode.cast_unsigned() & 0o1777);
+    if let Some(group) = group {
+        match std::os::unix::fs::chown(path, None, Some(group)) {
+            Ok(()) => mode |= 0o2770,
+            Err(error) => warn!(?path, group, %error, "failed to apply fsGroup to a volume"),
+        }
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_dir_is_open_at_first_and_then_as_its_pod_leaves_it() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("volumes/v");
+        let make = || empty_dir(&path, &EmptyDirVolumeSource::default(), None, 0).expect("made");
+        let mode = || fs::metadata(&path).expect("there").mode() & 0o7777;
+        let set = |mode| fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("its mode");
+        make();
+        assert_eq!(mode(), 0o777);
+        set(0o700);
+        make();
+        assert_eq!(mode(), 0o700);
+        // An agent ended before it was through.
+        set(0);
+        make();
+        assert_eq!(mode(), 0o777);
+    }
+}

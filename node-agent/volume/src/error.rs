@@ -1,0 +1,85 @@
+//! Errors of volumes. Their texts appear in `FailedMount` events.
+
+use std::{io, path::PathBuf};
+
+use crate::local::StoreError;
+
+/// Why one volume could not be set up or torn down.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum Error {
+    #[error("{0} volumes are not supported by skiff")]
+    UnsupportedKind(String),
+    #[error("this kind of projected source is not supported")]
+    UnsupportedProjection,
+    #[error("raw block volumes (volumeMode Block, volumeDevices) are not supported by skiff")]
+    Block,
+    #[error("emptyDir volumes with the medium {0:?} are not supported by skiff")]
+    UnsupportedMedium(String),
+    #[error("{}", .0.message)]
+    Image(skiff_image_pull::Missing),
+    #[error("the pod ended before the volume was ready")]
+    PodEnded,
+    /// The owner of a file does not exist in the pod's user namespace.
+    #[error("{0}")]
+    Owner(String),
+    #[error("{action} {path:?}")]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error(transparent)]
+    Api(Box<kube::Error>),
+    #[error("{kind} \"{name}\" not found")]
+    NotFound { kind: &'static str, name: String },
+    #[error("no ClusterTrustBundle of the signer {0:?} matches the label selector")]
+    NoTrustBundle(String),
+    #[error("references non-existent {object} key: {key}")]
+    MissingKey { object: String, key: String },
+    /// A field of the downward API cannot be resolved.
+    #[error("{0}")]
+    Field(String),
+    #[error("failed to fetch token")]
+    Token(#[source] Option<Box<kube::Error>>),
+    #[error("hostPath type check failed: {path} is not a {expected}")]
+    HostPathType { path: String, expected: &'static str },
+    #[error("unknown hostPath type {0:?}")]
+    UnknownHostPathType(String),
+    #[error("PersistentVolumeClaim {0:?} is not bound")]
+    Unbound(String),
+    #[error("PersistentVolumeClaim {0:?} was not created for this pod (pod is not owner)")]
+    NotOwner(String),
+    #[error("PersistentVolume {0:?} is bound to another claim")]
+    OtherClaim(String),
+    #[error("the node affinity of PersistentVolume {0:?} does not match this node")]
+    NodeAffinity(String),
+    #[error(
+        "PersistentVolume {0:?} uses the ReadWriteOncePod access mode and is already in use by another pod"
+    )]
+    InUse(String),
+    #[error(transparent)]
+    Unresponsive(#[from] skiff_tasks::offload::Unresponsive),
+    /// The record of a volume cannot be read, or is of a newer release.
+    #[error(transparent)]
+    Record(skiff_pod_network::versioned::Unreadable),
+    /// An unmount or a deletion failed. `ResourceBusy` names a mount point that the agent did not make.
+    #[error(transparent)]
+    Remove(io::Error),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Error {
+    /// Returns a function that adds the action and the path to an I/O error.
+    pub(super) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+        let path = path.into();
+        move |source| Self::Io { action, path, source }
+    }
+}
+
+impl From<kube::Error> for Error {
+    fn from(error: kube::Error) -> Self {
+        Self::Api(Box::new(error))
+    }
+}

@@ -1,0 +1,65 @@
+//! File and mount operations that the plugins share. All block, except [`unblock`].
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    errno::Errno,
+    mount::{MntFlags, MsFlags, mount, umount2},
+};
+use skiff_tasks::offload::blocking;
+
+/// The paths in a directory; none if it cannot be read.
+pub fn entries(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).collect()
+}
+
+/// Detaches everything mounted at `path`, stacked mounts included. A missing path or a plain file or directory is not an error.
+pub fn unmount(path: &Path) -> io::Result<()> {
+    loop {
+        match umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+            Ok(()) => {}
+            // EINVAL is also the answer for a mount that is locked in our user namespace; deletion stops there and reports it.
+            Err(Errno::EINVAL | Errno::ENOENT | Errno::ENOTDIR) => return Ok(()),
+            Err(errno) => {
+                let error = io::Error::from(errno);
+                return Err(io::Error::new(error.kind(), format!("unmount {path:?}: {error}")));
+            }
+        }
+    }
+}
+
+/// Runs file operations on a blocking thread.
+pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    blocking(move || Ok(work()))
+        .await
+        .expect("a volume operation panicked")
+}
+
+/// Returns whether another file system is mounted at the directory `path`.
+pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
+    Ok(fs::metadata(path)?.dev() != fs::metadata(path.parent().unwrap_or(path))?.dev())
+}
+
+/// Mounts a tmpfs unless there is one already.
+pub(crate) fn tmpfs(path: &Path, size: Option<i64>, mode: u32) -> io::Result<()> {
+    if is_mount_point(path)? {
+        return Ok(());
+    }
+    let mut options = format!("mode={mode:o}");
+    if let Some(size) = size {
+        options.push_str(&format!(",size={size}"));
+    }
+    mount(
+        Some("tmpfs"),
+        path,
+        Some("tmpfs"),
+        MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
+        Some(options.as_str()),
+    )
+    .map_err(io::Error::from)
+}

@@ -1,0 +1,72 @@
+//! Records which pods use which PersistentVolumes, as directories `<run>/pods/<uid>/holds/<volume>`. They outlast the agent, and
+//! the command line sees them too. A held volume is neither deleted nor replaced.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use crate::fs::entries;
+
+const HOLDS: &str = "holds";
+
+/// One pod's use of one volume.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Hold(PathBuf);
+
+impl Hold {
+    /// Names the hold of the pod with this run directory, without taking it.
+    pub fn new(pod_dir: &Path, volume: &str) -> Self {
+        Self(pod_dir.join(HOLDS).join(volume))
+    }
+
+    /// Returns the holds on a volume, given the agent's run directory. Only a missing directory counts as no hold.
+    pub fn all(run_dir: &Path, volume: &str) -> io::Result<Vec<Self>> {
+        let pods = match fs::read_dir(run_dir.join("pods")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            pods => pods?,
+        };
+        let mut holds = Vec::new();
+        for pod in pods {
+            let hold = Self::new(&pod?.path(), volume);
+            match hold.0.try_exists() {
+                // A stray file among the pods.
+                Err(error) if error.kind() == io::ErrorKind::NotADirectory => {}
+                exists => holds.extend(exists?.then_some(hold)),
+            }
+        }
+        Ok(holds)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Takes the hold. The caller holds the store's lock.
+    pub fn take(&self) -> io::Result<()> {
+        fs::create_dir_all(&self.0)
+    }
+
+    /// Records that the files were given to this group for this pod.
+    pub fn set_group(&self, gid: u32) -> io::Result<()> {
+        fs::create_dir_all(self.0.join(gid.to_string()))
+    }
+
+    /// Returns the group of [`Hold::set_group`].
+    pub fn group(&self) -> Option<u32> {
+        entries(&self.0).first()?.file_name()?.to_str()?.parse().ok()
+    }
+}
+
+/// Releases the hold of the pod with this run directory on a volume. A name that is no file name holds nothing.
+pub(super) fn release(pod_dir: &Path, volume: &str) -> io::Result<()> {
+    match Path::new(volume).file_name() {
+        Some(name) if name == volume => skiff_sys::tree::remove(Hold::new(pod_dir, volume).0),
+        _ => Ok(()),
+    }
+}
+
+/// Releases all holds of a pod.
+pub(super) fn release_all(pod_dir: &Path) -> io::Result<()> {
+    skiff_sys::tree::remove(pod_dir.join(HOLDS))
+}

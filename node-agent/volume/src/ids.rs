@@ -1,0 +1,99 @@
+//! Checks that the user and group ids of a container exist in its user namespace. Otherwise the kernel only says `EINVAL`.
+
+use std::{fs, ops::Range};
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_pod_spec::pod;
+
+/// The ids of a pod with `hostUsers: false`.
+const OWN_USERS: Range<u64> = 0..65_536;
+
+/// The ids that a pod can use.
+#[derive(Debug)]
+pub struct IdRanges {
+    users: Vec<Range<u64>>,
+    groups: Vec<Range<u64>>,
+    /// The pod has a user namespace of its own.
+    own_namespace: bool,
+}
+
+impl IdRanges {
+    /// Reads the ID maps that apply to `pod` on a node that is `rootless` or not.
+    pub fn of(pod: &Pod, rootless: bool) -> Self {
+        let own_namespace = pod::own_users(pod) && !rootless;
+        let read = |path| match own_namespace {
+            true => Vec::from([OWN_USERS]),
+            false => parse(&fs::read_to_string(path).unwrap_or_default()),
+        };
+        Self {
+            users: read("/proc/self/uid_map"),
+            groups: read("/proc/self/gid_map"),
+            own_namespace,
+        }
+    }
+
+    /// Returns the cause and the remedy if the user or one of the groups does not exist.
+    pub fn check(&self, uid: u32, groups: impl IntoIterator<Item = u32>) -> Result<(), String> {
+        self.check_user(uid)?;
+        let mut groups = groups.into_iter();
+        groups.try_for_each(|gid| self.check_id(gid, &self.groups, "group", "/etc/subgid"))
+    }
+
+    /// Returns the cause and the remedy if `uid` does not exist.
+    pub fn check_user(&self, uid: u32) -> Result<(), String> {
+        self.check_id(uid, &self.users, "user", "/etc/subuid")
+    }
+
+    fn check_id(&self, id: u32, ranges: &[Range<u64>], kind: &str, file: &str) -> Result<(), String> {
+        let Some(end) = ranges.iter().map(|range| range.end).max() else {
+            return Ok(());
+        };
+        if ranges.iter().any(|range| range.contains(&id.into())) {
+            return Ok(());
+        }
+        let highest = end.saturating_sub(1);
+        Err(match self.own_namespace {
+            true => format!(
+                "{kind} id {id} is out of range: a pod with hostUsers: false has the ids 0 to {highest}"
+            ),
+            false => format!(
+                "{kind} id {id} is out of range: pods of this rootless node have the ids 0 to {highest}. Use one of these, or give \
+                 the node's user at least {id} ids in {file}, then run `skiff down` and start the node again"
+            ),
+        })
+    }
+}
+
+/// Returns the ids inside the namespace from the text of an id map. Source: user_namespaces(7).
+fn parse(map: &str) -> Vec<Range<u64>> {
+    let range = |line: &str| {
+        let mut numbers = line.split_whitespace().map(|word| word.parse::<u64>().ok());
+        let (first, count) = (numbers.next()??, numbers.nth(1)??);
+        Some(first..first + count)
+    };
+    map.lines().filter_map(range).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_mapped_id_is_accepted_and_the_next_names_its_file() {
+        let ranges = IdRanges {
+            users: parse("  0 1000 1\n  1 100000 65536\n"),
+            groups: parse("0 1000 1\n1 100000 999\n"),
+            own_namespace: false,
+        };
+        let check = |uid, gid, group| ranges.check(uid, [gid, group]);
+        assert_eq!(check(65_536, 999, 0), Ok(()));
+        let user = check(65_537, 0, 0).unwrap_err();
+        assert!(
+            user.contains("0 to 65536") && user.contains("/etc/subuid"),
+            "{user}"
+        );
+        for group in [check(0, 1000, 0), check(0, 0, 1000)] {
+            assert!(group.unwrap_err().contains("1000 ids in /etc/subgid"));
+        }
+    }
+}

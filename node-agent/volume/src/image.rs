@@ -1,0 +1,101 @@
+//! Image volumes: the files of an OCI image, read-only. Source: Kubernetes, "Volumes", image.
+
+use std::fs;
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::Volume;
+use rustix::mount::{MountFlags, mount_remount};
+use skiff_image_pull::{Missing, Source};
+use skiff_pod_spec::pod;
+
+use crate::error::Error;
+use crate::fs::is_mount_point;
+use crate::plugin::Teardown;
+use crate::plugin::{Plugin, Ready, Request};
+
+pub(super) struct ImageVolume;
+
+#[async_trait]
+impl Plugin for ImageVolume {
+    fn name(&self) -> &'static str {
+        "image"
+    }
+
+    fn serves(&self, volume: &Volume) -> bool {
+        volume.image.is_some()
+    }
+
+    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+        let path = request.scratch_dir();
+        let target = path.clone();
+        let is_mounted = request.on_pod_dir(move || {
+            fs::create_dir_all(&target).map_err(Error::io("create", &target))?;
+            is_mount_point(&target).map_err(Error::io("inspect", &target))
+        });
+        // A pod keeps the image that it started with.
+        let image = match is_mounted.await? {
+            true => None,
+            false => Some(pull(request).await?),
+        };
+        let dir = request.dirs.data.join("image-volumes").join(&request.volume.name);
+        let (target, userxattr) = (path.clone(), request.context.config.rootless);
+        let mount = move || {
+            if let Some(image) = image {
+                // overlayfs needs two directories, and an image may have one layer. The upper one stays empty.
+                let (upper, work) = (dir.join("upper"), dir.join("work"));
+                fs::create_dir_all(&upper)
+                    .and_then(|()| fs::create_dir_all(&work))
+                    .and_then(|()| {
+                        skiff_runtime::mount_overlay(&target, &image.layers, &upper, &work, userxattr)
+                    })
+                    .map_err(Error::io("mount an image at", &target))?;
+            }
+            let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+            mount_remount(&target, flags, "").map_err(|errno| Error::io("remount", &target)(errno.into()))
+        };
+        request.on_pod_dir(mount).await?;
+        let read_only = true;
+        Ok(Ready { path, read_only })
+    }
+
+    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
+        volume.unmount_scratch_dir().await
+    }
+}
+
+/// Finds or pulls the image like that of a container. Events name the first container that mounts the volume.
+async fn pull(request: &Request<'_>) -> Result<Box<skiff_image::Image>, Error> {
+    let source = request.volume.image.clone().unwrap_or_default();
+    let invalid = || {
+        Error::Image(Missing {
+            reason: "InvalidImageName",
+            message: "an image volume cannot be a bundle".into(),
+        })
+    };
+    // Pod Security allows image volumes, so they must not lead to paths of the node.
+    if source
+        .reference
+        .as_ref()
+        .is_some_and(|name| name.starts_with("bundle:/"))
+    {
+        return Err(invalid());
+    }
+    let user = pod::containers(request.pod).into_iter().find(|(_, container)| {
+        let mut mounts = container.volume_mounts.iter().flatten();
+        mounts.any(|mount| mount.name == request.volume.name)
+    });
+    let container = Container {
+        name: user.map(|(_, container)| container.name).unwrap_or_default(),
+        image: source.reference,
+        image_pull_policy: source.pull_policy,
+        ..Container::default()
+    };
+    let pulled = request.context.puller.ensure(request.pod, &container);
+    match request.leaving.run_until_cancelled(pulled).await {
+        Some(Ok(Source::Image(image))) => Ok(image),
+        Some(Ok(Source::Bundle { .. })) => Err(invalid()),
+        Some(Err(missing)) => Err(Error::Image(missing)),
+        None => Err(Error::PodEnded),
+    }
+}

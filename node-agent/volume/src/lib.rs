@@ -1,0 +1,104 @@
+//! The volumes of pods: directories that containers get as bind mounts.
+//!
+//! The main path starts at [`Volumes::set_up`] and ends at [`tear_down`]. Each kind of volume is a plugin (`plugin.rs`), and each volume
+//! of a pod has a saved record (`record.rs`), so that its teardown needs neither the Pod object nor the agent that set it up.
+//!
+//! Volumes that end with their pod are under `<data>/pods/<uid>/volumes/<name>`. Secrets and memory volumes are a tmpfs in the agent's
+//! mount namespace, which pods keep alive without the agent. Persistent volumes are in the [`local::Store`].
+
+mod atomic;
+mod bind;
+mod claim;
+mod context;
+mod emptydir;
+mod error;
+mod fs;
+mod fsgroup;
+mod holds;
+mod hostpath;
+mod ids;
+mod image;
+pub mod local;
+mod mounted;
+mod nested;
+mod objects;
+mod payload;
+mod plugin;
+mod plugins;
+mod projected;
+mod provisioned;
+mod record;
+mod remove;
+mod setup;
+mod subpath;
+mod trust_bundle;
+pub mod usage;
+mod walk;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_image_pull::Puller;
+use skiff_node_client::NodeContext;
+use skiff_tasks::Tasks;
+use tokio_util::sync::CancellationToken;
+
+pub use self::{
+    bind::{Access, Bind},
+    context::Config,
+    error::Error,
+    fs::{entries, unmount},
+    ids::IdRanges,
+    mounted::{Mounted, binds},
+    nested::make_mount_points,
+    projected::Refresher,
+    provisioned::VOLUME_DIR,
+    remove::{remove, tear_down},
+    setup::Failed,
+};
+use self::{context::Context, local::stats::Stats, objects::Objects};
+
+/// The volumes of this node. Cheap to clone.
+#[derive(Clone)]
+pub struct Volumes(Arc<Context>);
+
+impl Volumes {
+    /// Starts to follow the PersistentVolumes of this node.
+    pub fn start(config: Config, node: Arc<NodeContext>, puller: Puller, tasks: &Tasks) -> Self {
+        let context = Arc::new(Context {
+            objects: Objects::start(node.client.clone(), tasks),
+            stats: Stats::default(),
+            tokens: Default::default(),
+            config,
+            node,
+            puller,
+        });
+        tasks.spawn_essential("volumes", provisioned::monitor::run(Arc::clone(&context)));
+        Self(context)
+    }
+
+    /// Sets up all volumes of a pod, in parallel. Idempotent. Waits on images and host paths only until `leaving` is cancelled.
+    /// Must be awaited to its end before [`tear_down`].
+    ///
+    /// # Errors
+    /// The first volume that failed. The others stay set up; the caller retries, or tears all down.
+    pub async fn set_up(&self, pod: &Arc<Pod>, leaving: &CancellationToken) -> Result<Mounted, Failed> {
+        setup::set_up(&self.0, pod, leaving).await
+    }
+
+    /// Keeps the ConfigMap, Secret, downward API and projected volumes of a pod up to date; `None` if it has none.
+    /// `pod` returns the pod's latest version.
+    pub fn refresh(&self, pod: impl Fn() -> Arc<Pod> + Send + 'static) -> Option<Refresher> {
+        Refresher::start(&self.0, pod)
+    }
+
+    /// Drops the cached ServiceAccount tokens of a pod that is gone.
+    pub fn forget(&self, pod_uid: &str) {
+        self.0.tokens.lock().remove(pod_uid);
+    }
+
+    /// Returns the latest usage of the provisioned volumes.
+    pub fn stats(&self) -> &Stats {
+        &self.0.stats
+    }
+}

@@ -1,0 +1,195 @@
+//! The directories in which a node stores volumes: `<data>/volumes`, and every `--volume-dir` that it has been given.
+//!
+//! `<data>/volume-dirs.json` lists the latter, and each of them holds a marker file. A listed directory without its marker is on a
+//! disk that is not mounted: nothing is created there, and nothing counts as deleted.
+
+use std::{
+    fs,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    path::{Component, Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Store, StoreError,
+    files::{read, write, write_new},
+};
+
+pub(crate) const RECORD: &str = "volume-dirs.json";
+const MARKER: &str = "skiff-volumes.json";
+
+#[derive(Default, Serialize, Deserialize)]
+struct Record {
+    /// The most recently given first.
+    dirs: Vec<PathBuf>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Marker {
+    /// The data directory of the agent that uses this directory.
+    owner: PathBuf,
+    /// The ID of that node; `None` if release 0.2.0 wrote the marker.
+    #[serde(default)]
+    id: Option<String>,
+}
+
+impl Store {
+    /// Makes `dir` the place for new volumes, also for later starts. Existing volumes stay where they are.
+    ///
+    /// # Errors
+    /// If it cannot be created, another node uses it, or skiff would delete it with other files.
+    pub fn use_dir(&self, dir: &Path) -> Result<(), StoreError> {
+        let dir = resolve(dir)?;
+        fs::create_dir_all(&self.data_dir).map_err(StoreError::io("create", &self.data_dir))?;
+        let mut dirs = recorded(&self.data_dir)?;
+        if dirs.first() == Some(&dir) {
+            return Ok(());
+        }
+        if !dirs.contains(&dir) && dir != self.default_dir()? {
+            self.claim_dir(&dir)?;
+        }
+        dirs.retain(|known| *known != dir);
+        dirs.insert(0, dir);
+        write(&self.data_dir.join(RECORD), &Record { dirs })
+    }
+
+    fn claim_dir(&self, dir: &Path) -> Result<(), StoreError> {
+        let create = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        create.map_err(StoreError::io("create", dir))?;
+        self.check_outside(dir)?;
+        write_new(&dir.join(MARKER), &self.marker()?)?;
+        if !self.has_marked(dir)? {
+            return Err(StoreError::Shared(dir.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Like [`Store::use_dir`] for an existing directory, but replaces another node's marker.
+    pub(crate) fn take_dir(&self, dir: &Path) -> Result<(), StoreError> {
+        let dir = resolve(dir)?;
+        fs::create_dir_all(&self.data_dir).map_err(StoreError::io("create", &self.data_dir))?;
+        if dir != self.default_dir()? {
+            self.check_outside(&dir)?;
+            write(&dir.join(MARKER), &self.marker()?)?;
+        }
+        self.use_dir(&dir)
+    }
+
+    fn check_outside(&self, dir: &Path) -> Result<(), StoreError> {
+        let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let mut managed = [&self.data_dir, &self.run_dir].into_iter();
+        if let Some(parent) = managed.find(|parent| real(dir).starts_with(real(parent))) {
+            let (dir, parent) = (dir.to_owned(), parent.clone());
+            return Err(StoreError::Nested { dir, parent });
+        }
+        Ok(())
+    }
+
+    fn marker(&self) -> Result<Marker, StoreError> {
+        Ok(Marker {
+            owner: self.data_dir.clone(),
+            id: Some(self.id()?),
+        })
+    }
+
+    /// Whether this data directory wrote a directory's marker.
+    pub(crate) fn has_marked(&self, dir: &Path) -> Result<bool, StoreError> {
+        let id = marker_id(dir)?;
+        Ok(id.is_some() && id == self.known_id()? && !self.has_original(dir)?)
+    }
+
+    /// Whether a directory's marker has the ID of another node.
+    pub(crate) fn is_marked_by_other(&self, dir: &Path) -> Result<bool, StoreError> {
+        let id = marker_id(dir)?;
+        Ok(id.is_some() && id != self.known_id()?)
+    }
+
+    /// Whether a directory's marker names another data directory of this machine that still lists it, as the original of a copy does.
+    pub(crate) fn has_original(&self, dir: &Path) -> Result<bool, StoreError> {
+        let Some(Marker { owner, .. }) = read(&dir.join(MARKER))? else {
+            return Ok(false);
+        };
+        let inode = |dir: &Path| fs::metadata(dir).map(|found| (found.dev(), found.ino())).ok();
+        let lists_it = || recorded(&owner).map_or(true, |dirs| dirs.iter().any(|known| known == dir));
+        Ok(inode(&owner) != inode(&self.data_dir) && lists_it())
+    }
+
+    /// Whether the node has ever had a volume or a `--volume-dir`. Touches no other disk, which might hang.
+    pub fn may_have_volumes(&self) -> bool {
+        ["volumes", RECORD]
+            .iter()
+            .any(|name| self.data_dir.join(name).symlink_metadata().is_ok())
+    }
+
+    /// Returns the directory for new volumes.
+    pub fn current_dir(&self) -> Result<PathBuf, StoreError> {
+        Ok(self.dirs()?.swap_remove(0))
+    }
+
+    /// Returns all directories, the current one first. Never empty.
+    pub(crate) fn dirs(&self) -> Result<Vec<PathBuf>, StoreError> {
+        let (mut dirs, default) = (recorded(&self.data_dir)?, self.default_dir()?);
+        if !dirs.contains(&default) {
+            dirs.push(default);
+        }
+        Ok(dirs)
+    }
+
+    pub(crate) fn default_dir(&self) -> Result<PathBuf, StoreError> {
+        resolve(&self.data_dir.join("volumes"))
+    }
+
+    /// Fails if the disk of one of [`Store::dirs`] is not mounted.
+    pub(crate) fn check_available(&self, dir: &Path) -> Result<(), StoreError> {
+        if dir == self.default_dir()? || read::<Marker>(&dir.join(MARKER))?.is_some() {
+            return Ok(());
+        }
+        Err(StoreError::Unavailable {
+            dir: dir.to_owned(),
+            record: self.data_dir.join(RECORD),
+        })
+    }
+
+    /// Returns one error for each directory whose volumes cannot be seen.
+    ///
+    /// # Errors
+    /// If the list of directories cannot be read.
+    pub fn unavailable(&self) -> Result<Vec<StoreError>, StoreError> {
+        let dirs = self.dirs()?;
+        Ok(dirs
+            .iter()
+            .filter_map(|dir| self.check_available(dir).err())
+            .collect())
+    }
+
+    /// Deletes this node's marker, or one without an ID if no volume is left. The directory itself is the user's, and may be a mount
+    /// point.
+    pub(crate) fn release_dir(&self, dir: &Path, is_empty: bool) -> Result<(), StoreError> {
+        let is_anonymous = read::<Marker>(&dir.join(MARKER))?.is_some_and(|marker| marker.id.is_none());
+        if self.has_marked(dir)? || (is_anonymous && is_empty && !self.has_original(dir)?) {
+            skiff_sys::tree::remove(dir.join(MARKER)).map_err(StoreError::Remove)?;
+        }
+        Ok(())
+    }
+}
+
+fn marker_id(dir: &Path) -> Result<Option<String>, StoreError> {
+    Ok(read::<Marker>(&dir.join(MARKER))?.and_then(|marker| marker.id))
+}
+
+fn recorded(data_dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
+    Ok(read::<Record>(&data_dir.join(RECORD))?.unwrap_or_default().dirs)
+}
+
+/// Removes `..`, which a PersistentVolume's path must not contain. Other symlinks stay, because their targets may not be mounted.
+fn resolve(path: &Path) -> Result<PathBuf, StoreError> {
+    let mut resolved = PathBuf::new();
+    for component in path.components() {
+        resolved.push(component);
+        if component == Component::ParentDir {
+            resolved = resolved.canonicalize().map_err(StoreError::io("resolve", path))?;
+        }
+    }
+    Ok(resolved)
+}

@@ -1,0 +1,114 @@
+//! Keeps a volume's data when its PersistentVolume goes back in time, as after a restore.
+//!
+//! The volume's description remembers the reclaim policy and the claim. Whenever they change, the agent raises a serial number on the
+//! object, and then in the description. An object with a lower number therefore stems from before that change, whatever was done to
+//! it since. It is believed only if it retains the data, or agrees with the description.
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt as _;
+use serde::{Deserialize, Serialize};
+
+use super::CREATED;
+
+/// The facts that decide on the deletion of a volume's data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Binding {
+    pub policy: String,
+    /// Empty while there is no claim.
+    pub claim_uid: String,
+    /// The value of the annotation [`CREATED`], which is `true` before the first number. Servers of release 0.2.0 let a node change
+    /// no other.
+    pub serial: u64,
+}
+
+/// The meaning of an object for the volume's description.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The description is up to date.
+    Current,
+    /// The object is to get this serial number, and the description this binding.
+    Changed(Binding),
+    /// The object is older than the description, and must not cause a deletion.
+    RolledBack,
+}
+
+impl Binding {
+    pub fn of(volume: &PersistentVolume) -> Self {
+        let spec = volume.spec.as_ref();
+        let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.clone());
+        let claim_uid = spec.and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
+        let serial = volume
+            .annotations()
+            .get(CREATED)
+            .and_then(|text| text.parse().ok());
+        Self {
+            policy: policy.unwrap_or_default(),
+            claim_uid: claim_uid.unwrap_or_default(),
+            serial: serial.unwrap_or(0),
+        }
+    }
+
+    pub fn deletes(&self) -> bool {
+        self.policy == "Delete"
+    }
+
+    /// Compares an object's binding with the recorded one.
+    pub fn judge(self, recorded: Option<&Self>) -> Verdict {
+        if let Some(recorded) = recorded {
+            if self == *recorded {
+                return Verdict::Current;
+            }
+            let agrees = recorded.deletes() && self.claim_uid == recorded.claim_uid;
+            if self.serial < recorded.serial && self.deletes() && !agrees {
+                return Verdict::RolledBack;
+            }
+        }
+        let newest = self.serial.max(recorded.map_or(0, |recorded| recorded.serial));
+        Verdict::Changed(Self {
+            serial: newest.saturating_add(1),
+            ..self
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn binding(policy: &str, claim: &str, serial: u64) -> Binding {
+        Binding {
+            policy: policy.into(),
+            claim_uid: claim.into(),
+            serial,
+        }
+    }
+
+    #[test]
+    fn an_older_object_neither_undoes_a_retain_nor_revives_an_earlier_claim() {
+        for recorded in [
+            binding("Retain", "a", 5),
+            binding("Delete", "b", 5),
+            binding("Delete", "", 5),
+        ] {
+            for serial in [0, 4] {
+                let verdict = binding("Delete", "a", serial).judge(Some(&recorded));
+                assert_eq!(verdict, Verdict::RolledBack);
+            }
+            let changed = Verdict::Changed(binding("Delete", "a", 6));
+            assert_eq!(binding("Delete", "a", 5).judge(Some(&recorded)), changed);
+            assert_eq!(recorded.clone().judge(Some(&recorded)), Verdict::Current);
+        }
+    }
+
+    #[test]
+    fn an_older_object_that_retains_or_agrees_is_brought_up_to_date() {
+        let recorded = binding("Delete", "b", 5);
+        for (policy, claim) in [("Retain", "a"), ("Delete", "b")] {
+            let verdict = binding(policy, claim, 1).judge(Some(&recorded));
+            assert_eq!(verdict, Verdict::Changed(binding(policy, claim, 6)));
+        }
+        let first = binding("Delete", "a", 0).judge(None);
+        assert_eq!(first, Verdict::Changed(binding("Delete", "a", 1)));
+    }
+}

@@ -1,0 +1,161 @@
+//! Reads and writes the store's JSON files, and defines its errors.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+};
+
+use serde::{Serialize, de::DeserializeOwned};
+use skiff_pod_network::versioned::{self, Unreadable};
+
+/// The format version of all these files, and of the layout that they describe.
+const VERSION: u64 = 1;
+
+/// Why the volume store refused or failed.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    /// A file operation failed.
+    #[error("{action} {path:?}")]
+    Io {
+        /// The operation.
+        action: &'static str,
+        /// Its object.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// Files could not be deleted.
+    #[error(transparent)]
+    Remove(io::Error),
+    /// One of the store's own files is corrupt or newer.
+    #[error("{0}; run the skiff version that wrote it, or restore it")]
+    Format(Unreadable),
+    /// A volume directory lacks its marker file.
+    #[error(
+        "the volume directory {dir:?} is not available; mount its disk, or remove it from {record:?} if it is gone for good"
+    )]
+    Unavailable {
+        /// The directory.
+        dir: PathBuf,
+        /// The file that lists it.
+        record: PathBuf,
+    },
+    /// `--volume-dir` is inside one of the agent's directories.
+    #[error("the volume directory {dir:?} must not be inside {parent:?}, where skiff deletes files")]
+    Nested {
+        /// The directory.
+        dir: PathBuf,
+        /// The agent's directory.
+        parent: PathBuf,
+    },
+    /// `--volume-dir` has the marker of another node.
+    #[error(
+        "the volume directory {0:?} belongs to another node and cannot be shared; give each node its own. If that node is gone \
+         for good, take the directory over with `skiff volume adopt`"
+    )]
+    Shared(PathBuf),
+    /// A volume's description names another node.
+    #[error(
+        "volume {name} belongs to another node; if that node is gone for good, take over {dir:?} with `skiff volume adopt`"
+    )]
+    Foreign {
+        /// The volume.
+        name: String,
+        /// Its volume directory.
+        dir: PathBuf,
+    },
+    /// A volume's description names no node.
+    #[error(
+        "volume {name} may belong to another node; start the agent, which marks the volumes that the cluster assigns to it, or \
+         take over {dir:?} with `skiff volume adopt` if no other node uses it"
+    )]
+    Unproven {
+        /// The volume.
+        name: String,
+        /// Its volume directory.
+        dir: PathBuf,
+    },
+    /// The PersistentVolume is older than the volume's description.
+    #[error(
+        "the data of volume {0} is kept, because its reclaim policy or claim changed after the state that the cluster was \
+         restored to. To use the volume as before, set its policy to Retain, and afterwards to Delete if you want that. If it is \
+         Terminating already, save the data with `skiff volume export` and delete it with `skiff volume delete` on its node"
+    )]
+    RolledBack(String),
+    /// A volume that was created earlier is in none of the directories.
+    #[error(
+        "the data of volume {0} is missing on this node; restore it with `skiff volume import`, or delete the claim"
+    )]
+    Missing(String),
+    /// A pod on this node uses the volume.
+    #[error("volume {0} is in use by a pod; stop the pod or run `skiff down` first")]
+    InUse(String),
+    /// An import would overwrite files.
+    #[error("volume {0} is not empty; pass --replace to discard its files")]
+    NotEmpty(String),
+    /// Another process imports into the volume.
+    #[error("another import into volume {0} is running")]
+    Importing(String),
+    /// An archive could not be unpacked.
+    #[error("cannot unpack the archive (uncompressed tar is expected); the volume is unchanged")]
+    Archive(#[source] io::Error),
+    /// The name is not that of a PersistentVolume.
+    #[error("{0:?} is not a valid volume name")]
+    Name(String),
+}
+
+impl StoreError {
+    /// Returns a function that adds the action and the path to an I/O error.
+    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io {
+            action,
+            path: path.to_owned(),
+            source,
+        }
+    }
+}
+
+/// Reads a file. Returns `None` if it does not exist.
+pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StoreError> {
+    versioned::read(path, VERSION).map_err(StoreError::Format)
+}
+
+/// Replaces a file atomically and durably.
+pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), StoreError> {
+    let replaced = stage(path, content).and_then(|file| Ok(file.persist(path)?));
+    replaced.map_err(StoreError::io("write", path))?;
+    sync_dir(path.parent().unwrap_or(path))
+}
+
+/// Creates a file atomically and durably, unless it exists. Of several writers, also on different machines, one wins.
+pub(crate) fn write_new(path: &Path, content: &impl Serialize) -> Result<(), StoreError> {
+    match stage(path, content).and_then(|file| Ok(file.persist_noclobber(path)?)) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists || path.is_symlink() => {
+            Err(StoreError::io("write", path)(error))
+        }
+        _ => sync_dir(path.parent().unwrap_or(path)),
+    }
+}
+
+fn stage(path: &Path, content: &impl Serialize) -> io::Result<tempfile::NamedTempFile> {
+    let mut json = serde_json::to_value(content)?;
+    json["version"] = VERSION.into();
+    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    file.write_all(format!("{json:#}\n").as_bytes())?;
+    file.as_file().sync_all()?;
+    Ok(file)
+}
+
+/// Makes the entries of a directory durable.
+pub(crate) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
+    let synced = File::open(dir).and_then(|dir| dir.sync_all());
+    synced.map_err(StoreError::io("sync", dir))
+}
+
+/// Creates a directory with exactly this mode, whatever the umask.
+pub(crate) fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
+    fs::create_dir(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))
+}

@@ -1,0 +1,22 @@
+//! The persistent volumes that a node stores, as directories. [`Store`] needs no control plane, so the command line uses it too.
+
+mod dirs;
+mod export;
+pub(crate) mod fence;
+mod files;
+mod import;
+mod owner;
+mod purge;
+pub mod stats;
+pub(crate) mod store;
+#[cfg(test)]
+mod tests;
+
+pub use self::{
+    files::StoreError,
+    owner::Owner,
+    store::{Info, Store, Volume},
+};
+pub use crate::usage::Usage;
+
+pub(crate) const CREATED: &str = "skiff.dev/directory-created";

@@ -1,0 +1,81 @@
+//! Deletes a node's data for `skiff down --purge`, except the volumes that must stay.
+
+use std::{io::ErrorKind, path::Path};
+
+use skiff_sys::tree;
+
+use super::{
+    Owner, Store, StoreError, Volume, dirs, owner,
+    store::{DELETED, TEMPORARY, check_name, retire},
+};
+use crate::fs::entries;
+
+impl Store {
+    /// Deletes the volumes with these names and everything else in the agent's data directory. Volumes that remain keep the files by
+    /// which a later node finds and owns them. The process must be in the agent's user namespace, and all pods must have stopped.
+    ///
+    /// # Errors
+    /// The first failure, such as a named volume that is not this node's. Running it again continues.
+    pub fn purge(&self, names: &[String]) -> Result<(), StoreError> {
+        let (doomed, others): (Vec<_>, Vec<_>) = self
+            .list()?
+            .into_iter()
+            .partition(|volume| names.contains(&volume.name));
+        for volume in &doomed {
+            self.check_own(volume)?;
+            self.check_unused(&volume.name)?;
+            retire(volume)?;
+        }
+        let (default, mut is_in_use) = (self.default_dir()?, false);
+        for dir in self.dirs()? {
+            self.remove_temporary(&dir)?;
+            let left = Volume::all_in(&dir);
+            let is_foreign = |volume: &Volume| matches!(self.owner(volume), Ok(Owner::OtherNode));
+            if left.iter().all(is_foreign) {
+                self.release_dir(&dir, left.is_empty())?;
+            } else {
+                is_in_use = true;
+            }
+        }
+        // A directory without a description may still hold data.
+        match std::fs::remove_dir(&default) {
+            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => is_in_use = true,
+            _ => {}
+        }
+        let needed = [owner::FILE, dirs::RECORD].map(|name| self.data_dir.join(name));
+        // The target of a link may hold other files.
+        let is_link = self.data_dir.is_symlink();
+        for path in entries(&self.data_dir).into_iter().filter(|_| !is_link) {
+            let is_needed = needed.contains(&path) || path.file_name() == default.file_name();
+            if !(is_in_use && is_needed) {
+                tree::remove(&path).map_err(StoreError::Remove)?;
+            }
+        }
+        if !is_in_use {
+            return tree::remove(&self.data_dir).map_err(StoreError::Remove);
+        }
+        // Last, because a full disk has room now. The ID also marks the directory as skiff's.
+        self.id()?;
+        for volume in others {
+            if let (Ok(Owner::ThisNode), Ok(mut info)) = (self.owner(&volume), volume.info()) {
+                info.is_left_over = true;
+                volume.describe(&info)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the remains of interrupted operations. Where another node may be creating a volume, only those of deletions.
+    fn remove_temporary(&self, dir: &Path) -> Result<(), StoreError> {
+        let is_exclusive = self.is_private(dir)? || self.has_marked(dir)?;
+        let prefixes = if is_exclusive { &TEMPORARY[..] } else { &[DELETED] };
+        for path in entries(dir) {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let mut names = prefixes.iter().filter_map(|prefix| name.strip_prefix(prefix));
+            if names.any(|name| check_name(name).is_ok()) {
+                tree::remove(&path).map_err(StoreError::Remove)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,294 @@
+//! The provisioned volumes of a node on disk, shared by the agent and the command line.
+//!
+//! ```text
+//! <volume directory>/<name>/             mode 0700, which keeps other users of the host out
+//!                           volume.json  the claim, the size, the reclaim policy and the owner
+//!                           data/        the files that pods see
+//! ```
+//!
+//! A volume is built as `.new-<name>` and renamed to `.deleted-<name>` before its files are removed, so it exists wholly or not at
+//! all. Paths are made from the name alone, never from a PersistentVolume's `spec`.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use skiff_pod_spec::NodeDirs;
+use skiff_sys::tree;
+
+use super::{
+    StoreError,
+    fence::{Binding, Verdict},
+    files::{make_dir, read, sync_dir, write},
+};
+use crate::fs::entries;
+use crate::{holds::Hold, usage::Usage};
+
+const INFO: &str = "volume.json";
+pub(crate) const DATA: &str = "data";
+const NEW: &str = ".new-";
+pub(crate) const DELETED: &str = ".deleted-";
+pub(crate) const IMPORTED: &str = ".imported-";
+/// The prefixes of directories that an interrupted operation leaves behind.
+pub(crate) const TEMPORARY: [&str; 3] = [NEW, DELETED, IMPORTED];
+
+/// The volumes of a node. All methods block.
+#[derive(Clone, Debug)]
+pub struct Store {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) run_dir: PathBuf,
+}
+
+/// A copy of a PersistentVolume's facts, for use without a control plane.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Info {
+    /// `namespace/name` of the latest claim; empty if unknown.
+    pub claim: String,
+    /// The capacity as a quantity; empty if unknown.
+    pub capacity: String,
+    /// The [`Store::signature`] of its node. Release 0.2.0 wrote none of the fields from here on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) binding: Option<Binding>,
+    /// A purge kept it, and no cluster has assigned it to this node since.
+    #[serde(default, rename = "leftOver", skip_serializing_if = "std::ops::Not::not")]
+    pub is_left_over: bool,
+}
+
+impl Info {
+    /// Returns the latest reclaim policy that the agent has seen.
+    pub fn policy(&self) -> Option<&str> {
+        self.binding.as_ref().map(|binding| binding.policy.as_str())
+    }
+}
+
+/// A volume on disk.
+#[derive(Clone, Debug)]
+pub struct Volume {
+    /// The name of its PersistentVolume.
+    pub name: String,
+    pub(crate) dir: PathBuf,
+}
+
+impl Volume {
+    /// Lists the volumes in one directory, whoever owns them.
+    pub fn all_in(dir: &Path) -> Vec<Self> {
+        let volume = |dir: PathBuf| {
+            let name = dir.file_name()?.to_str()?.to_owned();
+            let is_volume = check_name(&name).is_ok() && !dir.is_symlink() && dir.join(INFO).exists();
+            is_volume.then_some(Self { name, dir })
+        };
+        entries(dir).into_iter().filter_map(volume).collect()
+    }
+
+    /// Returns the directory that pods see.
+    pub fn path(&self) -> PathBuf {
+        self.dir.join(DATA)
+    }
+
+    /// Reads the volume's description.
+    ///
+    /// # Errors
+    /// If the file is corrupt or newer.
+    pub fn info(&self) -> Result<Info, StoreError> {
+        read(&self.dir.join(INFO))?.ok_or_else(|| StoreError::Missing(self.name.clone()))
+    }
+
+    /// Replaces the description if it differs.
+    pub(crate) fn describe(&self, info: &Info) -> Result<(), StoreError> {
+        if self.info()? == *info {
+            return Ok(());
+        }
+        write(&self.dir.join(INFO), info)
+    }
+
+    /// Adds up the files, counting hard links once.
+    ///
+    /// # Errors
+    /// If the volume cannot be opened. Unreadable files inside it are left out.
+    pub fn usage(&self) -> Result<Usage, StoreError> {
+        Usage::of_tree(&self.path()).map_err(StoreError::io("measure", &self.path()))
+    }
+}
+
+impl Store {
+    /// Names the store of a node, without touching it.
+    pub fn new(dirs: &NodeDirs) -> Self {
+        Self {
+            data_dir: dirs.data.clone(),
+            run_dir: dirs.run.clone(),
+        }
+    }
+
+    /// Excludes other threads and processes from creating, deleting, replacing and holding volumes, until the result is dropped.
+    pub(crate) fn lock(&self) -> Result<File, StoreError> {
+        let locked = File::open(&self.data_dir).and_then(|dir| dir.lock().map(|()| dir));
+        locked.map_err(StoreError::io("lock", &self.data_dir))
+    }
+
+    pub(crate) fn holds(&self, name: &str) -> Result<Vec<Hold>, StoreError> {
+        Hold::all(&self.run_dir, name).map_err(StoreError::io("find the users of a volume in", &self.run_dir))
+    }
+
+    /// Whether a pod on this node uses the volume. It counts as used if that cannot be told.
+    pub fn is_in_use(&self, name: &str) -> bool {
+        self.check_unused(name).is_err()
+    }
+
+    pub(crate) fn check_unused(&self, name: &str) -> Result<(), StoreError> {
+        if !self.holds(name)?.is_empty() {
+            return Err(StoreError::InUse(name.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Lists the volumes by name. See also [`Store::unavailable`].
+    ///
+    /// # Errors
+    /// If the list of directories cannot be read.
+    pub fn list(&self) -> Result<Vec<Volume>, StoreError> {
+        let mut volumes = BTreeMap::new();
+        for volume in self.dirs()?.iter().flat_map(|dir| Volume::all_in(dir)) {
+            volumes.entry(volume.name.clone()).or_insert(volume);
+        }
+        Ok(volumes.into_values().collect())
+    }
+
+    /// Finds a volume in any of the directories.
+    ///
+    /// # Errors
+    /// If the name is invalid or the volume is of a newer format.
+    pub fn find(&self, name: &str) -> Result<Option<Volume>, StoreError> {
+        check_name(name)?;
+        for dir in self.dirs()?.iter().map(|dir| dir.join(name)) {
+            if read::<Info>(&dir.join(INFO))?.is_some() {
+                let name = name.to_owned();
+                return Ok(Some(Volume { name, dir }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Fails if a volume that was not found may be on an unmounted disk. `home` is the directory that it was provisioned in.
+    pub(crate) fn check_absent(&self, home: &Path) -> Result<(), StoreError> {
+        let dirs = self.dirs()?;
+        let mut candidates = dirs.iter().take(1).chain(dirs.iter().filter(|dir| *dir == home));
+        candidates.try_for_each(|dir| self.check_available(dir))
+    }
+
+    /// Returns a volume, which is created empty in the current directory if it does not exist.
+    pub(crate) fn create(&self, name: &str, info: &Info) -> Result<Volume, StoreError> {
+        let _lock = self.lock()?;
+        self.create_locked(name, info, |data| make_dir(data, 0o777))
+    }
+
+    /// Like [`Store::create`] for a caller that holds the lock. `make_data` creates the data directory at the given path.
+    pub(crate) fn create_locked(
+        &self,
+        name: &str,
+        info: &Info,
+        make_data: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> Result<Volume, StoreError> {
+        if let Some(volume) = self.find_assigned(name)? {
+            return Ok(volume);
+        }
+        let parent = self.current_dir()?;
+        self.check_available(&parent)?;
+        let (new, dir) = (parent.join(format!("{NEW}{name}")), parent.join(name));
+        tree::remove(&new).map_err(StoreError::Remove)?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&new);
+        let created = created.and_then(|()| make_data(&new.join(DATA)));
+        created.map_err(StoreError::io("create", &new))?;
+        let owner = Some(self.signature()?);
+        write(
+            &new.join(INFO),
+            &Info {
+                owner,
+                ..info.clone()
+            },
+        )?;
+        fs::rename(&new, &dir).map_err(StoreError::io("create", &dir))?;
+        sync_dir(&parent)?;
+        // The first volume also creates the default directory.
+        if parent.starts_with(&self.data_dir) {
+            sync_dir(&self.data_dir)?;
+        }
+        let name = name.to_owned();
+        Ok(Volume { name, dir })
+    }
+
+    /// Deletes a volume that no pod uses as its PersistentVolume demands, or finishes an interrupted deletion. For `home` see
+    /// [`Store::check_absent`].
+    pub(crate) fn reclaim(&self, name: &str, home: &Path, binding: Binding) -> Result<(), StoreError> {
+        let lock = self.lock()?;
+        self.check_unused(name)?;
+        match self.find_assigned(name)? {
+            Some(volume) if binding.judge(volume.info()?.binding.as_ref()) == Verdict::RolledBack => {
+                return Err(StoreError::RolledBack(name.to_owned()));
+            }
+            Some(volume) if self.is_borrowed(&volume)? => return self.check_own(&volume),
+            Some(volume) => retire(&volume)?,
+            None => self.check_absent(home)?,
+        }
+        drop(lock);
+        self.remove_remains(name)
+    }
+
+    /// Deletes a volume at the user's request, whatever its reclaim policy.
+    ///
+    /// # Errors
+    /// If it is not provably this node's, or a pod may be using it.
+    pub fn delete(&self, volume: &Volume) -> Result<(), StoreError> {
+        let lock = self.lock()?;
+        self.check_own(volume)?;
+        self.check_unused(&volume.name)?;
+        retire(volume)?;
+        drop(lock);
+        self.remove_remains(&volume.name)
+    }
+
+    /// Records the policy `Retain` for a volume of this node, in case the agent has not seen it.
+    ///
+    /// # Errors
+    /// If the volume's description cannot be read or replaced.
+    pub fn retain(&self, volume: &Volume) -> Result<(), StoreError> {
+        let _lock = self.lock()?;
+        let mut info = volume.info()?;
+        if let Some(binding) = info.binding.as_mut().filter(|binding| binding.deletes()) {
+            binding.policy = "Retain".to_owned();
+            binding.serial = binding.serial.saturating_add(1);
+        }
+        volume.describe(&info)
+    }
+
+    fn remove_remains(&self, name: &str) -> Result<(), StoreError> {
+        for dir in self.dirs()? {
+            for prefix in TEMPORARY {
+                tree::remove(dir.join(format!("{prefix}{name}"))).map_err(StoreError::Remove)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Renames a volume for deletion.
+pub(crate) fn retire(volume: &Volume) -> Result<(), StoreError> {
+    let deleted = volume.dir.with_file_name(format!("{DELETED}{}", volume.name));
+    tree::remove(&deleted).map_err(StoreError::Remove)?;
+    fs::rename(&volume.dir, &deleted).map_err(StoreError::io("delete", &volume.dir))
+}
+
+/// Accepts the names of provisioned volumes only, so that no other entry of a volume directory is ever touched.
+pub(crate) fn check_name(name: &str) -> Result<(), StoreError> {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    match name.strip_prefix("pvc-") {
+        Some(uid) if (1..=64).contains(&uid.len()) && uid.chars().all(is_plain) => Ok(()),
+        _ => Err(StoreError::Name(name.to_owned())),
+    }
+}

@@ -1,0 +1,112 @@
+//! The volumes of a pod once they are set up, and the bind mounts that containers get of them.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use k8s_openapi::api::core::v1::Container;
+use skiff_error_chain::chain;
+use skiff_pod_spec::{expand::expand, path};
+
+use crate::{
+    bind::{Access, Bind},
+    plugin::Ready,
+    subpath,
+};
+
+/// The volumes of a pod, ready to be bound.
+#[derive(Debug, Default)]
+pub struct Mounted {
+    /// By volume name.
+    pub(crate) volumes: BTreeMap<String, Ready>,
+    /// Where sub-paths are bound.
+    pub(crate) subpaths: PathBuf,
+}
+
+impl Mounted {
+    fn volume(&self, name: &str) -> Result<&Ready, String> {
+        self.volumes
+            .get(name)
+            .ok_or_else(|| format!("volume {name:?} not found"))
+    }
+
+    /// Returns the directory of a volume on the node.
+    pub fn path(&self, name: &str) -> Result<&Path, String> {
+        Ok(&self.volume(name)?.path)
+    }
+}
+
+/// The bind mounts a container asks for. `env` is what `subPathExpr` sees. Blocks.
+pub fn binds(
+    mounted: &Mounted,
+    container: &Container,
+    env: &[(String, String)],
+) -> Result<Vec<Bind>, String> {
+    let mut binds = Vec::new();
+    for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
+        let volume = mounted.volume(&wanted.name)?;
+        let sub = match wanted.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
+            Some(text) => Some(expand_sub_path(text, env)?),
+            None => wanted.sub_path.clone(),
+        };
+        let source = match sub.filter(|sub| !sub.is_empty()) {
+            None => volume.path.clone(),
+            Some(sub) => {
+                let at = mounted.subpaths.join(format!("{}-{index}", container.name));
+                subpath::bind(&volume.path, &sub, &at).map_err(|error| {
+                    format!(
+                        "failed to prepare subPath for volumeMount {:?} of container {:?}: {}",
+                        wanted.name,
+                        container.name,
+                        chain(&error)
+                    )
+                })?
+            }
+        };
+        binds.push(Bind {
+            source,
+            target: path::absolute(&wanted.mount_path),
+            access: match Access::of(wanted) {
+                Access::Write if volume.read_only => Access::Read,
+                asked => asked,
+            },
+            recursive: true,
+            propagation: wanted.mount_propagation.clone(),
+        });
+    }
+    Ok(binds)
+}
+
+/// Expands a `subPathExpr`. An empty variable is an error, because it would mount more of the volume than was meant.
+fn expand_sub_path(text: &str, env: &[(String, String)]) -> Result<String, String> {
+    let missing = std::cell::RefCell::new(Vec::new());
+    let expanded = expand(text, |name| {
+        let found = env
+            .iter()
+            .find(|(known, value)| known == name && !value.is_empty());
+        if found.is_none() {
+            missing.borrow_mut().push(name.to_owned());
+        }
+        found.map(|(_, value)| value.clone())
+    });
+    match missing.into_inner().join(", ") {
+        names if names.is_empty() => Ok(expanded),
+        names => Err(format!("missing value for {names}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sub_path_needs_a_value_for_each_variable() {
+        let env = [("A".into(), "a".into()), ("EMPTY".into(), String::new())];
+        assert_eq!(expand_sub_path("$(A)/$$(B)", &env).unwrap(), "a/$(B)");
+        assert_eq!(
+            expand_sub_path("$(EMPTY)/$(B)", &env).unwrap_err(),
+            "missing value for EMPTY, B"
+        );
+    }
+}

@@ -1,0 +1,103 @@
+//! Mount points for volumes that are mounted inside a read-only volume, where the runtime cannot create them.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::{
+        fd::{AsFd as _, AsRawFd as _},
+        unix::fs::PermissionsExt as _,
+    },
+    path::Path,
+};
+
+use rustix::fs::{Mode, OFlags};
+use skiff_pod_spec::PodDirs;
+use skiff_pod_spec::dirs::SCRATCH;
+use skiff_sys::path::{Kind, make_in_root, open_in_root};
+
+use crate::bind::Access;
+use crate::bind::Bind;
+
+/// Creates the missing mount points in the pod's own read-only volumes. A read-only hostPath or persistent volume is never written to.
+pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), String> {
+    let own = dirs.data.join(SCRATCH);
+    for inner in binds {
+        let around = binds.iter().filter_map(|outer| {
+            let below = Path::new(&inner.target).strip_prefix(&outer.target).ok()?;
+            (outer.target != inner.target).then_some((outer, below))
+        });
+        if let Some((outer, below)) = around.max_by_key(|(outer, _)| outer.target.len())
+            && outer.access != Access::Write
+            && outer.source.starts_with(&own)
+        {
+            make(&outer.source, below, inner.source.is_dir()).map_err(|error| {
+                let (inner, outer) = (&inner.target, &outer.target);
+                format!("create the mount point {inner:?} in the read-only volume at {outer:?}: {error}")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn make(volume: &Path, below: &Path, is_dir: bool) -> io::Result<()> {
+    let root = File::open(volume)?;
+    if is_dir {
+        make_in_root(root.as_fd(), below, Kind::Directory)?;
+    } else if open_in_root(root.as_fd(), below, OFlags::PATH, Mode::empty()).is_err() {
+        let file = make_in_root(root.as_fd(), below, Kind::File)?;
+        let pinned = format!("/proc/self/fd/{}", file.as_raw_fd());
+        fs::set_permissions(pinned, fs::Permissions::from_mode(0o0))?;
+    }
+    Ok(())
+}
+
+/// Returns whether a file is a mount point made here: empty and without permissions.
+pub(super) fn is_placeholder(file: &fs::Metadata) -> bool {
+    file.len() == 0 && file.permissions().mode() & 0o777 == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::atomic::{self, Files};
+
+    #[test]
+    fn mount_points_are_made_in_the_nearest_own_volume_and_outlast_its_updates() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        let dirs = PodDirs {
+            data: at(""),
+            run: at("run"),
+            logs: at("logs"),
+        };
+        let files = |text: &str| Files::from([("d/a".to_owned(), atomic::File::new(text.into(), 0o644))]);
+        for name in ["volumes/outer", "volumes/inner", "host"] {
+            fs::create_dir_all(at(name)).unwrap();
+        }
+        fs::write(at("file"), "").unwrap();
+        atomic::write(&at("volumes/outer"), &files("1"), None).unwrap();
+        let binds = [
+            ("volumes/outer", "/app"),
+            ("volumes/inner", "/app/x/tls"),
+            ("file", "/app/x/tls/key"),
+            ("file", "/app/d/b"),
+            ("file", "/app/c"),
+            ("host", "/application"),
+            ("file", "/application/key"),
+        ];
+        let binds = binds.map(|(source, target)| Bind {
+            source: at(source),
+            target: target.into(),
+            access: Access::Read,
+            recursive: true,
+            propagation: None,
+        });
+        make_mount_points(&dirs, &binds).unwrap();
+        assert!(at("volumes/inner/key").is_file());
+        assert!(!at("volumes/outer/x/tls/key").exists() && !at("host/key").exists());
+        atomic::write(&at("volumes/outer"), &files("1"), None).unwrap();
+        assert!(at("volumes/outer/d/b").is_file());
+        atomic::write(&at("volumes/outer"), &files("2"), None).unwrap();
+        assert!(at("volumes/outer/x/tls").is_dir() && at("volumes/outer/c").is_file());
+    }
+}

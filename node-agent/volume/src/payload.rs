@@ -1,0 +1,401 @@
+//! The files of volumes that are made from API objects: configMap, secret, downwardAPI, projected.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::{
+    authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec},
+    core::v1::{
+        Container, DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccount, ServiceAccountTokenProjection,
+        Volume,
+    },
+};
+use kube::{Api, api::PostParams};
+use skiff_pod_spec::{
+    downward, path,
+    pod::{name, namespace, uid},
+};
+
+use crate::context::Token;
+use crate::error::Error;
+use crate::ids::IdRanges;
+use crate::{
+    atomic::{File, Files},
+    context::Context,
+    fsgroup::FsGroup,
+    objects::{Data, Freshness, Objects, Source},
+};
+
+/// Whether a volume is made from objects.
+pub(super) fn is_payload(volume: &Volume) -> bool {
+    volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.downward_api.is_some()
+        || volume.projected.is_some()
+}
+
+/// Whether it may hold secrets.
+pub(super) fn is_secret(volume: &Volume) -> bool {
+    volume.secret.is_some() || volume.projected.is_some()
+}
+
+/// The files of a volume.
+pub(super) async fn collect(
+    context: &Context,
+    pod: &Pod,
+    volume: &Volume,
+    freshness: Freshness,
+) -> Result<Files, Error> {
+    let files = files(context, pod, volume, freshness).await?;
+    for owner in files
+        .values()
+        .filter_map(|file| file.owner)
+        .collect::<BTreeSet<_>>()
+    {
+        IdRanges::of(pod, context.config.rootless)
+            .check_user(owner)
+            .map_err(Error::Owner)?;
+    }
+    Ok(files
+        .into_iter()
+        .map(|(name, file)| (path::relative(&name), file))
+        .collect())
+}
+
+async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshness) -> Result<Files, Error> {
+    let reader = &Reader {
+        objects: &context.objects,
+        namespace: namespace(pod),
+        freshness,
+    };
+    if let Some(source) = &volume.config_map {
+        let defaults = DEFAULTS.with(source.default_mode, source.default_user);
+        let items = source.items.as_deref();
+        return reader
+            .files(Kind::ConfigMap, &source.name, items, source.optional, defaults)
+            .await;
+    }
+    if let Some(source) = &volume.secret {
+        let name = source.secret_name.as_deref().unwrap_or_default();
+        let defaults = DEFAULTS.with(source.default_mode, source.default_user);
+        let items = source.items.as_deref();
+        return reader
+            .files(Kind::Secret, name, items, source.optional, defaults)
+            .await;
+    }
+    if let Some(source) = &volume.downward_api {
+        let defaults = DEFAULTS.with(source.default_mode, source.default_user);
+        return downward(context, pod, source.items.as_deref(), defaults);
+    }
+    let Some(projected) = &volume.projected else {
+        return Ok(Files::new());
+    };
+    let defaults = DEFAULTS.with(projected.default_mode, projected.default_user);
+    let parts = projected.sources.iter().flatten().map(|source| async move {
+        if let Some(part) = &source.config_map {
+            let items = part.items.as_deref();
+            return reader
+                .files(Kind::ConfigMap, &part.name, items, part.optional, defaults)
+                .await;
+        }
+        if let Some(part) = &source.secret {
+            let items = part.items.as_deref();
+            return reader
+                .files(Kind::Secret, &part.name, items, part.optional, defaults)
+                .await;
+        }
+        if let Some(part) = &source.downward_api {
+            return downward(context, pod, part.items.as_deref(), defaults);
+        }
+        if let Some(part) = &source.service_account_token {
+            // A user that is out of range is reported when its container is created.
+            let user = sole_user(pod).filter(|uid| {
+                IdRanges::of(pod, context.config.rootless)
+                    .check_user(*uid)
+                    .is_ok()
+            });
+            let mut ownership = defaults.with(None, part.user);
+            ownership.owner = ownership.owner.or(user);
+            // Source: Kubernetes, "Projected Volumes", SecurityContext interactions.
+            if user.is_some() || FsGroup::of(pod).is_some() {
+                ownership.mode = 0o600;
+            }
+            let file = ownership.file(token(context, pod, part).await?.into_bytes());
+            return Ok([(part.path.clone(), file)].into());
+        }
+        if let Some(part) = &source.cluster_trust_bundle {
+            let data = reader
+                .objects
+                .get(Source::TrustBundles(part.clone()), freshness)
+                .await?;
+            let ownership = defaults.with(None, part.user);
+            return select(
+                &data.unwrap_or_default(),
+                None,
+                false,
+                ownership,
+                "clustertrustbundle",
+            );
+        }
+        Err(Error::UnsupportedProjection)
+    });
+    let parts: Vec<Files> = futures::future::try_join_all(parts).await?;
+    Ok(parts.into_iter().flatten().collect())
+}
+
+/// The mode and owner of files.
+#[derive(Clone, Copy, Debug)]
+struct Ownership {
+    mode: u32,
+    owner: Option<u32>,
+}
+
+const DEFAULTS: Ownership = Ownership {
+    mode: 0o644,
+    owner: None,
+};
+
+impl Ownership {
+    /// Overrides the settings that are given.
+    fn with(self, mode: Option<i32>, user: Option<i64>) -> Self {
+        Self {
+            mode: mode.map_or(self.mode, |mode| mode.cast_unsigned() & 0o777),
+            owner: user.and_then(|uid| uid.try_into().ok()).or(self.owner),
+        }
+    }
+
+    fn file(self, content: Vec<u8>) -> File {
+        let Self { mode, owner } = self;
+        File { content, mode, owner }
+    }
+}
+
+/// Returns the `runAsUser` that all containers of a pod have, if they have the same.
+fn sole_user(pod: &Pod) -> Option<u32> {
+    let spec = pod.spec.as_ref()?;
+    let of_pod = spec
+        .security_context
+        .as_ref()
+        .and_then(|context| context.run_as_user);
+    let containers = spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten());
+    let mut users = containers.map(|container| {
+        let context = container.security_context.as_ref();
+        context.and_then(|context| context.run_as_user).or(of_pod)
+    });
+    let first = users.next()??;
+    users
+        .all(|user| user == Some(first))
+        .then(|| first.try_into().ok())?
+}
+
+#[derive(Clone, Copy)]
+enum Kind {
+    ConfigMap,
+    Secret,
+}
+
+/// Reads the ConfigMaps and Secrets of one pod.
+struct Reader<'a> {
+    objects: &'a Objects,
+    namespace: &'a str,
+    freshness: Freshness,
+}
+
+impl Reader<'_> {
+    async fn files(
+        &self,
+        kind: Kind,
+        name: &str,
+        items: Option<&[KeyToPath]>,
+        optional: Option<bool>,
+        defaults: Ownership,
+    ) -> Result<Files, Error> {
+        let optional = optional == Some(true);
+        let (kind, source) = match (kind, self.namespace.to_owned(), name.to_owned()) {
+            (Kind::ConfigMap, namespace, name) => ("configmap", Source::ConfigMap { namespace, name }),
+            (Kind::Secret, namespace, name) => ("secret", Source::Secret { namespace, name }),
+        };
+        match self.objects.get(source, self.freshness).await? {
+            Some(data) => {
+                let what = format!("{kind} {}/{name}", self.namespace);
+                select(&data, items, optional, defaults, &what)
+            }
+            None if optional => Ok(Files::new()),
+            None => Err(Error::NotFound {
+                kind,
+                name: name.into(),
+            }),
+        }
+    }
+}
+
+/// All keys under their names, or the chosen ones under theirs.
+fn select(
+    data: &Data,
+    items: Option<&[KeyToPath]>,
+    optional: bool,
+    defaults: Ownership,
+    what: &str,
+) -> Result<Files, Error> {
+    let Some(items) = items.filter(|items| !items.is_empty()) else {
+        return Ok(data
+            .iter()
+            .map(|(key, value)| (key.clone(), defaults.file(value.clone())))
+            .collect());
+    };
+    let mut files = Files::new();
+    for item in items {
+        match data.get(&item.key) {
+            Some(value) => {
+                let ownership = defaults.with(item.mode, item.user);
+                files.insert(item.path.clone(), ownership.file(value.clone()));
+            }
+            None if optional => {}
+            None => {
+                return Err(Error::MissingKey {
+                    object: what.into(),
+                    key: item.key.clone(),
+                });
+            }
+        }
+    }
+    Ok(files)
+}
+
+fn downward(
+    context: &Context,
+    pod: &Pod,
+    items: Option<&[DownwardAPIVolumeFile]>,
+    defaults: Ownership,
+) -> Result<Files, Error> {
+    let facts = downward::Facts::new(
+        &context.node.name,
+        context.node.host_ips(),
+        Vec::new(),
+        context.config.capacity,
+    );
+    let mut files = Files::new();
+    for item in items.into_iter().flatten() {
+        let text = if let Some(reference) = &item.field_ref {
+            downward::pod(pod, &reference.field_path, &facts).map_err(Error::Field)?
+        } else if let Some(reference) = &item.resource_field_ref {
+            downward::resource(pod, &Container::default(), reference, &facts).map_err(Error::Field)?
+        } else {
+            String::new()
+        };
+        let ownership = defaults.with(item.mode, item.user);
+        files.insert(item.path.clone(), ownership.file(text.into_bytes()));
+    }
+    Ok(files)
+}
+
+/// A token for the pod's service account, bound to the pod; kept until four fifths of its life are over.
+async fn token(
+    context: &Context,
+    pod: &Pod,
+    wanted: &ServiceAccountTokenProjection,
+) -> Result<String, Error> {
+    let account = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.service_account_name.clone())
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| "default".into());
+    let audience = wanted.audience.clone().unwrap_or_default();
+    let key = format!("{account}/{audience}/{}", wanted.expiration_seconds.unwrap_or(0));
+    let now = jiff::Timestamp::now();
+    let renewals = *context.node.renewals.borrow();
+    if let Some(token) = context
+        .tokens
+        .lock()
+        .get(uid(pod))
+        .and_then(|tokens| tokens.get(&key))
+        && token.renew_at > now
+        && token.renewals == renewals
+    {
+        return Ok(token.text.clone());
+    }
+    let request = TokenRequest {
+        spec: Some(TokenRequestSpec {
+            audiences: (!audience.is_empty()).then(|| vec![audience]),
+            expiration_seconds: Some(wanted.expiration_seconds.unwrap_or(3600)),
+            bound_object_ref: Some(BoundObjectReference {
+                api_version: Some("v1".into()),
+                kind: Some("Pod".into()),
+                name: Some(name(pod).into()),
+                uid: Some(uid(pod).into()),
+            }),
+            ..TokenRequestSpec::default()
+        }),
+        ..TokenRequest::default()
+    };
+    let api: Api<ServiceAccount> = Api::namespaced(context.node.client.clone(), namespace(pod));
+    let answer = api
+        .create_token_request(&account, &PostParams::default(), &request)
+        .await
+        .map_err(|error| Error::Token(Some(Box::new(error))))?;
+    let status = answer.status.unwrap_or_default();
+    let token = status.token.ok_or(Error::Token(None))?;
+    let life = status
+        .expiration_timestamp
+        .map_or(jiff::SignedDuration::ZERO, |at| at.0.duration_since(now));
+    let renew_at = now.checked_add(life * 4 / 5).unwrap_or(now);
+    let mut tokens = context.tokens.lock();
+    let tokens = tokens.entry(uid(pod).to_owned()).or_default();
+    tokens.insert(
+        key,
+        Token {
+            text: token.clone(),
+            renew_at,
+            renewals,
+        },
+    );
+    Ok(token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn item(key: &str, path: &str, mode: Option<i32>) -> KeyToPath {
+        KeyToPath {
+            key: key.into(),
+            path: path.into(),
+            mode,
+            ..KeyToPath::default()
+        }
+    }
+
+    #[test]
+    fn items_choose_keys_paths_and_modes() {
+        let data = &[("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
+        let all = select(data, None, false, DEFAULTS, "x").expect("all");
+        assert_eq!(all.len(), 2);
+        let one = select(data, Some(&[item("a", "d/f", Some(0o400))]), false, DEFAULTS, "x").expect("one");
+        assert_eq!(one["d/f"], File::new(b"1".to_vec(), 0o400));
+        let missing = [item("z", "z", None)];
+        assert!(select(data, Some(&missing), false, DEFAULTS, "configmap n/m").is_err());
+        assert!(
+            select(data, Some(&missing), true, DEFAULTS, "x")
+                .expect("optional")
+                .is_empty()
+        );
+    }
+
+    #[test]
+    fn a_token_has_an_owner_only_if_all_containers_share_one() {
+        let user = |of_pod: Option<i64>, of_init: Option<i64>| {
+            let init = serde_json::json!({"name": "i", "securityContext": {"runAsUser": of_init}});
+            let spec = serde_json::json!({"securityContext": {"runAsUser": of_pod}, "initContainers": [init],
+                "containers": [{"name": "c"}]});
+            sole_user(&serde_json::from_value(serde_json::json!({"spec": spec})).unwrap())
+        };
+        assert_eq!([user(Some(7), None), user(Some(7), Some(7))], [Some(7); 2]);
+        assert_eq!(
+            [user(Some(7), Some(0)), user(None, Some(7)), user(None, None)],
+            [None; 3]
+        );
+    }
+}

@@ -1,0 +1,144 @@
+//! The [`Plugin`] trait, which each kind of volume implements.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use skiff_pod_spec::PodDirs;
+use skiff_pod_spec::dirs::SCRATCH;
+use skiff_tasks::offload;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::fs::unmount;
+use crate::record::Record;
+
+/// One volume of one pod.
+pub(super) struct Request<'a> {
+    pub context: &'a Arc<Context>,
+    pub pod: &'a Pod,
+    pub dirs: &'a PodDirs,
+    pub volume: &'a Volume,
+    /// Cancelled when the pod has ended.
+    pub leaving: &'a CancellationToken,
+}
+
+impl Request<'_> {
+    /// Returns the directory for a volume whose files are deleted with the pod. Persistent data must never be stored there.
+    pub fn scratch_dir(&self) -> PathBuf {
+        self.dirs.data.join(SCRATCH).join(&self.volume.name)
+    }
+
+    /// Runs file operations in the pod's own directories, after those that came before.
+    pub async fn on_pod_dir<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        offload::on_path(&self.dirs.data, work).await
+    }
+
+    /// Saves the volume's record. A plugin that needs a `handle` for its teardown saves it before the step that is to be undone.
+    pub async fn save_record(&self, plugin: &dyn Plugin, handle: Option<&str>) -> Result<(), Error> {
+        let (dir, name) = (self.dirs.data.clone(), self.volume.name.clone());
+        let record = Record::new(plugin.name(), handle);
+        self.on_pod_dir(move || record.save(&dir, &name)).await
+    }
+
+    /// Runs file operations on a path of the host. Gives up if its filesystem hangs, or the pod ends.
+    pub async fn on_host_path(
+        &self,
+        path: &Path,
+        work: impl FnOnce(&Path) -> Result<(), Error> + Send + 'static,
+    ) -> Result<(), Error> {
+        let owned = path.to_owned();
+        let done = offload::on_host_path(path, move || work(&owned));
+        self.leaving
+            .run_until_cancelled(done)
+            .await
+            .ok_or(Error::PodEnded)??
+    }
+}
+
+/// A volume that containers can bind.
+#[derive(Clone, Debug)]
+pub(super) struct Ready {
+    pub path: PathBuf,
+    pub read_only: bool,
+}
+
+/// One volume of a pod that has stopped. The Pod object may be gone.
+pub(super) struct Teardown<'a> {
+    /// The pod's data directory.
+    pub data_dir: &'a Path,
+    /// The pod's run directory.
+    pub run_dir: &'a Path,
+    /// The volume's name in the pod.
+    pub name: &'a str,
+    pub record: &'a Record,
+}
+
+impl Teardown<'_> {
+    /// Unmounts [`Request::scratch_dir`], if anything is mounted there.
+    pub async fn unmount_scratch_dir(&self) -> Result<(), Error> {
+        let dir = self.data_dir.join(SCRATCH).join(self.name);
+        offload::blocking(move || unmount(&dir))
+            .await
+            .map_err(Error::Remove)
+    }
+}
+
+/// A kind of volume.
+#[async_trait]
+pub(super) trait Plugin: Sync {
+    /// Returns the plugin's name in saved records, which never changes.
+    fn name(&self) -> &'static str;
+
+    /// Returns whether `volume` is of this kind.
+    fn serves(&self, volume: &Volume) -> bool;
+
+    /// Prepares a volume. Runs again after a failure, and for running pods after each start of the agent. The volume's record exists
+    /// by then. File operations go through [`Request::on_pod_dir`] or [`Request::on_host_path`].
+    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error>;
+
+    /// Undoes [`Plugin::set_up`], also one that failed or was interrupted at any step. Idempotent.
+    ///
+    /// # Errors
+    /// The caller keeps the record and the pod's directory, reports the error and tries again.
+    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error>;
+}
+
+/// Builds the error for a pod's volume or a PersistentVolume's spec with a source that no plugin serves.
+pub(super) fn unsupported(source: &impl serde::Serialize) -> Error {
+    /// The objects in a PersistentVolume's spec that are not its source.
+    const OTHERS: [&str; 3] = ["capacity", "claimRef", "nodeAffinity"];
+    let fields = serde_json::to_value(source).unwrap_or_default();
+    let mut fields = fields.as_object().into_iter().flatten();
+    let found = fields.find(|(name, value)| value.is_object() && !OTHERS.contains(&name.as_str()));
+    Error::UnsupportedKind(match found {
+        Some((name, csi)) if name == "csi" => format!("CSI (driver {})", csi["driver"]),
+        Some((name, _)) => name.clone(),
+        None => "such".into(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_unsupported_source_is_named() {
+        let inline = json!({"name": "v", "csi": {"driver": "example.com/disk"}});
+        assert_eq!(
+            unsupported(&inline).to_string(),
+            "CSI (driver \"example.com/disk\") volumes are not supported by skiff"
+        );
+        let spec = json!({"capacity": {"storage": "1Gi"}, "claimRef": {}, "nfs": {"path": "/"}});
+        assert_eq!(
+            unsupported(&spec).to_string(),
+            "nfs volumes are not supported by skiff"
+        );
+    }
+}

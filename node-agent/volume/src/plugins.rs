@@ -1,0 +1,30 @@
+//! The list of plugins.
+
+use crate::{
+    claim::Claim,
+    emptydir::EmptyDir,
+    error::Error,
+    hostpath::HostPath,
+    image::ImageVolume,
+    plugin::{Plugin, Ready, Request, Teardown, unsupported},
+    projected::Projected,
+};
+
+/// All kinds of volume that pods can use.
+const PLUGINS: [&dyn Plugin; 5] = [&EmptyDir, &Projected, &HostPath, &Claim, &ImageVolume];
+
+/// Records a volume, and sets it up with the plugin for its kind.
+pub(crate) async fn set_up(request: &Request<'_>) -> Result<Ready, Error> {
+    let plugin = PLUGINS.into_iter().find(|plugin| plugin.serves(request.volume));
+    let plugin = plugin.ok_or_else(|| unsupported(request.volume))?;
+    request.save_record(plugin, None).await?;
+    plugin.set_up(request).await
+}
+
+/// Tears a volume down with the plugin that its record names.
+pub(crate) async fn tear_down(volume: &Teardown<'_>) -> Result<(), Error> {
+    let name = &volume.record.plugin;
+    let plugin = PLUGINS.into_iter().find(|plugin| plugin.name() == name);
+    let plugin = plugin.ok_or_else(|| Error::UnsupportedKind(name.clone()))?;
+    plugin.tear_down(volume).await
+}

@@ -1,0 +1,127 @@
+//! Volumes whose files come from API objects: configMap, secret, downwardAPI and projected.
+
+use std::{fs, sync::Arc};
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use skiff_error_chain::chain;
+use skiff_pod_spec::dirs::SCRATCH;
+use skiff_tasks::offload::on_path;
+use tokio::sync::Notify;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, warn};
+
+use crate::error::Error;
+use crate::fs::tmpfs;
+use crate::plugin::Teardown;
+use crate::{
+    atomic,
+    context::Context,
+    fsgroup::FsGroup,
+    objects::Freshness,
+    payload,
+    plugin::{Plugin, Ready, Request},
+};
+
+pub(super) struct Projected;
+
+#[async_trait]
+impl Plugin for Projected {
+    fn name(&self) -> &'static str {
+        "projected"
+    }
+
+    fn serves(&self, volume: &Volume) -> bool {
+        payload::is_payload(volume)
+    }
+
+    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+        let path = request.scratch_dir();
+        let files = payload::collect(request.context, request.pod, request.volume, Freshness::Latest).await?;
+        let (dir, is_secret, group) = (
+            path.clone(),
+            payload::is_secret(request.volume),
+            fs_group(request.pod),
+        );
+        let write = move || {
+            fs::create_dir_all(&dir).map_err(Error::io("create", &dir))?;
+            if is_secret {
+                tmpfs(&dir, None, 0o755).map_err(Error::io("mount tmpfs at", &dir))?;
+            }
+            atomic::write(&dir, &files, group).map_err(Error::io("write to", &dir))
+        };
+        request.on_pod_dir(write).await?;
+        let read_only = true;
+        Ok(Ready { path, read_only })
+    }
+
+    async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {
+        volume.unmount_scratch_dir().await
+    }
+}
+
+/// The one task that keeps a pod's volumes of this kind up to date, until it is dropped.
+#[derive(Debug)]
+pub struct Refresher {
+    wake: Arc<Notify>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Refresher {
+    /// Returns `None` for a pod without such volumes.
+    pub(crate) fn start(
+        context: &Arc<Context>,
+        latest: impl Fn() -> Arc<Pod> + Send + 'static,
+    ) -> Option<Self> {
+        payload_volumes(&latest()).next()?;
+        let wake = Arc::new(Notify::new());
+        let (context, woken) = (Arc::clone(context), Arc::clone(&wake));
+        let task = tokio::spawn(async move {
+            loop {
+                tokio::select! {
+                    () = context.objects.tick() => {}
+                    () = woken.notified() => {}
+                }
+                let pod = latest();
+                // Boxed, so that the task is small while it waits.
+                Box::pin(update(&context, &pod)).await;
+            }
+        });
+        Some(Self {
+            wake,
+            _task: AbortOnDropHandle::new(task),
+        })
+    }
+
+    /// Updates the volumes now, or again after an update that is running.
+    pub fn wake(&self) {
+        self.wake.notify_one();
+    }
+}
+
+async fn update(context: &Context, pod: &Pod) {
+    let dirs = context.config.dirs.pod(pod);
+    for volume in payload_volumes(pod).collect::<Vec<_>>() {
+        let path = dirs.data.join(SCRATCH).join(&volume.name);
+        match payload::collect(context, pod, volume, Freshness::LastTick).await {
+            Ok(files) => {
+                let (dir, group) = (path.clone(), fs_group(pod));
+                // Two writes at once would delete each other's directory.
+                if let Err(error) = on_path(&dirs.data, move || atomic::write(&dir, &files, group)).await {
+                    warn!(?path, %error, "failed to update a volume");
+                }
+            }
+            // What is there stays; the object may come back.
+            Err(error) => debug!(?path, error = chain(&error), "look at a volume's objects"),
+        }
+    }
+}
+
+fn payload_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter(|volume| payload::is_payload(volume))
+}
+
+fn fs_group(pod: &Pod) -> Option<u32> {
+    FsGroup::of(pod).map(|group| group.gid)
+}

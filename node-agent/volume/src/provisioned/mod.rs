@@ -1,0 +1,85 @@
+//! The node's half of the provisioner `skiff.dev/local`. A controller creates and deletes the PersistentVolumes; the agent creates
+//! a directory on first use ([`open`]), and measures and deletes it ([`monitor`]).
+//!
+//! Data is deleted only on the evidence of an object, never because an object is absent, so an empty or restored control plane
+//! loses nothing. An object from an earlier time is no evidence ([`local::fence`]), and another node's volume is never changed ([`local::Owner`]).
+
+pub(crate) mod monitor;
+
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::{
+    Api, ResourceExt as _,
+    api::{Patch, PatchParams},
+};
+use serde_json::json;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::fs::unblock;
+use crate::local::CREATED;
+use crate::local::{Info, StoreError, store};
+
+// The control plane has the same names in `skiff_resources::local_volume`.
+const NODE_LABEL: &str = "skiff.dev/node";
+const FINALIZER: &str = "skiff.dev/local-volume";
+/// Annotation of the Node: the directory for new volumes.
+pub const VOLUME_DIR: &str = "skiff.dev/volume-dir";
+
+/// Whether the provisioner created this volume for this node. Any other `local` volume is mounted by its path and never deleted.
+pub(super) fn is_stored_on(volume: &PersistentVolume, node: &str) -> bool {
+    volume.labels().get(NODE_LABEL).is_some_and(|label| label == node) && home(volume).is_some()
+}
+
+/// Returns the volume directory that a volume was provisioned in, if its path has the provisioner's form.
+fn home(volume: &PersistentVolume) -> Option<PathBuf> {
+    let path = Path::new(&volume.spec.as_ref()?.local.as_ref()?.path);
+    let name = volume.name_any();
+    let is_provisioned =
+        store::check_name(&name).is_ok() && path.ends_with(Path::new(&name).join(store::DATA));
+    Some(path.parent()?.parent()?.to_owned()).filter(|_| is_provisioned)
+}
+
+fn info(volume: &PersistentVolume) -> Info {
+    let spec = volume.spec.as_ref();
+    let claim = spec.and_then(|spec| spec.claim_ref.as_ref());
+    let claim =
+        claim.and_then(|claim| Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?)));
+    let capacity = spec.and_then(|spec| Some(spec.capacity.as_ref()?.get("storage")?.0.clone()));
+    Info {
+        claim: claim.unwrap_or_default(),
+        capacity: capacity.unwrap_or_default(),
+        ..Info::default()
+    }
+}
+
+/// Returns the directory of a provisioned volume, and creates it on first use. The creation is recorded on the object before any
+/// pod can write, so that lost data is an error from then on.
+pub(super) async fn open(context: &Context, volume: &PersistentVolume) -> Result<PathBuf, Error> {
+    let store = context.store();
+    let is_created = volume.annotations().contains_key(CREATED);
+    let (name, info, home) = (volume.name_any(), info(volume), home(volume).unwrap_or_default());
+    let path = unblock(move || match store.find_assigned(&name)? {
+        Some(found) if found.path().is_dir() => Ok(found.path()),
+        None if !is_created => store.create(&name, &info).map(|created| created.path()),
+        _ => store.check_absent(&home).and(Err(StoreError::Missing(name))),
+    })
+    .await?;
+    if !is_created {
+        let patch = json!({"metadata": {"uid": volume.uid(), "annotations": {CREATED: "true"}}});
+        patch_volume(context, volume, patch).await?;
+    }
+    Ok(path)
+}
+
+async fn patch_volume(
+    context: &Context,
+    volume: &PersistentVolume,
+    patch: serde_json::Value,
+) -> Result<(), Error> {
+    let api: Api<PersistentVolume> = Api::all(context.node.client.clone());
+    api.patch(&volume.name_any(), &PatchParams::default(), &Patch::Merge(patch))
+        .await?;
+    Ok(())
+}

@@ -1,0 +1,263 @@
+//! Watches the PersistentVolumes of this node, with one task per volume: it records the volume's binding and reports its usage while
+//! it lives, and deletes the data when the reclaim policy says so.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::StreamExt as _;
+use k8s_openapi::{api::core::v1::PersistentVolume, apimachinery::pkg::api::resource::Quantity};
+use kube::{
+    Api, Resource as _, ResourceExt as _,
+    runtime::watcher::{self, Event},
+};
+use serde_json::json;
+use skiff_error_chain::chain;
+use skiff_pod_spec::quantity;
+use tokio::sync::watch;
+use tracing::{debug, info, warn};
+
+use super::{CREATED, FINALIZER, NODE_LABEL, home, info, patch_volume};
+use crate::context::Context;
+use crate::error::Error;
+use crate::fs::unblock;
+use crate::local::{
+    Info, StoreError, Volume,
+    fence::{Binding, Verdict},
+    stats::Sample,
+};
+
+/// The shortest time between two measurements of a volume that is in use.
+const MEASURE_PERIOD: Duration = Duration::from_secs(30);
+/// A volume with many files is measured less often: the period is at least this multiple of the last measurement's duration.
+const MEASURE_BACKOFF: u32 = 100;
+const FIRST_RETRY: Duration = Duration::from_millis(100);
+const LONGEST_RETRY: Duration = Duration::from_secs(30);
+
+/// Runs until the agent ends.
+pub(crate) async fn run(context: Arc<Context>) {
+    let api: Api<PersistentVolume> = Api::all(context.node.client.clone());
+    let config = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", context.node.name));
+    let mut events = skiff_node_client::retry::watch(api, config);
+    // By UID. Dropping a sender ends its task.
+    let mut tasks: BTreeMap<Option<String>, watch::Sender<PersistentVolume>> = BTreeMap::new();
+    let mut listed = BTreeSet::new();
+    while let Some(event) = events.next().await {
+        match event {
+            Event::Init => listed.clear(),
+            Event::InitDone => tasks.retain(|uid, _| listed.contains(uid)),
+            Event::Delete(volume) => {
+                listed.remove(&volume.uid());
+                tasks.remove(&volume.uid());
+            }
+            Event::InitApply(volume) | Event::Apply(volume) => {
+                listed.insert(volume.uid());
+                if let Some(task) = tasks.get(&volume.uid()) {
+                    task.send_replace(volume);
+                } else {
+                    let (uid, (sender, receiver)) = (volume.uid(), watch::channel(volume));
+                    tasks.insert(uid, sender);
+                    tokio::spawn(follow(Arc::clone(&context), receiver));
+                }
+            }
+        }
+    }
+}
+
+async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVolume>) {
+    let store = context.store();
+    let name = updates.borrow().name_any();
+    let mut retry = FIRST_RETRY;
+    // Whether the last measurement may be out of date.
+    let mut is_stale = true;
+    let mut is_recorded = false;
+    loop {
+        let volume = updates.borrow_and_update().clone();
+        let mut pause = MEASURE_PERIOD;
+        if is_to_be_deleted(&volume) {
+            if let Err(error) = reclaim(&context, &volume).await {
+                report_failed_delete(&context, &volume, &error);
+                pause = retry;
+                retry = (retry * 2).min(LONGEST_RETRY);
+            }
+        } else {
+            is_recorded = is_recorded || try_record(&context, &volume).await;
+            let (store, key) = (store.clone(), name.clone());
+            let is_in_use = unblock(move || store.is_in_use(&key)).await;
+            if is_stale || is_in_use {
+                pause = pause.max(measure(&context, &volume).await * MEASURE_BACKOFF);
+            }
+            is_stale = is_in_use;
+        }
+        match tokio::time::timeout(pause, updates.changed()).await {
+            Ok(Ok(())) => (is_stale, is_recorded) = (true, false),
+            Ok(Err(_)) => return context.stats.set(&name, None),
+            Err(_) => {}
+        }
+    }
+}
+
+/// Runs [`record`] and reports its failure. Returns `false` if it is to be tried again.
+async fn try_record(context: &Context, volume: &PersistentVolume) -> bool {
+    let error = match record(context, volume).await {
+        Ok(is_recorded) => return is_recorded,
+        Err(error) => error,
+    };
+    let (name, message) = (volume.name_any(), chain(&error));
+    match error {
+        // A conflict is followed by a newer object.
+        Error::Api(_) => debug!(volume = name, error = message, "record a volume's binding"),
+        Error::Store(StoreError::RolledBack(_)) => {
+            warn!(
+                volume = name,
+                "a PersistentVolume is older than its volume; the data is kept"
+            );
+            context
+                .node
+                .events
+                .happened(volume.object_ref(&()), true, "VolumeRetained", message);
+            return true;
+        }
+        _ => warn!(
+            volume = name,
+            error = message,
+            "failed to update a volume's description"
+        ),
+    }
+    false
+}
+
+/// Brings the volume's description up to date with the object. Returns `false` if its data should be here and is not.
+async fn record(context: &Context, volume: &PersistentVolume) -> Result<bool, Error> {
+    if home(volume).is_none() {
+        return Ok(true);
+    }
+    let (store, name) = (context.store(), volume.name_any());
+    let found = unblock({
+        let (store, name) = (store.clone(), name.clone());
+        move || {
+            let inspect = |found: Volume| Ok::<_, StoreError>((found.info()?, store.is_borrowed(&found)?));
+            store.find_assigned(&name)?.map(inspect).transpose()
+        }
+    });
+    let Some((old, is_borrowed)) = found.await? else {
+        return Ok(!volume.annotations().contains_key(CREATED));
+    };
+    if is_borrowed {
+        return Ok(true);
+    }
+    let binding = match Binding::of(volume).judge(old.binding.as_ref()) {
+        Verdict::Current => old.binding,
+        Verdict::RolledBack => return Err(StoreError::RolledBack(name).into()),
+        Verdict::Changed(binding) => {
+            let annotations = json!({CREATED: binding.serial.to_string()});
+            let metadata = json!({"resourceVersion": volume.resource_version(), "annotations": annotations});
+            patch_volume(context, volume, json!({"metadata": metadata})).await?;
+            Some(binding)
+        }
+    };
+    let mut new = Info {
+        binding,
+        ..info(volume)
+    };
+    if new.claim.is_empty() {
+        new.claim = old.claim;
+    }
+    unblock(move || {
+        let _lock = store.lock()?;
+        new.owner = Some(store.signature()?);
+        store
+            .find_assigned(&name)?
+            .map_or(Ok(()), |found| found.describe(&new))
+    })
+    .await?;
+    Ok(true)
+}
+
+/// Whether the object says that its data is to go: it is being deleted, its claim is gone, and its policy is `Delete`.
+pub(crate) fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
+    let (Some(spec), Some(status)) = (&volume.spec, &volume.status) else {
+        return false;
+    };
+    volume.metadata.deletion_timestamp.is_some()
+        && volume.finalizers().iter().any(|name| name == FINALIZER)
+        && status.phase.as_deref() == Some("Released")
+        && spec.claim_ref.as_ref().is_some_and(|claim| claim.uid.is_some())
+        && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")
+}
+
+/// Deletes the data and then the finalizer. A volume that the provisioner did not create only loses the finalizer.
+async fn reclaim(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
+    // The watch may be behind, and a retry may come after an administrator has changed the policy.
+    let api: Api<PersistentVolume> = Api::all(context.node.client.clone());
+    let live = api.get(&volume.name_any()).await?;
+    if live.uid() != volume.uid() || !is_to_be_deleted(&live) {
+        return Ok(());
+    }
+    if let Some(home) = home(&live) {
+        let (store, name, binding) = (context.store(), live.name_any(), Binding::of(&live));
+        unblock(move || store.reclaim(&name, &home, binding)).await?;
+        info!(volume = live.name_any(), "deleted the data of a released volume");
+    }
+    let others: Vec<_> = live
+        .finalizers()
+        .iter()
+        .filter(|name| *name != FINALIZER)
+        .collect();
+    let patch = json!({"metadata": {"resourceVersion": live.resource_version(), "finalizers": others}});
+    patch_volume(context, &live, patch).await
+}
+
+fn report_failed_delete(context: &Context, volume: &PersistentVolume, error: &Error) {
+    let (name, message) = (volume.name_any(), chain(error));
+    // Conflicts with the controllers and a pod that is still stopping are routine.
+    if matches!(error, Error::Api(_) | Error::Store(StoreError::InUse(_))) {
+        return debug!(volume = name, error = message, "delete a volume");
+    }
+    warn!(volume = name, error = message, "failed to delete a volume");
+    context
+        .node
+        .events
+        .happened(volume.object_ref(&()), true, "VolumeFailedDelete", message);
+}
+
+/// Updates the volume's metrics, and warns its claim if it is over its size. Returns how long that took.
+async fn measure(context: &Context, volume: &PersistentVolume) -> Duration {
+    let (store, name, info) = (context.store(), volume.name_any(), info(volume));
+    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone());
+    let is_bound = volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
+    let Some(claim) = claim.filter(|_| is_bound && home(volume).is_some()) else {
+        context.stats.set(&name, None);
+        return Duration::ZERO;
+    };
+    let size = Quantity(info.capacity);
+    let capacity = quantity::value(&size).and_then(|bytes| u64::try_from(bytes).ok());
+    let _turn = context.stats.turn().await;
+    let began = Instant::now();
+    let (key, reference) = (name.clone(), claim.clone());
+    let sample = unblock(move || {
+        let Some(found) = store.find(&key)? else {
+            return Ok(None);
+        };
+        Sample::take(&found, &reference, capacity.unwrap_or(u64::MAX)).map(Some)
+    });
+    let sample = sample.await.unwrap_or_else(|error| {
+        warn!(volume = name, error = chain(&error), "failed to measure a volume");
+        None
+    });
+    if sample.as_ref().is_some_and(Sample::is_over_capacity) {
+        // Without the current usage in the text, repeats are counted as one event.
+        let message = format!(
+            "Volume {name} uses more than its capacity of {}. The limit is not enforced; expand the claim or delete files",
+            size.0
+        );
+        context
+            .node
+            .events
+            .happened(claim, true, "VolumeOverCapacity", message);
+    }
+    context.stats.set(&name, sample);
+    began.elapsed()
+}

@@ -1,0 +1,151 @@
+//! Sub-paths of volumes. The volume may be written by a container that means harm: the path is resolved by the kernel
+//! inside the volume, and what was resolved (not the path) is bound where only the agent writes.
+
+use std::{
+    fs, io,
+    os::fd::{AsRawFd as _, OwnedFd},
+    path::{Component, Path, PathBuf},
+};
+
+use nix::mount::{MsFlags, mount};
+use rustix::fs::{Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, open, openat2};
+use skiff_pod_spec::path;
+
+/// Binds `sub` of the volume at `volume` to `at` and returns `at`. A sub-path that is missing is made, a directory.
+///
+/// # Errors
+/// When the path leads out of the volume, or the kernel refuses.
+pub(super) fn bind(volume: &Path, sub: &str, at: &Path) -> io::Result<PathBuf> {
+    if Path::new(sub)
+        .components()
+        .any(|component| !matches!(component, Component::Normal(_) | Component::CurDir))
+    {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("{sub:?} is not a path below a volume"),
+        ));
+    }
+    let root = open(
+        volume,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
+    let sub = path::relative(sub);
+    let found = match resolve(&root, &format!("./{sub}")) {
+        // An absolute symlink may still end inside a hostPath volume. The kernel checks the result again.
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let target = volume.join(&sub).canonicalize().ok();
+            let inside = target
+                .as_deref()
+                .and_then(|target| target.strip_prefix(volume.canonicalize().ok()?).ok());
+            resolve(&root, &format!("./{}", inside.ok_or(error)?.display()))?
+        }
+        found => found?,
+    };
+    let source = format!("/proc/self/fd/{}", found.as_raw_fd());
+    // The bind of an earlier instance.
+    super::unmount(at)?;
+    skiff_sys::tree::remove(at)?;
+    if let Some(parent) = at.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    if fs::metadata(&source)?.is_dir() {
+        fs::create_dir(at)?;
+    } else {
+        fs::File::create_new(at)?;
+    }
+    mount(
+        Some(source.as_str()),
+        at,
+        None::<&str>,
+        MsFlags::MS_BIND | MsFlags::MS_REC,
+        None::<&str>,
+    )?;
+    Ok(at.to_owned())
+}
+
+/// What is missing gets the mode of the volume itself, as with a kubelet: whoever may write there may write in it.
+fn resolve(root: &OwnedFd, sub: &str) -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    match openat2(root, sub, flags, Mode::empty(), resolve) {
+        Err(rustix::io::Errno::NOENT) => {}
+        other => return Ok(other?),
+    }
+    let mut dir = openat2(root, ".", flags, Mode::empty(), resolve)?;
+    let mode = Mode::from_raw_mode(fstat(&dir)?.st_mode);
+    let mut so_far = PathBuf::new();
+    for component in Path::new(sub).components() {
+        so_far.push(component);
+        match mkdirat(&dir, component.as_os_str(), Mode::from_raw_mode(0o755)) {
+            Ok(()) => {
+                let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+                fchmod(openat2(root, &so_far, flags, Mode::empty(), resolve)?, mode)?;
+            }
+            Err(rustix::io::Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        dir = openat2(root, &so_far, flags, Mode::empty(), resolve)?;
+    }
+    Ok(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+    use super::*;
+    use crate::remove::tests::{enter_mount_namespace, unable_to_unmount};
+
+    #[test]
+    fn a_file_that_cannot_be_unmounted_is_not_truncated() {
+        if !enter_mount_namespace() {
+            return;
+        }
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let (file, at) = (dir.path().join("file"), dir.path().join("at"));
+        fs::write(&file, "data").expect("write");
+        bind(dir.path(), "file", &at).expect("bound");
+        assert!(unable_to_unmount(|| bind(dir.path(), "file", &at)).is_err());
+        bind(dir.path(), "file", &at).expect("bound again");
+        assert_eq!(fs::read_to_string(&at).expect("read"), "data");
+        crate::unmount(&at).expect("unmounted");
+    }
+
+    #[test]
+    fn a_sub_path_that_leads_out_is_refused() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let volume = dir.path().join("volume");
+        fs::create_dir(&volume).expect("directory");
+        std::os::unix::fs::symlink("/etc", volume.join("out")).expect("link");
+        let root = open(&volume, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).expect("open");
+        assert!(resolve(&root, "out/passwd").is_err());
+        assert!(bind(&volume, "../x", &dir.path().join("at")).is_err());
+        fs::set_permissions(&volume, fs::Permissions::from_mode(0o2777)).expect("mode");
+        resolve(&root, "new/deep").expect("made");
+        let made = fs::metadata(volume.join("new/deep")).expect("made");
+        assert!(made.is_dir() && made.mode() & 0o7777 == 0o2777);
+    }
+
+    #[test]
+    fn every_spelling_of_a_sub_path_inside_the_volume_is_bound() {
+        if !enter_mount_namespace() {
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let (volume, at) = (dir.path().join("volume"), dir.path().join("at"));
+        fs::create_dir_all(volume.join("a")).unwrap();
+        fs::write(volume.join("a/file"), "data").unwrap();
+        std::os::unix::fs::symlink(volume.join("a"), volume.join("absolute")).unwrap();
+        std::os::unix::fs::symlink(dir.path(), volume.join("out")).unwrap();
+        for sub in ["a/file", "./a//file/", "a/./file/.", "absolute/file"] {
+            bind(&volume, sub, &at).unwrap();
+            assert_eq!(fs::read_to_string(&at).unwrap(), "data", "{sub}");
+        }
+        assert!(bind(&volume, "out", &at).is_err());
+        bind(&volume, "./new/", &at).unwrap();
+        bind(&volume, ".", &at).unwrap();
+        assert!(at.join("new").is_dir());
+        crate::unmount(&at).unwrap();
+    }
+}
