@@ -49,6 +49,9 @@ mod yaml;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
+pub use skiff_names::pki::AUTHORITIES;
+pub use skiff_names::pki::AUTHORITY;
+pub use skiff_names::pki::NODE_KEY;
 use skiff_store::Store;
 
 pub use aggregation::{ExtensionResource, Extensions};
@@ -110,16 +113,6 @@ pub trait Join: Send + Sync + 'static {
     /// Returns the cluster settings that every node needs.
     fn facts(&self) -> ClusterFacts;
 }
-
-/// Annotation of a Node: the identifier of the key with which it joined. No other key gets its name.
-pub const NODE_KEY: &str = "skiff.dev/key";
-
-/// Annotation of the EndpointSlices of the service `kubernetes`: the trusted CAs, as the comma-separated hex SHA-256 of
-/// their certificates. The first one signs. A node that trusts a different set renews its certificate.
-pub const AUTHORITIES: &str = "skiff.dev/authorities";
-
-/// Annotation of a Node: the CA that has signed the certificate it uses, as in [`AUTHORITIES`].
-pub const AUTHORITY: &str = "skiff.dev/authority";
 
 /// The cluster settings that a joining node receives.
 #[derive(Clone, Debug, serde::Serialize)]

@@ -1,6 +1,10 @@
 //! The Node authorizer: a node reads what its own pods refer to, and writes itself, its lease and its pods' status
 //! (Kubernetes, "Using Node Authorization"). Which pods a node may change is left to the NodeRestriction admission.
 
+pub use skiff_names::local_volume::NODE_LABEL as VOLUME_NODE_LABEL;
+
+pub use skiff_names::load_balancer::LEASE_PREFIX as BALANCER_LEASES;
+
 use crate::{Attributes, Decision};
 
 /// The authorizer's view of the cluster.
@@ -19,12 +23,6 @@ pub trait Graph: Send + Sync {
 
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["update", "patch"];
-
-/// The name prefix of the Leases in `kube-system` that elect the node for a load balancer address. The address follows it.
-pub const BALANCER_LEASES: &str = "load-balancer.";
-
-/// The label by which the built-in provisioner assigns a PersistentVolume to the node that stores it.
-pub const VOLUME_NODE_LABEL: &str = "skiff.dev/node";
 
 /// Decides for `system:node:<node>`.
 pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decision {

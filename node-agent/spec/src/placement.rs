@@ -1,8 +1,6 @@
 //! Checks a pod's node selector, required node affinity and tolerations against a Node. Pure.
 //! Source: Kubernetes, "Assigning Pods to Nodes" and "Taints and Tolerations".
 
-use std::cmp::Ordering;
-
 use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, Taint};
 use kube::ResourceExt as _;
 
@@ -46,26 +44,8 @@ fn satisfies(node: &Node, term: &NodeSelectorTerm) -> bool {
 }
 
 fn holds(requirement: &NodeSelectorRequirement, value: Option<&String>) -> bool {
-    let mut values = requirement.values.iter().flatten();
-    match requirement.operator.as_str() {
-        "In" => values.any(|one| Some(one) == value),
-        "NotIn" => values.all(|one| Some(one) != value),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        operator => compares(value, operator, values.next()),
-    }
-}
-
-/// Evaluates `Gt` and `Lt` on integers; false for anything else.
-fn compares(left: Option<&String>, operator: &str, right: Option<&String>) -> bool {
-    let number = |text: Option<&String>| text?.parse::<i64>().ok();
-    let order = number(left)
-        .zip(number(right))
-        .map(|(left, right)| left.cmp(&right));
-    matches!(
-        (operator, order),
-        ("Gt", Some(Ordering::Greater)) | ("Lt", Some(Ordering::Less))
-    )
+    let values = requirement.values.as_deref().unwrap_or_default();
+    skiff_placement::requirement_matches(&requirement.operator, values, value.map(String::as_str))
 }
 
 /// Returns whether one of the pod's tolerations covers the taint.
@@ -73,15 +53,20 @@ pub fn tolerates(pod: &Pod, taint: &Taint) -> bool {
     fn text(field: &Option<String>) -> &str {
         field.as_deref().unwrap_or_default()
     }
+    let taint = skiff_placement::Taint {
+        key: &taint.key,
+        value: text(&taint.value),
+        effect: &taint.effect,
+    };
     let mut tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
     tolerations.any(|toleration| {
-        ["", &taint.effect].contains(&text(&toleration.effect))
-            && ["", &taint.key].contains(&text(&toleration.key))
-            && match text(&toleration.operator) {
-                "Exists" => true,
-                "" | "Equal" => text(&toleration.value) == text(&taint.value),
-                operator => compares(taint.value.as_ref(), operator, toleration.value.as_ref()),
-            }
+        let toleration = skiff_placement::Toleration {
+            key: text(&toleration.key),
+            operator: text(&toleration.operator),
+            value: text(&toleration.value),
+            effect: text(&toleration.effect),
+        };
+        toleration.tolerates(taint)
     })
 }
 

@@ -29,12 +29,13 @@ use kube::{
 };
 use serde_json::json;
 use skiff_image::ImageStore;
+use skiff_names::pki::NODE_KEY;
 use skiff_node_client::NodeContext;
 use skiff_node_client::retry;
 use skiff_pod::Pods;
 use skiff_pod_network::{DualRange, HostRoutes};
 use skiff_tasks::Tasks;
-use skiff_traffic::{KEY, NetworkStatus};
+use skiff_traffic::NetworkStatus;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -248,14 +249,14 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
     })?;
     let annotations: BTreeMap<String, String> = [
         (
-            skiff_volume::VOLUME_DIR.to_owned(),
+            skiff_names::local_volume::VOLUME_DIR.to_owned(),
             volume_dir.display().to_string(),
         ),
         (
             "skiff/rootless".to_owned(),
             reporter.pods.config().rootless.to_string(),
         ),
-        (KEY.to_owned(), reporter.node.key().to_owned()),
+        (NODE_KEY.to_owned(), reporter.node.key().to_owned()),
     ]
     .into();
     if let Some(known) = api.get_opt(name).await.context("get the Node")? {

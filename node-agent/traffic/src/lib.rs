@@ -47,7 +47,6 @@ use tracing::{Instrument as _, warn};
 
 pub use self::{
     config::{Config, IngressConfig, OwnPorts},
-    peers::KEY,
     pod_network::destroy_network,
     services::reserved::release_inherited,
     status::NetworkStatus,

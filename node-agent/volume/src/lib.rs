@@ -52,7 +52,6 @@ pub use self::{
     mounted::{Mounted, binds},
     nested::make_mount_points,
     projected::Refresher,
-    provisioned::VOLUME_DIR,
     remove::{remove, tear_down},
     setup::Failed,
 };

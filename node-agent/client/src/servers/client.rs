@@ -25,6 +25,7 @@ use rustls::{
     ClientConfig,
     pki_types::{CertificateDer, pem::PemObject as _},
 };
+use skiff_names::pki::AUTHORITY;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -231,8 +232,6 @@ impl Renewing {
     }
 }
 
-/// Annotation of a Node: the CA its certificate is of.
-const AUTHORITY: &str = "skiff.dev/authority";
 const CA: &str = "certificate-authority-data: ";
 const CERTIFICATE: &str = "client-certificate-data: ";
 const KEY: &str = "client-key-data: ";

@@ -27,6 +27,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Api, Client, runtime::watcher};
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
+use skiff_names::pki::AUTHORITIES;
 use skiff_tasks::Tasks;
 use tokio::{
     net::TcpListener,
@@ -41,8 +42,6 @@ pub(crate) use forward::listen;
 
 /// The name that every API server's certificate has.
 const SERVER_NAME: &str = "kubernetes";
-/// Annotation of the slices: the CAs to be believed.
-const AUTHORITIES: &str = "skiff.dev/authorities";
 
 /// Who the API servers are, and which one is used.
 pub(crate) struct Servers {

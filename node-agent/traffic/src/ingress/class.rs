@@ -1,33 +1,23 @@
-//! Decides which Ingresses the nodes serve. The servers apply the same rule (`is_built_in` in `skiff-resources`).
+//! Decides which Ingresses the nodes serve. The servers apply the same rule.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::ResourceExt as _;
+use skiff_ingress_rules::class::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, is_built_in};
 
-const BUILT_IN_CLASS: &str = "skiff";
-const CONTROLLER: &str = "skiff.dev/ingress";
-const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
-/// The predecessor of `spec.ingressClassName`.
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-
-/// The relevant facts of an IngressClass.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Class {
-    is_ours: bool,
-    is_default: bool,
+/// Reads the fields of an IngressClass that the rule needs.
+pub(super) fn of(class: IngressClass) -> Class {
+    let controller = class.spec.as_ref().and_then(|spec| spec.controller.as_deref());
+    Class::new(
+        controller,
+        class.annotations().get(DEFAULT_ANNOTATION).map(String::as_str),
+    )
 }
 
-impl Class {
-    pub fn of(class: IngressClass) -> Self {
-        Self {
-            is_default: class
-                .annotations()
-                .get(DEFAULT_ANNOTATION)
-                .is_some_and(|value| value == "true"),
-            is_ours: class.spec.and_then(|spec| spec.controller).as_deref() == Some(CONTROLLER),
-        }
-    }
+/// Returns whether the nodes serve an Ingress that names this class.
+pub(super) fn is_served(named: Option<&str>, classes: &BTreeMap<String, Class>) -> bool {
+    is_built_in(named, classes.iter().map(|(name, class)| (name.as_str(), *class)))
 }
 
 /// Returns the class that an Ingress names, by its field or else by the legacy annotation.
@@ -37,18 +27,6 @@ pub(super) fn name(ingress: &Ingress) -> Option<&String> {
         .as_ref()
         .and_then(|spec| spec.ingress_class_name.as_ref());
     named.or(ingress.annotations().get(CLASS_ANNOTATION))
-}
-
-/// Whether an Ingress that names this class is served. None is without the built-in class, and one that names no class only if
-/// every default class is ours.
-pub(super) fn is_served(named: Option<&str>, classes: &BTreeMap<String, Class>) -> bool {
-    let is_ours = |name: &str| classes.get(name).is_some_and(|class| class.is_ours);
-    let mut defaults = classes.values().filter(|class| class.is_default).peekable();
-    is_ours(BUILT_IN_CLASS)
-        && named.map_or_else(
-            || defaults.peek().is_some() && defaults.all(|class| class.is_ours),
-            is_ours,
-        )
 }
 
 #[cfg(test)]

@@ -16,13 +16,12 @@ use serde::Serialize;
 use serde_json::json;
 use skiff_backoff::jittered;
 use skiff_ingress::{Listener, Proxy, Server};
+use skiff_names::ingress::LISTENERS;
 use tokio::{sync::watch, time::Instant};
 use tracing::{info, warn};
 
 use crate::context::Context;
 
-/// The annotation with the node's [`Status`] as JSON. The `ingress-status` controller and `skiff status` read it.
-const ANNOTATION: &str = "skiff.dev/ingress";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long requests may take to finish after the last Ingress is gone.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -191,8 +190,8 @@ pub(super) async fn publish(context: Arc<Context>, mut status: watch::Receiver<O
             .zip(status.borrow_and_update().clone());
         if let Some((node, status)) = current {
             let wanted = (status != Status::default()).then(|| json!(status).to_string());
-            let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: wanted}}}));
-            if node.annotations().get(ANNOTATION) != wanted.as_ref()
+            let patch = Patch::Merge(json!({"metadata": {"annotations": {LISTENERS: wanted}}}));
+            if node.annotations().get(LISTENERS) != wanted.as_ref()
                 && let Err(error) = api
                     .patch(&context.node.name, &PatchParams::default(), &patch)
                     .await

@@ -28,10 +28,10 @@ use futures::FutureExt as _;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::{Value, json};
 use skiff_ingress::Proxy;
+use skiff_ingress_rules::class::Class;
 use tokio::{sync::watch, time::Instant};
 
 use self::{
-    class::Class,
     connector::Connector,
     events::Problem,
     listeners::{Listeners, Status},
@@ -94,7 +94,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         .tasks
         .spawn(listeners::publish(Arc::clone(&context), state.status.subscribe()));
     let controller = Controller {
-        classes: Mirror::new(context.node.client.clone(), Class::of),
+        classes: Mirror::new(context.node.client.clone(), class::of),
         ingresses: Mirror::new(context.node.client.clone(), Source::of),
         secrets: Secrets::new(context.node.client.clone(), &context.tasks),
         services: table.subscription.subscribe(),

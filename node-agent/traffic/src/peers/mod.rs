@@ -23,6 +23,10 @@ use kube::{
     runtime::watcher,
 };
 use serde_json::json;
+use skiff_names::peer::RELAY_ENDPOINT;
+use skiff_names::peer::TUNNEL_ENDPOINT;
+use skiff_names::peer::TUNNEL_KEY;
+use skiff_names::pki::NODE_KEY;
 use skiff_node_client::retry;
 use skiff_pod_network::{HostAddresses, PodNetwork, TunnelKind};
 use tokio::sync::{oneshot, watch};
@@ -32,16 +36,6 @@ use tracing::{info, warn};
 use self::{key::Key, roster::Roster};
 use crate::status::NetworkStatus;
 use crate::{context::Context, relay::ClusterDialer};
-
-/// Annotation: what names the key this node has joined with. The server gives its name to no other key.
-pub const KEY: &str = "skiff.dev/key";
-
-/// Annotation of a Node: public key of its tunnel, base64.
-const TUNNEL_KEY: &str = "skiff.dev/tunnel-key";
-/// Annotation: where its tunnel is, address and UDP port.
-const TUNNEL_ENDPOINT: &str = "skiff.dev/tunnel-endpoint";
-/// Annotation: where its agent takes streams of others, address and TCP port.
-const RELAY_ENDPOINT: &str = "skiff.dev/relay-endpoint";
 
 /// The file of the tunnel's key and port, in the data directory.
 const KEY_FILE: &str = "tunnel.json";
@@ -216,7 +210,7 @@ async fn carry_over(
     let own = context.node.host_ip();
     let wanted = [
         // A restored Node may name an earlier key, for which peers would refuse this node.
-        (KEY, context.node.key().to_owned()),
+        (NODE_KEY, context.node.key().to_owned()),
         (TUNNEL_KEY, opened.key.public_text()),
         (TUNNEL_ENDPOINT, SocketAddr::new(own, opened.key.port).to_string()),
         (

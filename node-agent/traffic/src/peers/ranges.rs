@@ -5,15 +5,13 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
 use serde::Deserialize;
+use skiff_names::pod_ranges::ANNOTATION;
+use skiff_names::pod_ranges::NAMESPACE;
 use skiff_pod_network::{DualRange, PodNetwork};
 use tracing::{info, warn};
 
 use super::roster::Roster;
 use crate::context::Context;
-
-/// The annotation of this Namespace lists them; the node controller allocates from the same list.
-const NAMESPACE: &str = "kube-system";
-const ANNOTATION: &str = "skiff.dev/pod-ranges";
 
 #[derive(Deserialize)]
 struct Entry {

@@ -7,9 +7,9 @@ use std::{
 
 use k8s_openapi::api::core::v1::Node;
 use kube::{ResourceExt as _, runtime::watcher::Event};
+use skiff_names::pki::NODE_KEY;
 use skiff_pod_network::{DualRange, Peer};
 
-use super::KEY;
 use super::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY, key};
 use crate::relay::{RelayPeer, keys::ByNode};
 
@@ -46,7 +46,7 @@ fn entry(node: &Node) -> Entry {
         key: annotation(TUNNEL_KEY),
         tunnel: annotation(TUNNEL_ENDPOINT),
         relay: annotation(RELAY_ENDPOINT),
-        node_key: annotation(KEY),
+        node_key: annotation(NODE_KEY),
     }
 }
 
@@ -111,8 +111,8 @@ impl Roster {
             annotations.iter().all(|(name, value)| {
                 let has = match *name {
                     // Servers of earlier releases do not show it.
-                    KEY if entry.node_key.is_none() => return true,
-                    KEY => &entry.node_key,
+                    NODE_KEY if entry.node_key.is_none() => return true,
+                    NODE_KEY => &entry.node_key,
                     TUNNEL_KEY => &entry.key,
                     TUNNEL_ENDPOINT => &entry.tunnel,
                     _ => &entry.relay,

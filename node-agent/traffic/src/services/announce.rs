@@ -29,6 +29,7 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use skiff_error_chain::chain;
+use skiff_names::load_balancer::LEASE_PREFIX;
 use skiff_pod_network::PodNetwork;
 use tokio::sync::oneshot;
 use tokio::{sync::watch, time::Instant};
@@ -39,7 +40,6 @@ use crate::context::Context;
 
 /// Where the leases are, and how their names begin. The API server lets nodes have these.
 const NAMESPACE: &str = "kube-system";
-const PREFIX: &str = "load-balancer.";
 
 /// How long an address stays where it is without a sign of life, and how often there is one.
 const TERM: Duration = Duration::from_secs(6);
@@ -322,7 +322,7 @@ impl Node<'_> {
         Lease {
             metadata: known.map_or_else(
                 || ObjectMeta {
-                    name: Some(format!("{PREFIX}{address}")),
+                    name: Some(format!("{LEASE_PREFIX}{address}")),
                     ..ObjectMeta::default()
                 },
                 |known| known.metadata.clone(),
@@ -410,7 +410,13 @@ impl Known {
 }
 
 fn address_of(lease: &Lease) -> Option<Ipv4Addr> {
-    lease.metadata.name.as_ref()?.strip_prefix(PREFIX)?.parse().ok()
+    lease
+        .metadata
+        .name
+        .as_ref()?
+        .strip_prefix(LEASE_PREFIX)?
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -426,7 +432,7 @@ mod tests {
     fn held_by(holder: &str, at: Instant) -> Known {
         let lease = Lease {
             metadata: ObjectMeta {
-                name: Some(format!("{PREFIX}{ADDRESS}")),
+                name: Some(format!("{LEASE_PREFIX}{ADDRESS}")),
                 ..ObjectMeta::default()
             },
             spec: Some(LeaseSpec {

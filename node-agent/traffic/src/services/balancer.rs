@@ -17,17 +17,14 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
+use skiff_names::load_balancer::LOWEST_PORT;
+use skiff_names::load_balancer::SERVED;
 use skiff_netns_proxy::{Port, Protocol, Proxy};
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::convert;
 use crate::context::Context;
-
-/// Annotation: the comma-separated UIDs of the services that the node can listen for at its own addresses.
-const SERVED: &str = "skiff.dev/load-balancers";
-/// Annotation: the lowest port that the node may listen on.
-const LOWEST_PORT: &str = "skiff.dev/lowest-port";
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

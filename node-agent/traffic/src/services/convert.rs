@@ -17,6 +17,7 @@ use k8s_openapi::api::{
     core::v1::{Service, ServicePort},
     discovery::v1::{Endpoint, EndpointSlice},
 };
+use skiff_names::load_balancer::FROM_POOL;
 use skiff_netns_proxy::{
     self as proxy, Backend, Port, Protocol,
     dns::{self, NamedPort, ServiceRecord},
@@ -49,9 +50,6 @@ pub(super) struct Proxied {
     /// Where a load balancer asks whether this node has endpoints: the port, and how many there are.
     pub health: Option<(u16, usize)>,
 }
-
-/// Condition of a service whose address is one of the cluster's pool.
-const FROM_POOL: &str = "skiff.dev/AddressFromPool";
 
 /// Added to the name of the service that clients from outside use, where that is another one.
 const OUTSIDE: &str = ":external";

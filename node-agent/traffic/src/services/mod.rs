@@ -28,6 +28,9 @@ use kube::{
 };
 use parking_lot::RwLock;
 use serde_json::json;
+use skiff_names::endpoint_slice::SERVICE_NAME;
+use skiff_names::load_balancer::EXCLUDED;
+use skiff_names::topology::ZONE;
 use skiff_netns_proxy::{
     Claimant, PortGuard as _, PortReport, Protocol, Proxy,
     dns::{Dns, ServiceRecord},
@@ -44,17 +47,8 @@ use self::{
 };
 use crate::context::Context;
 
-/// Label of a slice with the name of its service.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
-
 /// The service of the API servers.
 const API_SERVICE: &str = "default/kubernetes";
-
-/// Label of a node with its zone.
-const ZONE: &str = "topology.kubernetes.io/zone";
-
-/// Label of a node that load balancers leave out.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// The services as last seen, for service links.
 #[derive(Debug)]

@@ -18,5 +18,3 @@ pub use self::{
     store::{Info, Store, Volume},
 };
 pub use crate::usage::Usage;
-
-pub(crate) const CREATED: &str = "skiff.dev/directory-created";

@@ -14,18 +14,14 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
+use skiff_names::local_volume::CREATED;
+use skiff_names::local_volume::FINALIZER;
+use skiff_names::local_volume::NODE_LABEL;
 
 use crate::context::Context;
 use crate::error::Error;
 use crate::fs::unblock;
-use crate::local::CREATED;
 use crate::local::{Info, StoreError, store};
-
-// The control plane has the same names in `skiff_resources::local_volume`.
-const NODE_LABEL: &str = "skiff.dev/node";
-const FINALIZER: &str = "skiff.dev/local-volume";
-/// Annotation of the Node: the directory for new volumes.
-pub const VOLUME_DIR: &str = "skiff.dev/volume-dir";
 
 /// Whether the provisioner created this volume for this node. Any other `local` volume is mounted by its path and never deleted.
 pub(super) fn is_stored_on(volume: &PersistentVolume, node: &str) -> bool {

@@ -18,6 +18,7 @@ use k8s_openapi::api::{core::v1::Node, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use skiff_atomic_file::AtomicFile;
+use skiff_names::ingress::LISTENERS;
 use skiff_netns_proxy::{Claimant, Handover, PortGuard as _, Protocol, Proxy};
 use skiff_pod_network::versioned;
 use tracing::warn;
@@ -29,8 +30,6 @@ use crate::{context::Context, peers};
 
 /// Reserved on every node, because a server may be started beside it at any time.
 const DEFAULT_API_PORT: u16 = 6443;
-/// The annotation in which the Ingress controller publishes its listeners. It exists while an Ingress is served.
-const INGRESS_ANNOTATION: &str = "skiff.dev/ingress";
 
 /// The file of [`Observed`] in the agent's data directory, and its format version.
 const FILE: &str = "reserved-ports.json";
@@ -205,7 +204,7 @@ impl Reservations {
     }
 
     pub fn note_node(&mut self, node: &Node) {
-        let annotation = node.annotations().get(INGRESS_ANNOTATION);
+        let annotation = node.annotations().get(LISTENERS);
         self.observed.ingress = annotation.and_then(|text| serde_json::from_str(text).ok());
         self.knows_ingress = true;
     }
