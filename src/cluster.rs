@@ -326,7 +326,7 @@ mod tests {
             certificate_pem: String::new(),
             key_pem: rcgen::KeyPair::generate().unwrap().serialize_pem(),
         };
-        let place = pki::Place::only("https://127.0.0.1:6443");
+        let place = pki::ServerEndpoint::only("https://127.0.0.1:6443");
         let kubeconfig = pki::kubeconfig("", &[place], pki::CLUSTER, "system:node:known", &identity);
         pki::write_private(&paths.node_kubeconfig(), &kubeconfig).unwrap();
         assert_eq!(name(None).unwrap(), "known");

@@ -21,7 +21,7 @@ use rustls::{
 };
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
-use skiff_control::pki::{self, Pki, Place};
+use skiff_control::pki::{self, Pki, ServerEndpoint};
 use skiff_node_agent::{
     Displaced,
     tls::{ServersBy, Shown},
@@ -222,7 +222,7 @@ fn save(
     };
     let kubeconfig = pki::kubeconfig(
         ca_pem,
-        &[Place::only(url)],
+        &[ServerEndpoint::only(url)],
         pki::CLUSTER,
         &format!("{NODE_USER_PREFIX}{node}"),
         &identity,

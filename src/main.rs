@@ -34,7 +34,7 @@ fn main() -> ExitCode {
     if let Some(args) = oci_arguments() {
         return exit_code(skiff_runtime::cli::main(&args));
     }
-    skiff_sys::names::without_modules();
+    skiff_sys::names::disable_nss_modules();
     skiff_control::set_commit(env!("SKIFF_COMMIT"));
     let invocation = match config::parse(std::env::args_os().collect()) {
         Ok(invocation) => invocation,

@@ -17,15 +17,15 @@ use tracing::debug;
 /// A spare file descriptor. With none left, it lets a pending connection be accepted and closed; otherwise the client
 /// would hang and the loop would spin on the still readable listener.
 #[derive(Debug)]
-pub struct Reserve(Mutex<Option<File>>);
+pub struct SpareDescriptor(Mutex<Option<File>>);
 
-impl Default for Reserve {
+impl Default for SpareDescriptor {
     fn default() -> Self {
         Self(Mutex::new(File::open("/dev/null").ok()))
     }
 }
 
-impl Reserve {
+impl SpareDescriptor {
     /// Accepts one connection with the spare descriptor, and resets it unless another descriptor has become free:
     /// accept(2) reports exhaustion before it checks for a pending connection.
     pub(crate) fn accept(&self, listener: &impl AsFd) -> ReserveOutcome {
@@ -59,13 +59,13 @@ pub(crate) enum ReserveOutcome {
 
 /// Counts connections that were reset instead of served.
 #[derive(Debug)]
-pub struct Shed {
+pub struct ShedCounter {
     name: &'static str,
     help: &'static str,
     count: AtomicU64,
 }
 
-impl Shed {
+impl ShedCounter {
     /// Starts at zero. `name` and `help` are those of the metric.
     pub const fn new(name: &'static str, help: &'static str) -> Self {
         Self {
@@ -105,7 +105,7 @@ pub fn is_local_failure(error: &io::Error) -> bool {
 /// descriptors. Cancelled by dropping; connections handed out live on.
 pub async fn accept_all(
     listener: TcpListener,
-    reserve: &Reserve,
+    reserve: &SpareDescriptor,
     shed: impl Fn(),
     serve: impl Fn(TcpStream, SocketAddr),
 ) {

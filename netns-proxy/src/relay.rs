@@ -20,11 +20,11 @@ pub use crate::pump::with_scratch;
 use crate::pump::{Direction, End, Progress, Readiness};
 
 /// The connect timeout when there is no other destination to try. TCP sends five SYNs in that time.
-pub const LONGEST_CONNECT: Duration = Duration::from_secs(20);
+pub const MAX_CONNECT_TIME: Duration = Duration::from_secs(20);
 
 /// Bytes moved so far, readable while the relay runs.
 #[derive(Debug, Default)]
-pub struct Moved {
+pub struct ByteCounts {
     /// From the first stream to the second.
     pub forward: AtomicU64,
     /// From the second to the first.
@@ -135,7 +135,7 @@ fn pump(
 ///
 /// # Errors
 /// The first failure of either stream, such as `ConnectionReset`.
-pub async fn relay(first: TcpStream, second: TcpStream, moved: &Moved) -> io::Result<()> {
+pub async fn relay(first: TcpStream, second: TcpStream, moved: &ByteCounts) -> io::Result<()> {
     let (mut first, mut second) = (WatchedStream::new(first), WatchedStream::new(second));
     let (mut forward, mut back) = (Direction::default(), Direction::default());
     let outcome = poll_fn(|cx| {
@@ -182,12 +182,12 @@ mod tests {
     async fn relayed() -> (
         TcpStream,
         TcpStream,
-        std::sync::Arc<Moved>,
+        std::sync::Arc<ByteCounts>,
         tokio::task::JoinHandle<io::Result<()>>,
     ) {
         let (client, inner_client) = pair().await;
         let (inner_server, server) = pair().await;
-        let moved = std::sync::Arc::new(Moved::default());
+        let moved = std::sync::Arc::new(ByteCounts::default());
         let count = std::sync::Arc::clone(&moved);
         let task = tokio::spawn(async move { relay(inner_client, inner_server, &count).await });
         (client, server, moved, task)

@@ -23,7 +23,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::relay::{Moved, abort, with_scratch};
+use crate::relay::{ByteCounts, abort, with_scratch};
 
 /// A stream to a backend on another node. Shutting it down is a half-close; dropping it before both directions have
 /// ended is a reset, and an end that was no half-close of the other side must be read as an error. Once read, an end is read again.
@@ -97,7 +97,7 @@ const TURNS: u32 = 16;
 ///
 /// # Errors
 /// The first failure of either end.
-pub async fn relay(near: &TcpStream, mut far: Box<dyn RemoteStream>, moved: &Moved) -> io::Result<()> {
+pub async fn relay(near: &TcpStream, mut far: Box<dyn RemoteStream>, moved: &ByteCounts) -> io::Result<()> {
     let (mut forward, mut back) = (Direction::Copying, Direction::Copying);
     // Urgent bytes stay in their place, where the mark tells them from the others.
     SockRef::from(near).set_out_of_band_inline(true)?;
@@ -297,7 +297,7 @@ mod tests {
         let (client, accepted) = tokio::join!(TcpStream::connect(to), listener.accept());
         let near = accepted.unwrap().0;
         let (far, other) = tokio::io::duplex(10_000);
-        let task = tokio::spawn(async move { relay(&near, Box::new(far), &Moved::default()).await });
+        let task = tokio::spawn(async move { relay(&near, Box::new(far), &ByteCounts::default()).await });
         (client.unwrap(), other, task)
     }
 
@@ -355,7 +355,7 @@ mod tests {
         let to = listener.local_addr().unwrap();
         let (client, accepted) = tokio::join!(TcpStream::connect(to), listener.accept());
         let broken = broken_stream();
-        relay(&accepted.unwrap().0, broken, &Moved::default())
+        relay(&accepted.unwrap().0, broken, &ByteCounts::default())
             .await
             .unwrap_err();
         let mut client = client.unwrap();

@@ -8,7 +8,7 @@ use crate::budget::{DESCRIPTORS, Holder, Permit, Pool};
 
 /// A fixed number of slots, with a limit per address.
 #[derive(Debug)]
-pub struct Shares {
+pub struct SlotLimiter {
     most: usize,
     most_of_one: usize,
     /// The pool and the number of descriptors that a slot draws from the budget.
@@ -27,12 +27,12 @@ struct Usage {
 /// A slot, released on drop.
 #[derive(Debug)]
 pub struct Share {
-    shares: Arc<Shares>,
+    shares: Arc<SlotLimiter>,
     whose: Holder,
     _permit: Option<Permit>,
 }
 
-impl Shares {
+impl SlotLimiter {
     /// Creates `most` slots, with a limit of `most_of_one` per address.
     pub fn new(most: usize, most_of_one: usize) -> Arc<Self> {
         Self::with_cost(most, most_of_one, None)
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn one_address_takes_no_more_than_its_part_and_gives_it_back() {
-        let shares = Shares::new(5, 3);
+        let shares = SlotLimiter::new(5, 3);
         let [greedy, other, last] = [1, 2, 3].map(|last| IpAddr::from([10, 42, 0, last]));
         let mut held: Vec<Share> = (0..3).filter_map(|_| shares.take(greedy)).collect();
         assert!(held.len() == 3 && shares.take(greedy).is_none());

@@ -34,7 +34,7 @@ use crate::{
     netns::Namespace,
     port::{ConnectionGuard, Shared},
     pump::with_scratch,
-    share::{Share, Shares},
+    share::{Share, SlotLimiter},
 };
 
 /// How long a flow lives without a datagram in either direction.
@@ -209,7 +209,7 @@ struct Flow {
 /// The flows of one listener.
 pub(crate) struct Flows {
     table: Mutex<HashMap<Key, Flow>>,
-    shares: Arc<Shares>,
+    shares: Arc<SlotLimiter>,
     holder: fn(IpAddr) -> Holder,
     /// The time of the last eviction scan.
     looked: Mutex<Option<Instant>>,
@@ -221,7 +221,7 @@ impl Flows {
         let pool = if inside { Pool::ClusterIp } else { Pool::HostUdp };
         Self {
             table: Mutex::default(),
-            shares: Shares::budgeted(MAX_FLOWS, MAX_FLOWS_PER_CLIENT, pool, 1),
+            shares: SlotLimiter::budgeted(MAX_FLOWS, MAX_FLOWS_PER_CLIENT, pool, 1),
             holder: if inside { Holder::pod } else { Holder::outside },
             looked: Mutex::default(),
         }

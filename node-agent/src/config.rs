@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use skiff_pod::cgroup;
-use skiff_pod_network::{DualRange, EgressWay};
+use skiff_pod_network::{DualRange, EgressMode};
 use skiff_pod_spec::{Capacity, NodeDirs};
 use skiff_traffic::{IngressConfig, OwnPorts};
 
@@ -52,7 +52,7 @@ pub struct Config {
     /// Ports of an API server that has run on this machine or is configured to. No Service or pod gets them.
     pub server_ports: Vec<u16>,
     /// How pods reach the world; `None`: the best way there is.
-    pub egress: Option<EgressWay>,
+    pub egress: Option<EgressMode>,
     /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
     pub userspace_proxy: bool,
     /// Where the built-in Ingress listens.

@@ -9,7 +9,7 @@ const FEW: u64 = 4096;
 
 /// Raises the limit of this process as far as it may be raised, and has the budget follow it.
 pub(crate) fn raise() {
-    match skiff_sys::process::raise_descriptors() {
+    match skiff_sys::process::raise_fd_limit() {
         Ok(limit) if limit < FEW => {
             warn!(
                 limit,

@@ -14,7 +14,7 @@ use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
 use clap::{Args, FromArgMatches as _, Parser, Subcommand};
 use skiff_control::{Component, DualRange, Pool};
-use skiff_node_agent::EgressWay;
+use skiff_node_agent::EgressMode;
 
 pub use self::{
     backup::{BackupArgs, RestoreArgs},
@@ -307,12 +307,12 @@ impl Egress {
     }
 
     /// Returns the selected egress mode; `None` for `auto`.
-    pub fn mode(self) -> Option<EgressWay> {
+    pub fn mode(self) -> Option<EgressMode> {
         match self {
             Self::Auto => None,
-            Self::Sockets => Some(EgressWay::Sockets),
-            Self::Masquerade => Some(EgressWay::Masquerade),
-            Self::Pasta => Some(EgressWay::Pasta),
+            Self::Sockets => Some(EgressMode::Sockets),
+            Self::Masquerade => Some(EgressMode::Masquerade),
+            Self::Pasta => Some(EgressMode::Pasta),
         }
     }
 }

@@ -19,7 +19,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
     }
     args.token.mask();
     let handover = Handover {
-        found: skiff_sys::process::handed_over(),
+        found: skiff_sys::process::take_listen_fds(),
         // If the notify socket has no listener any more, no file descriptors are stored.
         keeper: notify::socket().ok().flatten(),
     };

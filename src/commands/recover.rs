@@ -45,7 +45,7 @@ pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
     if !yes && !crate::output::confirm("Continue?")? {
         bail!("nothing was changed");
     }
-    offline.go_on_alone()?;
+    offline.force_single_member()?;
     say!("Member {member} is the only member now.");
     Ok(())
 }

@@ -31,7 +31,7 @@ use crate::{
 pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     command.token.mask();
     start_logging();
-    if let Err(error) = skiff_sys::process::raise_descriptors() {
+    if let Err(error) = skiff_sys::process::raise_fd_limit() {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
     paths.create()?;

@@ -79,7 +79,11 @@ struct IngressListeners {
 impl IngressListeners {
     /// Reads the annotation, and replaces a wildcard address with the node's own.
     fn of(node: &Node) -> Option<Self> {
-        let json = node.metadata.annotations.as_ref()?.get("skiff.dev/ingress")?;
+        let json = node
+            .metadata
+            .annotations
+            .as_ref()?
+            .get(skiff_names::ingress::LISTENERS)?;
         let mut listeners: Self = serde_json::from_str(json).ok()?;
         let mut addresses = node
             .status

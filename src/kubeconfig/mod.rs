@@ -22,7 +22,7 @@ use kube::{
 use secrecy::ExposeSecret as _;
 use skiff_control::{
     members::{identity::Identity, record::Record},
-    pki::{self, CLUSTER, Pki, Place, write_private},
+    pki::{self, CLUSTER, Pki, ServerEndpoint, write_private},
 };
 use tokio::sync::watch;
 
@@ -67,7 +67,7 @@ fn current(paths: &Paths, stored: &str, server: Option<&str>) -> Result<String> 
         .with_context(|| format!("kubeconfig {:?}", paths.admin_kubeconfig()))?;
     if let Some(url) = server {
         join::authority(url)?;
-        return Ok(admin.text(&[Place::only(url.trim_end_matches('/'))], CLUSTER));
+        return Ok(admin.text(&[ServerEndpoint::only(url.trim_end_matches('/'))], CLUSTER));
     }
     admin.choose(paths)?;
     Ok(admin.text(&admin.servers, &admin.current))
@@ -137,7 +137,7 @@ struct AdminKubeconfig {
     ca_pem: String,
     user: String,
     identity: pki::Identity,
-    servers: Vec<Place>,
+    servers: Vec<ServerEndpoint>,
     current: String,
     parsed: Kubeconfig,
 }
@@ -159,7 +159,7 @@ impl AdminKubeconfig {
                 .as_deref()
                 .context("the kubeconfig has no CA certificate")?;
             ca_pem = decode(ca)?;
-            servers.push(Place {
+            servers.push(ServerEndpoint {
                 name: named.name.clone(),
                 url: cluster.server.clone().context("the kubeconfig has no server")?,
             });
@@ -190,7 +190,7 @@ impl AdminKubeconfig {
         })
     }
 
-    fn text(&self, servers: &[Place], current: &str) -> String {
+    fn text(&self, servers: &[ServerEndpoint], current: &str) -> String {
         pki::kubeconfig(&self.ca_pem, servers, current, &self.user, &self.identity)
     }
 
@@ -246,8 +246,8 @@ fn forwarder(paths: &Paths) -> Option<u16> {
     }
 }
 
-fn forwarder_place(port: u16) -> Place {
-    Place::only(format!("https://127.0.0.1:{port}"))
+fn forwarder_place(port: u16) -> ServerEndpoint {
+    ServerEndpoint::only(format!("https://127.0.0.1:{port}"))
 }
 
 /// Returns the URL at which local clients reach a server on this machine.
@@ -263,7 +263,7 @@ pub fn local_url(address: SocketAddr) -> String {
 pub struct Updater {
     paths: Paths,
     pki: Arc<Pki>,
-    local: Place,
+    local: ServerEndpoint,
     me: u64,
     issued: (SystemTime, pki::Identity),
     written: String,
@@ -279,7 +279,7 @@ impl Updater {
             paths: paths.clone(),
             issued: issue(&pki)?,
             pki,
-            local: Place {
+            local: ServerEndpoint {
                 name: cluster::host_name()?,
                 url: local_url(address),
             },
@@ -352,13 +352,18 @@ fn issue(pki: &Pki) -> Result<(SystemTime, pki::Identity)> {
 }
 
 /// Returns the servers, this machine's first, and the name of the current one.
-fn places(local: &Place, me: u64, members: &[Record], forwarder: Option<u16>) -> (Vec<Place>, String) {
+fn places(
+    local: &ServerEndpoint,
+    me: u64,
+    members: &[Record],
+    forwarder: Option<u16>,
+) -> (Vec<ServerEndpoint>, String) {
     let others: Vec<&Record> = members
         .iter()
         .filter(|member| member.id != me && !member.removing)
         .collect();
     if others.is_empty() {
-        return (vec![Place::only(&local.url)], CLUSTER.into());
+        return (vec![ServerEndpoint::only(&local.url)], CLUSTER.into());
     }
     let is_taken = |name: &str, id: u64| {
         let mut names = others.iter().map(|other| (other.id, other.name.as_str()));
@@ -370,12 +375,12 @@ fn places(local: &Place, me: u64, members: &[Record], forwarder: Option<u16>) ->
         false => name.to_owned(),
     };
     let own = name(&local.name, me);
-    let mut servers = vec![Place {
+    let mut servers = vec![ServerEndpoint {
         name: own.clone(),
         url: local.url.clone(),
     }];
     servers.extend(forwarder.map(forwarder_place));
-    servers.extend(others.iter().map(|other| Place {
+    servers.extend(others.iter().map(|other| ServerEndpoint {
         name: name(&other.name, other.id),
         url: format!("https://{}", other.address),
     }));
@@ -398,13 +403,13 @@ mod tests {
         }
     }
 
-    fn names(servers: &[Place]) -> Vec<&str> {
+    fn names(servers: &[ServerEndpoint]) -> Vec<&str> {
         servers.iter().map(|server| server.name.as_str()).collect()
     }
 
     #[test]
     fn each_server_has_a_name_of_its_own_and_the_forwarder_is_preferred() {
-        let local = Place {
+        let local = ServerEndpoint {
             name: "a".into(),
             url: "https://127.0.0.1:6443".into(),
         };
@@ -447,8 +452,8 @@ mod tests {
             key_pem: "key".into(),
         };
         // Host names may look like YAML numbers or booleans.
-        let servers: Vec<Place> = ["0123", "on", "skiff"]
-            .map(|name| Place {
+        let servers: Vec<ServerEndpoint> = ["0123", "on", "skiff"]
+            .map(|name| ServerEndpoint {
                 name: name.into(),
                 url: format!("https://{name}:6443"),
             })

@@ -73,7 +73,7 @@ pub const MEMBERS_PATH: &str = "/skiff/v1/members";
 
 /// The sender of a request about members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum Requester {
     /// An unauthenticated client, which needs a token.
     Anyone,
     /// An administrator.
@@ -164,7 +164,13 @@ pub trait Members: Send + Sync + 'static {
     fn accept(&self, member: u64, kind: StreamKind, announced: &Announcement, stream: BoxStream);
 
     /// Answers a request below [`MEMBERS_PATH`] in JSON.
-    async fn answer(&self, asker: Asker, method: &Method, path: &str, body: Bytes) -> Result<Value, Status>;
+    async fn answer(
+        &self,
+        asker: Requester,
+        method: &Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Value, Status>;
 
     /// A stream to a node that is connected to another member.
     async fn open(&self, node: &str) -> Option<BoxStream>;

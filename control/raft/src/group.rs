@@ -430,7 +430,7 @@ impl<O: Send + 'static> Group<O> {
     }
 
     /// Returns why this member cannot write its log, if so: a full disk, or the error that closed the group.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn write_error(&self) -> Option<String> {
         let full = || self.shared.full.load(Ordering::Relaxed) || self.is_on_reserve();
         match self.shared.closed() {
             Some(closed) => Some(closed.to_string()),

@@ -423,7 +423,7 @@ async fn a_snapshot_that_finds_no_space_is_taken_in_when_there_is() {
         .change_members(change_of(ConfChangeType::AddLearnerNode, 2))
         .await
         .unwrap();
-    until("no space for the snapshot", || second.trouble().is_some()).await;
+    until("no space for the snapshot", || second.write_error().is_some()).await;
     // Then there is space for the snapshot, but not for the log after it.
     second.disk().fill_disk(true);
     two.disk.lock().unwrap().full = false;
@@ -434,7 +434,7 @@ async fn a_snapshot_that_finds_no_space_is_taken_in_when_there_is() {
     assert!(second.closed().is_none() && two.items().is_empty());
     second.disk().fill_disk(false);
     until("the snapshot taken in", || two.items() == one.items()).await;
-    assert_eq!(second.trouble(), None);
+    assert_eq!(second.write_error(), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

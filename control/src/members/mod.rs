@@ -22,7 +22,7 @@ use http::Method;
 use serde_json::Value;
 use skiff_api::{
     Registry, Status,
-    members::{Announcement, Asker, BoxStream, Certificate, Members, StreamKind},
+    members::{Announcement, BoxStream, Certificate, Members, Requester, StreamKind},
 };
 use skiff_auth::User;
 use skiff_store::Store;
@@ -134,7 +134,13 @@ impl Members for Membership {
         self.peers.accept(member, kind, announced, stream);
     }
 
-    async fn answer(&self, asker: Asker, method: &Method, path: &str, body: Bytes) -> Result<Value, Status> {
+    async fn answer(
+        &self,
+        asker: Requester,
+        method: &Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Value, Status> {
         self.request(asker, method, path, body).await
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skiff_api::{
     Registry, Status,
-    members::{Asker, JOIN_PATH, MEMBERS_PATH},
+    members::{JOIN_PATH, MEMBERS_PATH, Requester},
 };
 use skiff_schema::parse_json;
 
@@ -56,7 +56,7 @@ pub struct JoinAnswer {
 impl Membership {
     pub(super) async fn request(
         &self,
-        asker: Asker,
+        asker: Requester,
         method: &Method,
         path: &str,
         body: Bytes,
@@ -64,7 +64,7 @@ impl Membership {
         if path == JOIN_PATH && *method == Method::POST {
             return self.join(&body).await;
         }
-        if asker == Asker::Anyone {
+        if asker == Requester::Anyone {
             return Err(Status::unauthorized());
         }
         let rest = path.strip_prefix(MEMBERS_PATH).unwrap_or_default();

@@ -282,14 +282,14 @@ impl Pki {
 
 /// A server entry in a kubeconfig.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct ServerEndpoint {
     /// Name of its cluster and of its context.
     pub name: String,
     /// `https://host:port`.
     pub url: String,
 }
 
-impl Place {
+impl ServerEndpoint {
     /// Returns the entry for a kubeconfig with a single server.
     pub fn only(url: impl Into<String>) -> Self {
         Self {
@@ -303,7 +303,13 @@ impl Place {
 pub const CLUSTER: &str = "skiff";
 
 /// Returns a kubeconfig for one user of the cluster behind these servers, with the CA `ca_pem`. `current` names the current context.
-pub fn kubeconfig(ca_pem: &str, servers: &[Place], current: &str, user: &str, identity: &Identity) -> String {
+pub fn kubeconfig(
+    ca_pem: &str,
+    servers: &[ServerEndpoint],
+    current: &str,
+    user: &str,
+    identity: &Identity,
+) -> String {
     use base64::{Engine, prelude::BASE64_STANDARD};
     let b64 = |text: &str| BASE64_STANDARD.encode(text);
     // Quote host names that YAML would not read as strings. A JSON string is also a YAML string.
@@ -313,7 +319,7 @@ pub fn kubeconfig(ca_pem: &str, servers: &[Place], current: &str, user: &str, id
     };
     let ca = b64(ca_pem);
     let (mut clusters, mut contexts) = (String::new(), String::new());
-    for Place { name, url } in servers {
+    for ServerEndpoint { name, url } in servers {
         let name = quoted(name);
         clusters.push_str(&format!(
             "- name: {name}\n  cluster:\n    server: {url}\n    certificate-authority-data: {ca}\n"

@@ -193,7 +193,7 @@ impl Offline {
     ///
     /// # Errors
     /// The checkpoint can't be written.
-    pub fn go_on_alone(self) -> Result<PathBuf, OpenError> {
+    pub fn force_single_member(self) -> Result<PathBuf, OpenError> {
         let log = (self.replayed.at.index, self.replayed.at.term);
         let image = Image::of(&self.watched.state.read(), self.replayed.at).of_new_group(
             self.member,

@@ -283,8 +283,8 @@ impl Store {
     }
 
     /// Returns why this member's disk prevents writes, if it does. Reads still work.
-    pub fn trouble(&self) -> Option<String> {
-        self.inner.group.trouble()
+    pub fn write_error(&self) -> Option<String> {
+        self.inner.group.write_error()
     }
 
     /// Returns statistics of the log since it was opened.

@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 use skiff_netns_proxy::{
-    accept::Shed,
+    accept::ShedCounter,
     budget::{Budget, Holder, OverBudget, Permit, Pool},
 };
 
@@ -30,7 +30,7 @@ const MIN_IDLE: Duration = Duration::from_secs(1);
 pub(crate) struct Admission {
     budget: &'static Budget,
     registry: Mutex<Registry>,
-    pub evicted: Shed,
+    pub evicted: ShedCounter,
 }
 
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Admission {
         Self {
             budget,
             registry: Mutex::default(),
-            evicted: Shed::new(
+            evicted: ShedCounter::new(
                 "skiff_ingress_connections_evicted_total",
                 "Idle connections closed to make room for others",
             ),

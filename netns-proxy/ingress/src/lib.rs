@@ -46,7 +46,7 @@ use parking_lot::Mutex;
 pub use report::RouteReport;
 use router::Router;
 pub use server::{Listener, Server};
-use skiff_netns_proxy::accept::Shed;
+use skiff_netns_proxy::accept::ShedCounter;
 pub use table::{BackendGroup, BackendProtocol, Host, PathMatch, Route, RouteTable};
 pub use tls::{Certificate, CertificateError};
 
@@ -63,7 +63,7 @@ struct Shared {
     /// Also serializes updates. Requests never take this lock.
     groups: Mutex<Groups>,
     unrouted: AtomicU64,
-    shed: Shed,
+    shed: ShedCounter,
     admission: Admission,
 }
 
@@ -91,7 +91,7 @@ impl Proxy {
             router: Arc::default(),
             groups: Mutex::default(),
             unrouted: AtomicU64::new(0),
-            shed: Shed::new(
+            shed: ShedCounter::new(
                 "skiff_ingress_connections_shed_total",
                 "Connections reset for lack of file descriptors, or of a share of them",
             ),

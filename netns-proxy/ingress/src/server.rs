@@ -7,7 +7,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use hyper_util::{rt::TokioExecutor, server::conn::auto::Builder};
 use skiff_netns_proxy::{
-    accept::{Reserve, accept_all},
+    accept::{SpareDescriptor, accept_all},
     budget::Holder,
     relay::abort,
 };
@@ -105,7 +105,7 @@ impl Server {
         let listener = TcpListener::from_std(listener)?;
         let (first, workers) = (Arc::clone(first), Arc::clone(&self.workers));
         self.acceptors.spawn(async move {
-            let reserve = Reserve::default();
+            let reserve = SpareDescriptor::default();
             let serve = |stream, remote| dispatch(&workers, stream, remote, tls.clone());
             let accepting = accept_all(listener, &reserve, || first.proxy.shed.add(), serve);
             first.draining.run_until_cancelled(accepting).await;

@@ -23,7 +23,7 @@ use super::{
     upstream::Upstream,
     zone::{Answer, Zone},
 };
-use crate::{budget::Pool, share::Shares};
+use crate::{budget::Pool, share::SlotLimiter};
 
 /// Payload limits: without EDNS that of RFC 1035, with EDNS the size that fits into a packet on any path.
 const PLAIN_PAYLOAD: u16 = 512;
@@ -44,7 +44,7 @@ const IDLE: Duration = Duration::from_secs(10);
 pub(crate) struct Server {
     zone: Arc<RwLock<Zone>>,
     upstream: Upstream,
-    waiting: Arc<Shares>,
+    waiting: Arc<SlotLimiter>,
 }
 
 /// The result of a zone lookup.
@@ -60,7 +60,7 @@ impl Server {
         Self {
             zone,
             upstream,
-            waiting: Shares::budgeted(
+            waiting: SlotLimiter::budgeted(
                 MAX_UPSTREAM_QUERIES,
                 MAX_UPSTREAM_QUERIES_PER_CLIENT,
                 Pool::Dns,
@@ -97,7 +97,7 @@ impl Server {
     }
 
     pub async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
-        let connections = Shares::budgeted(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_CLIENT, Pool::Dns, 1);
+        let connections = SlotLimiter::budgeted(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_CLIENT, Pool::Dns, 1);
         loop {
             match listener.accept().await {
                 Ok((stream, client)) => {

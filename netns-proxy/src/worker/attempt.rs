@@ -12,7 +12,7 @@ use crate::{
     metrics::add,
     port::{ConnectionGuard, Shared},
     predial::ClientKey,
-    relay::{LONGEST_CONNECT, abort, has_hung_up},
+    relay::{MAX_CONNECT_TIME, abort, has_hung_up},
     remote::RemoteStream,
 };
 
@@ -121,7 +121,7 @@ impl Attempt {
         let backend = self.held.as_ref().map(|held| held.load.address);
         let balancer = self.port.balancer.lock();
         let is_left = |other| Some(other) != backend && !self.tried.contains(&other);
-        self.begun.elapsed() >= LONGEST_CONNECT
+        self.begun.elapsed() >= MAX_CONNECT_TIME
             || self.tried.len() + 1 < MAX_ATTEMPTS && balancer.loads().any(|load| is_left(load.address))
     }
 

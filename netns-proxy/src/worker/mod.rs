@@ -41,7 +41,7 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, warn};
 
 use crate::{
-    accept::{Reserve, ReserveOutcome, is_exhaustion},
+    accept::{ReserveOutcome, SpareDescriptor, is_exhaustion},
     handover,
     metrics::add,
     netns::Namespace,
@@ -133,7 +133,7 @@ impl Workers {
             }))
         };
         let mailboxes: Arc<[_]> = (0..count).map(|_| mailbox()).collect::<io::Result<_>>()?;
-        let reserve = Arc::new(Reserve::default());
+        let reserve = Arc::new(SpareDescriptor::default());
         let workers = Self {
             mailboxes: Arc::clone(&mailboxes),
             next_listener: AtomicU32::new(0),
@@ -302,7 +302,7 @@ struct Worker {
     home: Option<Arc<OwnedFd>>,
     /// The current namespace, if it is not `home`.
     away: Option<Arc<OwnedFd>>,
-    reserve: Arc<Reserve>,
+    reserve: Arc<SpareDescriptor>,
     shed: Arc<AtomicU64>,
     /// For connections that other nodes relay.
     runtime: tokio::runtime::Handle,
@@ -312,7 +312,7 @@ impl Worker {
     fn new(
         number: usize,
         mailboxes: &Arc<[Arc<Mailbox>]>,
-        reserve: &Arc<Reserve>,
+        reserve: &Arc<SpareDescriptor>,
         shed: &Arc<AtomicU64>,
     ) -> io::Result<Self> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;

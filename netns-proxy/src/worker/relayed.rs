@@ -13,7 +13,7 @@ use super::{
 use crate::{
     metrics::add,
     port::ConnectionGuard,
-    relay::{Moved, has_hung_up},
+    relay::{ByteCounts, has_hung_up},
     remote::{self, Connection, Opener, RemoteStream},
 };
 
@@ -74,7 +74,7 @@ pub(super) async fn move_bytes(client: OwnedFd, held: ConnectionGuard, stream: B
             return;
         }
     };
-    let moved = Moved::default();
+    let moved = ByteCounts::default();
     let mut answered = false;
     let mut count = || {
         let sent = moved.back.swap(0, Relaxed);

@@ -226,7 +226,7 @@ impl Addresses {
     pub fn load(file: &Path, range: Ipv4Net, in_use: bool) -> io::Result<Self> {
         let fresh = Self::new(range);
         let saved = match versioned::read::<Self>(file, VERSION.into()) {
-            Err(versioned::Unreadable::Corrupt { .. }) if !in_use => None,
+            Err(versioned::ReadError::Corrupt { .. }) if !in_use => None,
             read => read.map_err(|error| {
                 let remedy = "run the skiff version that wrote it, or stop this node's pods and delete it";
                 io::Error::new(io::ErrorKind::InvalidData, format!("{error}; {remedy}"))

@@ -55,7 +55,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 pub use address::{DualRange, PodAddress};
-pub use egress::{Obstacle as EgressObstacle, Status as EgressStatus, Way as EgressWay};
+pub use egress::{Obstacle as EgressObstacle, Status as EgressStatus, Way as EgressMode};
 pub use features::NftablesFeature;
 pub use hold::HostAddresses;
 pub use node::mount_point;
@@ -91,7 +91,7 @@ pub struct Config {
     /// Inside a user namespace, or root.
     pub rootless: bool,
     /// The egress mode; `None` selects the best available.
-    pub egress: Option<EgressWay>,
+    pub egress: Option<EgressMode>,
 }
 
 impl Config {
@@ -230,7 +230,7 @@ impl PodNetwork {
         };
         let hopper = |name| SharedThread::start(name, &node).map_err(at("start a thread for pods"));
         let (dialers, builders) = (hopper("pods")?, hopper("attach")?);
-        let is_world_routed = egress.status().borrow().way != EgressWay::Sockets;
+        let is_world_routed = egress.status().borrow().way != EgressMode::Sockets;
         let network = Self {
             added,
             node,
@@ -297,7 +297,7 @@ impl PodNetwork {
     }
 
     /// Returns the egress mode. IPv6 always uses sockets.
-    pub fn egress(&self) -> EgressWay {
+    pub fn egress(&self) -> EgressMode {
         self.egress_status.borrow().way
     }
 

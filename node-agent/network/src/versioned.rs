@@ -9,7 +9,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 
 /// A state file that exists but cannot be used. Callers add the remedy.
 #[derive(Debug, thiserror::Error)]
-pub enum Unreadable {
+pub enum ReadError {
     /// Reading failed.
     #[error("cannot read {path:?}: {error}")]
     Io {
@@ -42,7 +42,7 @@ pub enum Unreadable {
 ///
 /// # Errors
 /// The version is checked first, so that a newer format is not reported as corrupt.
-pub fn read<T: DeserializeOwned>(path: &Path, supported: u64) -> Result<Option<T>, Unreadable> {
+pub fn read<T: DeserializeOwned>(path: &Path, supported: u64) -> Result<Option<T>, ReadError> {
     #[derive(Deserialize)]
     struct Header {
         version: Option<u64>,
@@ -51,20 +51,20 @@ pub fn read<T: DeserializeOwned>(path: &Path, supported: u64) -> Result<Option<T
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => {
-            return Err(Unreadable::Io {
+            return Err(ReadError::Io {
                 path: path.into(),
                 error,
             });
         }
     };
-    let corrupt = |error| Unreadable::Corrupt {
+    let corrupt = |error| ReadError::Corrupt {
         path: path.into(),
         error,
     };
     let header: Header = serde_json::from_slice(&text).map_err(corrupt)?;
     let found = header.version.unwrap_or(1);
     if found != supported {
-        return Err(Unreadable::Version {
+        return Err(ReadError::Version {
             path: path.into(),
             found,
             supported,

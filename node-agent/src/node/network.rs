@@ -1,6 +1,6 @@
 //! The Node's conditions about the host's network. Pure.
 
-use skiff_pod_network::{DualRange, EgressObstacle, EgressStatus, EgressWay, HostRoutes};
+use skiff_pod_network::{DualRange, EgressMode, EgressObstacle, EgressStatus, HostRoutes};
 
 use super::condition::Observed;
 
@@ -14,7 +14,7 @@ pub(super) const OVERLAP: &str = "NetworkOverlap";
 /// `routes` is `None` if they could not be read.
 pub(super) fn egress(status: &EgressStatus, routes: Option<&HostRoutes>) -> Observed {
     let way = status.way;
-    if let (EgressWay::Masquerade, Some(obstacle)) = (way, &status.obstacle) {
+    if let (EgressMode::Masquerade, Some(obstacle)) = (way, &status.obstacle) {
         let text =
             format!("pods use {way}, but the host has {obstacle}; --egress sockets needs no forwarding");
         return match obstacle {
@@ -53,20 +53,20 @@ mod tests {
     #[test]
     fn egress_is_true_only_where_nothing_may_block_it() {
         let of = |way, obstacle| egress(&EgressStatus { way, obstacle }, None);
-        assert_eq!(of(EgressWay::Masquerade, None).is, Some(true));
-        assert_eq!(of(EgressWay::Masquerade, Some(EgressObstacle::Legacy)).is, None);
+        assert_eq!(of(EgressMode::Masquerade, None).is, Some(true));
+        assert_eq!(of(EgressMode::Masquerade, Some(EgressObstacle::Legacy)).is, None);
         assert_eq!(
-            of(EgressWay::Masquerade, Some(EgressObstacle::ForwardingOff)).is,
+            of(EgressMode::Masquerade, Some(EgressObstacle::ForwardingOff)).is,
             Some(false)
         );
-        let moved = of(EgressWay::Sockets, Some(EgressObstacle::Legacy));
+        let moved = of(EgressMode::Sockets, Some(EgressObstacle::Legacy));
         assert!(moved.is == Some(true) && moved.message.contains("iptables-legacy"));
     }
 
     #[test]
     fn a_host_without_a_default_route_does_not_claim_to_reach_the_world() {
         let status = EgressStatus {
-            way: EgressWay::Sockets,
+            way: EgressMode::Sockets,
             obstacle: None,
         };
         let offline = egress(&status, Some(&HostRoutes::default()));

@@ -6,7 +6,7 @@ use std::{
 };
 
 use ipnet::IpNet;
-use skiff_pod_network::{DualRange, EgressWay};
+use skiff_pod_network::{DualRange, EgressMode};
 
 /// Settings of the pod network, Services and the Ingress.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub struct Config {
     /// The host addresses that node ports listen on; empty: all.
     pub node_port_addresses: Vec<IpAddr>,
     /// How pods reach external networks; `None`: the best available mode.
-    pub egress: Option<EgressWay>,
+    pub egress: Option<EgressMode>,
     /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
     pub userspace_proxy: bool,
     /// Where the built-in Ingress listens.

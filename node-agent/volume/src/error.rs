@@ -62,7 +62,7 @@ pub enum Error {
     Unresponsive(#[from] skiff_tasks::offload::Unresponsive),
     /// The record of a volume cannot be read, or is of a newer release.
     #[error(transparent)]
-    Record(skiff_pod_network::versioned::Unreadable),
+    Record(skiff_pod_network::versioned::ReadError),
     /// An unmount or a deletion failed. `ResourceBusy` names a mount point that the agent did not make.
     #[error(transparent)]
     Remove(io::Error),

@@ -10,7 +10,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use skiff_atomic_file::AtomicFile;
-use skiff_pod_network::versioned::{self, Unreadable};
+use skiff_pod_network::versioned::{self, ReadError};
 use tracing::warn;
 
 use crate::error::Error;
@@ -89,7 +89,7 @@ fn path(pod_dir: &Path, volume: &str) -> PathBuf {
 /// Reads one record. One that a power loss has torn counts as absent; one of a newer release is an error.
 fn read(path: &Path) -> Result<Option<Record>, Error> {
     match versioned::read(path, VERSION) {
-        Err(error @ Unreadable::Corrupt { .. }) => {
+        Err(error @ ReadError::Corrupt { .. }) => {
             warn!(%error, "ignoring the record of a volume");
             Ok(None)
         }

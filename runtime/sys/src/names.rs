@@ -11,7 +11,7 @@ unsafe extern "C" {
 ///
 /// Other sources are modules of the host's C library, and a program that was linked with another one may crash when it loads
 /// them. Call it before the first look-up. Source: glibc manual, "NSS Basics"; `nss.h`.
-pub fn without_modules() {
+pub fn disable_nss_modules() {
     for (database, services) in [
         (c"passwd", c"files"),
         (c"group", c"files"),
@@ -26,7 +26,7 @@ pub fn without_modules() {
 mod tests {
     #[test]
     fn hosts_of_the_file_are_found() {
-        super::without_modules();
+        super::disable_nss_modules();
         let mut found = std::net::ToSocketAddrs::to_socket_addrs("localhost:1").unwrap();
         assert!(found.all(|address| address.ip().is_loopback()));
     }

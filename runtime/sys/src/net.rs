@@ -49,7 +49,7 @@ pub fn open_tun(name: &str) -> io::Result<OwnedFd> {
 
 /// The activity of a TCP socket's peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heard {
+pub struct PeerActivity {
     /// Received segments of any kind.
     pub segments: u32,
     /// Whether the peer owes an ACK: for data within its window, or for a window or keepalive probe.
@@ -60,7 +60,7 @@ pub struct Heard {
 ///
 /// # Errors
 /// As getsockopt(2); `Unsupported` on an older kernel.
-pub fn heard(socket: BorrowedFd<'_>) -> io::Result<Heard> {
+pub fn peer_activity(socket: BorrowedFd<'_>) -> io::Result<PeerActivity> {
     /// Offsets of `tcpi_probes`, which is one byte, and of the following fields.
     const PROBES: usize = 3;
     const UNACKED: usize = 24;
@@ -82,7 +82,7 @@ pub fn heard(socket: BorrowedFd<'_>) -> io::Result<Heard> {
         let bytes = info[..length as usize].get(at..).and_then(<[u8]>::first_chunk);
         Ok(u32::from_ne_bytes(*bytes.ok_or(io::ErrorKind::Unsupported)?))
     };
-    Ok(Heard {
+    Ok(PeerActivity {
         segments: number(SEGS_IN)?,
         is_due: info[PROBES] > 0 || number(UNACKED)? > 0 && number(SND_WND)? > 0,
     })

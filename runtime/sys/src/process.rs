@@ -125,7 +125,7 @@ pub fn spawn_with(mut command: Command, descriptors: &[BorrowedFd<'_>]) -> io::R
 
 /// Takes ownership of the file descriptors that were passed to this process, with their names, and makes them close-on-exec. Empty if
 /// they are meant for another process or were already taken. Source: sd_listen_fds(3).
-pub fn handed_over() -> Vec<(String, OwnedFd)> {
+pub fn take_listen_fds() -> Vec<(String, OwnedFd)> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
     let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
     if number("LISTEN_PID") != Some(std::process::id()) || TAKEN.swap(true, Ordering::Relaxed) {
@@ -417,7 +417,7 @@ pub fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> {
 ///
 /// # Errors
 /// Those of setrlimit(2).
-pub fn raise_descriptors() -> io::Result<u64> {
+pub fn raise_fd_limit() -> io::Result<u64> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum {

@@ -37,11 +37,11 @@ pub(super) fn check(
         return Ok(Vec::new());
     };
     let (policy, _) = Policy::of(&namespace);
-    if let Some(broken) = policy.enforce.broken_by(pod).filter(|_| is_pod) {
+    if let Some(broken) = policy.enforce.violations(pod).filter(|_| is_pod) {
         let why = format!("violates {broken}");
         return Err(Status::forbidden(resource, meta::name(new), &why));
     }
-    let broken = policy.warn.broken_by(pod);
+    let broken = policy.warn.violations(pod);
     Ok(broken
         .map(|broken| format!("would violate {broken}"))
         .into_iter()
@@ -78,5 +78,5 @@ fn check_namespace(
     let pods = storage.all(pods, meta::name(new))?.1;
     Ok(policy
         .enforce
-        .broken_by_all(meta::name(new), pods.iter().map(|pod| &**pod)))
+        .violations_of_all(meta::name(new), pods.iter().map(|pod| &**pod)))
 }

@@ -29,7 +29,7 @@ fn checks(app: &App, root: &str) -> Vec<Check> {
         let has_leader = store.leadership().borrow().leader.is_some();
         checks.push(check("store", has_leader, "no leader is known"));
         // Other members may still be writable, and this sends clients that need to write to them.
-        checks.push(("disk", store.trouble().map_or(Ok(()), Err)));
+        checks.push(("disk", store.write_error().map_or(Ok(()), Err)));
         checks.push(check(
             "poststarthook/bootstrap",
             *app.ready.borrow(),

@@ -9,8 +9,8 @@ use super::stream::{relay, require_upgrade};
 use crate::{
     app::App,
     members::{
-        ADDRESS_HEADER, Announcement, Asker, JOIN_PATH, MEMBERS_PATH, NODE_PATH, NODE_PROTOCOL, StreamKind,
-        VERSION_HEADER,
+        ADDRESS_HEADER, Announcement, JOIN_PATH, MEMBERS_PATH, NODE_PATH, NODE_PROTOCOL, Requester,
+        StreamKind, VERSION_HEADER,
     },
     request::{Call, RequestInfo, accept::Accepted, body},
     response::{Answer, Body, switching},
@@ -76,9 +76,9 @@ pub(crate) async fn answer(
         return Ok(switching(kind.protocol()));
     }
     let asker = match member {
-        Some(id) => Asker::Member(id),
-        None if is_open(&call.info) => Asker::Anyone,
-        None => Asker::Administrator,
+        Some(id) => Requester::Member(id),
+        None if is_open(&call.info) => Requester::Anyone,
+        None => Requester::Administrator,
     };
     let (head, incoming) = call.request.into_parts();
     let bytes = body::read(incoming).await?;

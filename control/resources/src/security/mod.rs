@@ -146,7 +146,7 @@ impl fmt::Display for Standard {
 
 impl Standard {
     /// Describes the violations of a pod or pod template: `PodSecurity "baseline:latest": host namespaces (hostPID=true), …`.
-    pub fn broken_by(&self, pod: &Value) -> Option<String> {
+    pub fn violations(&self, pod: &Value) -> Option<String> {
         let found = checks::violations(self.level, pod);
         let shown: Vec<String> = found
             .iter()
@@ -156,7 +156,11 @@ impl Standard {
     }
 
     /// Describes the violations of existing pods when enforcement begins: a heading, then a line for each group of similar pods.
-    pub fn broken_by_all<'a>(&self, namespace: &str, pods: impl Iterator<Item = &'a Value>) -> Vec<String> {
+    pub fn violations_of_all<'a>(
+        &self,
+        namespace: &str,
+        pods: impl Iterator<Item = &'a Value>,
+    ) -> Vec<String> {
         let mut sorts = std::collections::BTreeMap::<String, Vec<&str>>::new();
         for pod in pods {
             let reasons: Vec<&str> = checks::violations(self.level, pod)

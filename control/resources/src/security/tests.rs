@@ -11,7 +11,7 @@ fn standard(level: Level) -> Standard {
 
 /// Returns a pod's violations of a level, without the level's name.
 fn broken(level: Level, spec: Value) -> String {
-    let told = standard(level).broken_by(&json!({"spec": spec}));
+    let told = standard(level).violations(&json!({"spec": spec}));
     let prefix = format!("PodSecurity \"{level}:latest\": ");
     told.map_or_else(String::new, |told| {
         told.strip_prefix(&prefix).expect("the level first").to_owned()
@@ -107,7 +107,7 @@ fn the_baseline_has_no_way_out_of_a_container() {
         assert_eq!(broken(Level::Baseline, spec), told);
     }
     let annotated = json!({"metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/a": "unconfined"}}});
-    let told = standard(Level::Baseline).broken_by(&annotated).unwrap();
+    let told = standard(Level::Baseline).violations(&annotated).unwrap();
     assert!(
         told.contains("(annotation must not set AppArmor profile type to"),
         "{told}"
@@ -190,7 +190,7 @@ fn pods_that_are_there_are_told_by_sorts() {
     let pods =
         ["c", "a", "b"].map(|name| json!({"metadata": {"name": name}, "spec": {"hostPID": name != "b"}}));
     assert_eq!(
-        standard(Level::Baseline).broken_by_all("n", pods.iter()),
+        standard(Level::Baseline).violations_of_all("n", pods.iter()),
         [
             "existing pods in namespace \"n\" violate the new PodSecurity enforce level \"baseline:latest\"",
             "a (and 1 other pod): host namespaces",

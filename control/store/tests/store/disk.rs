@@ -416,7 +416,10 @@ async fn an_end_of_the_log_that_was_acknowledged_and_is_damaged_is_noticed() {
         soon(Store::open(Config::new(dir.path()))).await.is_err(),
         "nobody gave it up yet"
     );
-    Offline::open(dir.path(), 1).unwrap().go_on_alone().unwrap();
+    Offline::open(dir.path(), 1)
+        .unwrap()
+        .force_single_member()
+        .unwrap();
     for more in 0..3 {
         let store = skiff_store_when_free(dir.path()).await;
         assert_eq!(store.count(b"/"), keys + more);

@@ -172,7 +172,7 @@ async fn the_last_of_three_members_goes_on_alone_with_all_it_has() {
     let offline = Offline::open(&path, 2).unwrap();
     assert_eq!(offline.members().voters, [1, 2, 3]);
     assert_eq!(offline.summary().revision, revision);
-    offline.go_on_alone().unwrap();
+    offline.force_single_member().unwrap();
 
     let config = Config {
         member: 2,

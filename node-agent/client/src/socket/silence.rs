@@ -42,7 +42,7 @@ impl Silence {
     pub fn poll_gone(&mut self, cx: &mut Context<'_>, stream: &TcpStream) -> Poll<()> {
         loop {
             ready!(self.looks.poll_tick(cx));
-            match skiff_sys::net::heard(stream.as_fd()) {
+            match skiff_sys::net::peer_activity(stream.as_fd()) {
                 Ok(heard) if heard.is_due && heard.segments == self.heard.0 => {
                     if self.heard.1.elapsed() >= self.longest {
                         return Poll::Ready(());

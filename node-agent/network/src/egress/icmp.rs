@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use skiff_netns_proxy::{
     budget::Pool,
     netns::Namespace,
-    share::{Share, Shares},
+    share::{Share, SlotLimiter},
 };
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{net::UdpSocket, time::timeout};
@@ -169,7 +169,7 @@ struct EchoRelay {
     inside: InternalRanges,
     rules: policy::Shared,
     flows: Flows,
-    shares: Arc<Shares>,
+    shares: Arc<SlotLimiter>,
     refused: AtomicBool,
 }
 
@@ -200,7 +200,7 @@ pub(super) async fn start(family: Family, relay: &Relay) -> Result<AbortOnDropHa
         inside: relay.inside.clone(),
         rules: Arc::clone(&relay.rules),
         flows: Flows::default(),
-        shares: Shares::budgeted(MAX_FLOWS, MAX_FLOWS_PER_POD, Pool::Egress, 2),
+        shares: SlotLimiter::budgeted(MAX_FLOWS, MAX_FLOWS_PER_POD, Pool::Egress, 2),
         refused: AtomicBool::new(false),
     });
     Ok(AbortOnDropHandle::new(tokio::spawn(carrier.run())))

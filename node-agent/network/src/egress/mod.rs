@@ -370,8 +370,8 @@ impl Relay {
             Chain::at(Hook::Prerouting, "prerouting", prerouting),
             self.hold,
         );
-        let handed_over = self.node.run(move || hand_over(table, is_wanted));
-        Ok(handed_over
+        let take_listen_fds = self.node.run(move || hand_over(table, is_wanted));
+        Ok(take_listen_fds
             .await
             .map_err(|source| Error::new("enter the node namespace", source))??)
     }

@@ -5,12 +5,12 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use nix::sys::resource::{Resource, getrlimit};
 use skiff_netns_proxy::{
-    accept::{Reserve, Shed, accept_all, is_exhaustion},
+    accept::{ShedCounter, SpareDescriptor, accept_all, is_exhaustion},
     budget::Pool,
     netns::{Namespace, listen},
     parking::Parking,
-    relay::{LONGEST_CONNECT, Moved, abort, relay},
-    share::{Share, Shares},
+    relay::{ByteCounts, MAX_CONNECT_TIME, abort, relay},
+    share::{Share, SlotLimiter},
 };
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::{
@@ -24,7 +24,7 @@ use tracing::{debug, warn};
 use super::{InternalRanges, Relay, set_transparent};
 use crate::{hold::Verdict, nftables::Family, policy};
 
-static SHED: Shed = Shed::new(
+static SHED: ShedCounter = ShedCounter::new(
     "skiff_egress_connections_shed_total",
     "Outbound connections reset for want of descriptors, or of a share of them",
 );
@@ -35,15 +35,15 @@ pub(crate) fn metrics() -> String {
 }
 
 /// Caps the connections of one pod. The process's budget bounds those of all.
-fn shares(families: usize) -> Arc<Shares> {
+fn shares(families: usize) -> Arc<SlotLimiter> {
     let (descriptors, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
     shares_of(usize::try_from(descriptors).unwrap_or(usize::MAX), families)
 }
 
 /// Two descriptors each; one pod, with an address of each family, may have a quarter of the connections.
-fn shares_of(descriptors: usize, families: usize) -> Arc<Shares> {
+fn shares_of(descriptors: usize, families: usize) -> Arc<SlotLimiter> {
     let connections = descriptors / 2;
-    Shares::budgeted(connections, connections / 4 / families, Pool::Egress, 2)
+    SlotLimiter::budgeted(connections, connections / 4 / families, Pool::Egress, 2)
 }
 
 /// Listens in the node namespace for connections of a family and relays each from the host's; returns the port that packets have to be
@@ -73,7 +73,7 @@ pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, Abo
             warn!("outbound connection reset: no descriptors left");
             SHED.add();
         };
-        accept_all(listener, &Reserve::default(), shed, serve).await;
+        accept_all(listener, &SpareDescriptor::default(), shed, serve).await;
     });
     Ok((port, AbortOnDropHandle::new(task)))
 }
@@ -86,7 +86,7 @@ pub(crate) struct Outbound {
     host: Arc<Namespace>,
     inside: InternalRanges,
     rules: policy::Shared,
-    shares: Arc<Shares>,
+    shares: Arc<SlotLimiter>,
     /// Connections to the world whose pods have not been accepted yet.
     parked: Parking<Ends, (TcpStream, Share)>,
 }
@@ -155,7 +155,7 @@ impl Outbound {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let connected = timeout(LONGEST_CONNECT, self.host.tcp_connect(to, None)).await?;
+        let connected = timeout(MAX_CONNECT_TIME, self.host.tcp_connect(to, None)).await?;
         if connected.as_ref().is_err_and(is_exhaustion) {
             SHED.add();
         }
@@ -206,7 +206,7 @@ impl Outbound {
             None => self.connect_late(&client, to).await,
         };
         let carried = match connected {
-            Ok(world) => relay(client, world, &Moved::default()).await,
+            Ok(world) => relay(client, world, &ByteCounts::default()).await,
             Err(error) => {
                 abort(&client);
                 Err(error)

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use skiff_netns_proxy::{
     budget::Pool,
     netns::Namespace,
-    share::{Share, Shares},
+    share::{Share, SlotLimiter},
     udp::readable,
 };
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
@@ -80,7 +80,7 @@ pub(crate) async fn start(
     let (node, host, rules) = (Arc::clone(node), Arc::clone(host), Arc::clone(rules));
     let task = tokio::spawn(async move {
         let flows = Flows::default();
-        let shares = Shares::budgeted(MAX_FLOWS, MAX_FLOWS_PER_POD, Pool::Egress, 2);
+        let shares = SlotLimiter::budgeted(MAX_FLOWS, MAX_FLOWS_PER_POD, Pool::Egress, 2);
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         loop {
             match receive(&listener, &mut buffer).await {
@@ -160,7 +160,7 @@ async fn begin(
     node: &Arc<Namespace>,
     host: &Namespace,
     flows: &Flows,
-    shares: &Arc<Shares>,
+    shares: &Arc<SlotLimiter>,
     key: Key,
     data: &[u8],
 ) -> io::Result<()> {

@@ -30,7 +30,9 @@ use std::{
 
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::{Mutex, RwLock};
-use skiff_netns_proxy::{Predial, Predialer, accept::Shed, netns::Namespace, parking::Ticket, share::Shares};
+use skiff_netns_proxy::{
+    Predial, Predialer, accept::ShedCounter, netns::Namespace, parking::Ticket, share::SlotLimiter,
+};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
     sync::{Notify, watch},
@@ -41,7 +43,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use crate::{
-    Config, EgressWay,
+    Config, EgressMode,
     egress::{self, Egress, Outbound},
     log::Log,
     netlink::Refused,
@@ -57,7 +59,7 @@ const MAX_HELD: usize = 16_384;
 /// A client that gives up sends nothing, so it counts as gone when its next retransmission is this late.
 const RETRANSMIT_GRACE: Duration = Duration::from_secs(3);
 
-static DROPPED: Shed = Shed::new(
+static DROPPED: ShedCounter = ShedCounter::new(
     "skiff_held_syns_dropped_total",
     "SYNs of pods dropped because too many handshakes were waiting for their destinations",
 );
@@ -165,7 +167,7 @@ struct Gate {
     outbound: Arc<Outbound>,
     proxy: watch::Receiver<Option<Predialer>>,
     hosts: RwLock<HashMap<HostAddresses, BTreeSet<IpAddr>>>,
-    shares: Arc<Shares>,
+    shares: Arc<SlotLimiter>,
     raw: HashMap<Family, RawSockets>,
 }
 
@@ -185,11 +187,11 @@ impl Hold {
             outbound: egress.outbound(),
             proxy,
             hosts: RwLock::default(),
-            shares: Shares::new(most, most / 4),
+            shares: SlotLimiter::new(most, most / 4),
             raw: sockets.raw,
         });
         let read = |log| AbortOnDropHandle::new(tokio::spawn(Arc::clone(&gate).read(log)));
-        let is_forwarded = gate.egress.borrow().way != EgressWay::Sockets;
+        let is_forwarded = gate.egress.borrow().way != EgressMode::Sockets;
         Self {
             _readers: sockets.logs.into_iter().map(read).collect(),
             forward: is_forwarded.then(|| Arc::new(Mutex::new(sockets.forward))),
@@ -308,10 +310,10 @@ impl Gate {
             };
         }
         let way = self.egress.borrow().way;
-        if to.is_ipv6() || way == EgressWay::Sockets {
+        if to.is_ipv6() || way == EgressMode::Sockets {
             return self.outbound.dial(from, to, self.dial_host(to, None)).await;
         }
-        let masqueraded = way == EgressWay::Masquerade;
+        let masqueraded = way == EgressMode::Masquerade;
         let source = masqueraded.then(|| egress::uplink_address(&self.config));
         self.dial_host(to, source).await
     }

@@ -23,9 +23,9 @@ pub async fn outbound_works(network: &PodNetwork) -> Result<()> {
     let mut stream = one.connect(to).await?;
     let seen = greeting(&mut stream).await?;
     let from = match network.egress() {
-        EgressWay::Masquerade => "world 169.254.",
-        EgressWay::Sockets => "world 192.0.2.1",
-        EgressWay::Pasta => "world ",
+        EgressMode::Masquerade => "world 169.254.",
+        EgressMode::Sockets => "world 192.0.2.1",
+        EgressMode::Pasta => "world ",
     };
     ensure!(seen.starts_with(from), "{seen}");
     stream.write_all(b"echo").await?;
@@ -33,7 +33,7 @@ pub async fn outbound_works(network: &PodNetwork) -> Result<()> {
     timeout(SOON, stream.read_exact(&mut echo)).await??;
     ensure!(echo == *b"echo", "{echo:?}");
     // pasta of 2023 passes on neither the server's end of file after the client's half-close, nor that a port is closed.
-    let is_exact = network.egress() != EgressWay::Pasta;
+    let is_exact = network.egress() != EgressMode::Pasta;
     if is_exact {
         stream.shutdown().await?;
         ensure!(timeout(SOON, stream.read(&mut echo)).await?? == 0);
@@ -127,7 +127,7 @@ pub async fn echo_requests_are_answered_by_the_far_side_and_nobody_else() -> Res
 
 pub async fn a_flood_of_outbound_datagrams_from_one_pod_leaves_room_for_others() -> Result<()> {
     // Each flow has two sockets of ours, and many users begin with 1024.
-    skiff_sys::process::raise_descriptors()?;
+    skiff_sys::process::raise_fd_limit()?;
     let (_dir, network) = start().await?;
     give_host_an_address(&network).await?;
     let [flooder, other] = pods(&network, ["flooder", "other"]).await?;
@@ -329,11 +329,11 @@ pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
     let made = std::process::Command::new("sh").args(["-c", script]).status()?;
     ensure!(made.success(), "an interface of the host");
     let config = Config {
-        egress: Some(EgressWay::Pasta),
+        egress: Some(EgressMode::Pasta),
         ..config(dir.path())
     };
     let network = PodNetwork::start(config.clone()).await?;
-    ensure!(network.egress() == EgressWay::Pasta);
+    ensure!(network.egress() == EgressMode::Pasta);
     outbound_works(&network).await?;
     // A DNS query to an external server.
     let one = pod(&network, "one").await?;
@@ -374,7 +374,7 @@ pub async fn pasta_carries_what_leaves_and_is_started_again() -> Result<()> {
         ..config
     })
     .await?;
-    ensure!(network.egress() == EgressWay::Sockets);
+    ensure!(network.egress() == EgressMode::Sockets);
     outbound_works(&network).await?;
     network.destroy().await?;
     ensure!(pasta().is_err(), "pasta outlives its network");

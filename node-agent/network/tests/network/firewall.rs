@@ -49,7 +49,7 @@ async fn reaches_the_world(pod: &Pod, socket: &UdpSocket) -> Result<()> {
     Ok(())
 }
 
-async fn becomes(network: &PodNetwork, way: EgressWay, obstacle: Option<EgressObstacle>) -> Result<()> {
+async fn becomes(network: &PodNetwork, way: EgressMode, obstacle: Option<EgressObstacle>) -> Result<()> {
     let (mut status, wanted) = (network.egress_status(), EgressStatus { way, obstacle });
     let _ = timeout(SOON, status.wait_for(|status| *status == wanted)).await;
     ensure!(
@@ -74,9 +74,9 @@ pub async fn as_root_a_firewall_of_any_family_is_found_at_the_start() -> Result<
         let dir = tempfile::tempdir()?;
         let network = PodNetwork::start(of_root(dir.path())).await?;
         let way = if obstacle.is_some() {
-            EgressWay::Sockets
+            EgressMode::Sockets
         } else {
-            EgressWay::Masquerade
+            EgressMode::Masquerade
         };
         becomes(&network, way, obstacle).await.context(script.clone())?;
         let one = pod(&network, "one").await?;
@@ -92,12 +92,12 @@ pub async fn as_root_a_firewall_of_any_family_is_found_at_the_start() -> Result<
 async fn moves_to_sockets(script: &str, obstacle: Option<EgressObstacle>) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let network = PodNetwork::start(of_root(dir.path())).await?;
-    ensure!(network.egress() == EgressWay::Masquerade);
+    ensure!(network.egress() == EgressMode::Masquerade);
     let one = pod(&network, "one").await?;
     let socket = one.udp(0).await?;
     reaches_the_world(&one, &socket).await?;
     shell(script)?;
-    becomes(&network, EgressWay::Sockets, obstacle).await?;
+    becomes(&network, EgressMode::Sockets, obstacle).await?;
     reaches_the_world(&one, &socket)
         .await
         .context("after the change")?;
@@ -133,7 +133,7 @@ pub async fn as_root_egress_moves_to_sockets_when_iptables_legacy_is_used() -> R
 pub async fn as_root_demanded_masquerading_outlives_a_flush_and_reports_a_firewall() -> Result<()> {
     let _world = world().await?;
     let dir = tempfile::tempdir()?;
-    let egress = Some(EgressWay::Masquerade);
+    let egress = Some(EgressMode::Masquerade);
     let network = PodNetwork::start(Config {
         egress,
         ..of_root(dir.path())
@@ -141,7 +141,7 @@ pub async fn as_root_demanded_masquerading_outlives_a_flush_and_reports_a_firewa
     .await?;
     let one = pod(&network, "one").await?;
     shell(&format!("nft flush ruleset; {}", wall("inet", "accept;")))?;
-    becomes(&network, EgressWay::Masquerade, chain("inet")).await?;
+    becomes(&network, EgressMode::Masquerade, chain("inet")).await?;
     reaches_the_world(&one, &one.udp(0).await?).await?;
     Ok(network.destroy().await?)
 }

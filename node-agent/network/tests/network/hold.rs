@@ -16,7 +16,7 @@ fn shell(script: &str) -> Result<()> {
 }
 
 /// Starts a network of two families on a host whose default routes lead nowhere.
-async fn start_dual(egress: EgressWay) -> Result<(TempDir, Arc<PodNetwork>)> {
+async fn start_dual(egress: EgressMode) -> Result<(TempDir, Arc<PodNetwork>)> {
     shell(
         "ip link set lo up; ip link add world type veth peer name far; ip link set far up; ip link set world up
         ip address add 192.0.2.1/24 dev world; ip address add 192.0.2.2/24 dev world; ip route add default via 192.0.2.254
@@ -24,7 +24,7 @@ async fn start_dual(egress: EgressWay) -> Result<(TempDir, Arc<PodNetwork>)> {
     )?;
     let dir = tempfile::tempdir()?;
     let config = Config {
-        rootless: egress != EgressWay::Masquerade,
+        rootless: egress != EgressMode::Masquerade,
         egress: Some(egress),
         ..dual::dual(dir.path())
     };
@@ -115,7 +115,7 @@ async fn listen(pod: &Pod) -> Result<TcpListener> {
 }
 
 pub async fn connect_fails_when_a_policy_or_every_backend_refuses() -> Result<()> {
-    let (_dir, network) = start_dual(EgressWay::Sockets).await?;
+    let (_dir, network) = start_dual(EgressMode::Sockets).await?;
     let [client, server] = pods(&network, ["client", "server"]).await?;
     let listener = listen(&server).await?;
     let proxy = proxy_of(&network);
@@ -145,7 +145,7 @@ pub async fn connect_fails_when_a_policy_or_every_backend_refuses() -> Result<()
 }
 
 pub async fn connect_is_retried_on_other_backends_before_it_succeeds() -> Result<()> {
-    let (_dir, network) = start_dual(EgressWay::Sockets).await?;
+    let (_dir, network) = start_dual(EgressMode::Sockets).await?;
     let [client, server] = pods(&network, ["client", "server"]).await?;
     let listener = listen(&server).await?;
     let [_, address] = both(&server);
@@ -170,7 +170,7 @@ pub async fn connect_is_retried_on_other_backends_before_it_succeeds() -> Result
 }
 
 pub async fn outbound_connect_fails_as_the_hosts_does() -> Result<()> {
-    let (_dir, network) = start_dual(EgressWay::Sockets).await?;
+    let (_dir, network) = start_dual(EgressMode::Sockets).await?;
     shell(
         "ip route add unreachable 198.51.100.0/24; ip route add throw 203.0.113.0/24; ip route add unreachable 2001:db8:1::/64",
     )?;
@@ -199,19 +199,19 @@ pub async fn outbound_connect_fails_as_the_hosts_does() -> Result<()> {
 }
 
 pub async fn host_listeners_refuse_pods_with_egress_by_sockets() -> Result<()> {
-    host_listeners_refuse_pods(EgressWay::Sockets).await
+    host_listeners_refuse_pods(EgressMode::Sockets).await
 }
 
 pub async fn as_root_host_listeners_refuse_pods_with_masquerading() -> Result<()> {
-    host_listeners_refuse_pods(EgressWay::Masquerade).await
+    host_listeners_refuse_pods(EgressMode::Masquerade).await
 }
 
 pub async fn host_listeners_refuse_pods_with_pasta() -> Result<()> {
-    host_listeners_refuse_pods(EgressWay::Pasta).await
+    host_listeners_refuse_pods(EgressMode::Pasta).await
 }
 
 /// A node port in both families, and an external address that is a secondary address of the host.
-async fn host_listeners_refuse_pods(egress: EgressWay) -> Result<()> {
+async fn host_listeners_refuse_pods(egress: EgressMode) -> Result<()> {
     let (_dir, network) = start_dual(egress).await?;
     let [client, server] = pods(&network, ["client", "server"]).await?;
     let listener = listen(&server).await?;
@@ -259,7 +259,7 @@ async fn host_listeners_refuse_pods(egress: EgressWay) -> Result<()> {
 
 pub async fn a_burst_of_connects_needs_no_retransmission() -> Result<()> {
     const BURST: usize = 500;
-    skiff_sys::process::raise_descriptors()?;
+    skiff_sys::process::raise_fd_limit()?;
     let (_dir, network) = start().await?;
     let [client, server] = pods(&network, ["client", "server"]).await?;
     let _backlog = listen(&server).await?;

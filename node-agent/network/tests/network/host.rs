@@ -30,7 +30,7 @@ fn state() -> Result<[String; 2]> {
 
 pub async fn as_root_processes_of_the_host_reach_pods_and_services() -> Result<()> {
     let before = state()?;
-    for egress in [EgressWay::Masquerade, EgressWay::Sockets] {
+    for egress in [EgressMode::Masquerade, EgressMode::Sockets] {
         let dir = tempfile::tempdir()?;
         let config = Config {
             egress: Some(egress),
@@ -139,7 +139,7 @@ pub async fn as_root_processes_of_the_host_reach_pods_of_other_nodes() -> Result
 /// Also by the next agent, which has not heard from the API.
 pub async fn as_root_an_added_range_is_routed_until_it_is_removed() -> Result<()> {
     let added: DualRange = "10.50.0.0/16".parse()?;
-    for egress in [EgressWay::Masquerade, EgressWay::Sockets] {
+    for egress in [EgressMode::Masquerade, EgressMode::Sockets] {
         let dir = tempfile::tempdir()?;
         let config = Config {
             egress: Some(egress),
@@ -213,7 +213,7 @@ pub async fn as_root_nobody_else_comes_in_or_out_by_the_way_of_the_host() -> Res
     greet(TcpListener::bind("0.0.0.0:80").await?, "host");
     let from_neighbour = |to: Ipv4Addr| neighbour.tcp_connect((to, 80).into(), None);
     greeting(&mut timeout(SOON, from_neighbour(HOST)).await??).await?;
-    for egress in [EgressWay::Masquerade, EgressWay::Sockets] {
+    for egress in [EgressMode::Masquerade, EgressMode::Sockets] {
         let dir = tempfile::tempdir()?;
         let network = PodNetwork::start(Config {
             egress: Some(egress),

@@ -28,7 +28,7 @@ use skiff_netns_proxy::{
     dns::{Dns, ServiceRecord},
     netns::Namespace,
 };
-use skiff_pod_network::{Config, EgressWay, PodNetwork};
+use skiff_pod_network::{Config, EgressMode, PodNetwork};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

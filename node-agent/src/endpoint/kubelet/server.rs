@@ -10,7 +10,7 @@ use k8s_openapi::api::authentication::v1::UserInfo;
 use skiff_error_chain::chain;
 use skiff_netns_proxy::{
     budget::{Holder, Pool},
-    share::Shares,
+    share::SlotLimiter,
 };
 use skiff_node_client::NodeContext;
 use skiff_streaming::monitoring::{Report, UsageFormat};
@@ -52,7 +52,7 @@ pub(super) async fn run(listener: TcpListener, node: Arc<NodeContext>, streams: 
         node,
         streams,
     });
-    let connections = Shares::budgeted(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_PEER, Pool::Monitoring, 1);
+    let connections = SlotLimiter::budgeted(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_PEER, Pool::Monitoring, 1);
     loop {
         let (socket, peer) = match listener.accept().await {
             Ok(accepted) => accepted,

@@ -287,7 +287,7 @@ mod tests {
     use base64::{Engine as _, prelude::BASE64_STANDARD};
     use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
     use serde_json::json;
-    use skiff_netns_proxy::relay::LONGEST_CONNECT;
+    use skiff_netns_proxy::relay::MAX_CONNECT_TIME;
     use socket2::{SockRef, Socket};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -439,7 +439,7 @@ mod tests {
         let (other, dialer) = Other::start().await;
         assert!(other.is_relayed(&dialer, CALLER).await);
         *other.backend_takes.lock() = 2 * PATIENCE;
-        assert!(other.is_relayed(&dialer, LONGEST_CONNECT).await);
+        assert!(other.is_relayed(&dialer, MAX_CONNECT_TIME).await);
     }
 
     #[tokio::test]
@@ -480,7 +480,7 @@ mod tests {
                 client: CLIENT,
             };
             assert_eq!(dialer.predial(question).await.unwrap().is_ok(), predials);
-            assert!(other.is_relayed(&dialer, LONGEST_CONNECT).await);
+            assert!(other.is_relayed(&dialer, MAX_CONNECT_TIME).await);
         }
     }
 
@@ -493,7 +493,7 @@ mod tests {
             "{error}"
         );
         assert!(dialer.is_incompatible());
-        assert!(!other.is_relayed(&dialer, LONGEST_CONNECT).await);
+        assert!(!other.is_relayed(&dialer, MAX_CONNECT_TIME).await);
     }
 
     #[tokio::test]

@@ -26,10 +26,10 @@ use std::{
 use parking_lot::RwLock;
 use skiff_netns_proxy::{
     Dialer, Predial, Protocol,
-    accept::{Reserve, Shed, accept_all},
+    accept::{ShedCounter, SpareDescriptor, accept_all},
     budget::{DESCRIPTORS, Holder, Pool},
     netns::Namespace,
-    relay::{LONGEST_CONNECT, Moved, abort},
+    relay::{ByteCounts, MAX_CONNECT_TIME, abort},
     remote::{self, Opener},
 };
 use skiff_node_client::socket::{ReadsAhead, settle};
@@ -61,7 +61,7 @@ const GONE_AFTER: Duration = Duration::from_secs(20);
 /// The client of a stream that an Ingress proxy opens. No real client has port 0.
 pub(crate) const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-static SHED: Shed = Shed::new(
+static SHED: ShedCounter = ShedCounter::new(
     "skiff_relay_connections_shed_total",
     "Connections of other agents reset for want of descriptors, or of a share of them",
 );
@@ -228,7 +228,7 @@ impl ClusterDialer {
                 warn!("reset a peer agent's connection: too many open files");
                 SHED.add();
             };
-            accept_all(listener, &Reserve::default(), shed, serve).await;
+            accept_all(listener, &SpareDescriptor::default(), shed, serve).await;
         });
         Ok((port, AbortOnDropHandle::new(task)))
     }
@@ -258,7 +258,7 @@ impl ClusterDialer {
             wire::answer(&mut connection, dialled.as_ref().map(drop)).await?;
             let Ok(Some(backend)) = dialled else { continue };
             let far = Stream::new(connection, home.downgrade());
-            let moved = Moved::default();
+            let moved = ByteCounts::default();
             tokio::select! {
                 relayed = remote::relay(&backend, Box::new(far), &moved) => relayed?,
                 () = self.keys.replaced(&node, &key) => return Err(io::ErrorKind::PermissionDenied.into()),
@@ -282,7 +282,7 @@ impl ClusterDialer {
         let Some(pod) = self.network.pod(backend.ip()) else {
             return Err(io::Error::from_raw_os_error(libc::EHOSTUNREACH));
         };
-        timeout(LONGEST_CONNECT, pod.tcp_connect_as(backend, client)).await?
+        timeout(MAX_CONNECT_TIME, pod.tcp_connect_as(backend, client)).await?
     }
 
     /// A node may name its own pods as clients, and anybody outside of the cluster.

@@ -11,7 +11,7 @@ use std::{
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use skiff_netns_proxy::{Predial, share::Shares};
+use skiff_netns_proxy::{Predial, share::SlotLimiter};
 
 use super::{
     ClusterDialer,
@@ -30,14 +30,14 @@ const MAX_PREDIALS: usize = 4096;
 pub(super) struct Predials {
     /// The names of the nodes that had these addresses, and when.
     owners: Mutex<HashMap<IpAddr, (Option<String>, Instant)>>,
-    shares: Arc<Shares>,
+    shares: Arc<SlotLimiter>,
 }
 
 impl Default for Predials {
     fn default() -> Self {
         Self {
             owners: Mutex::default(),
-            shares: Shares::new(MAX_PREDIALS, MAX_PREDIALS / 4),
+            shares: SlotLimiter::new(MAX_PREDIALS, MAX_PREDIALS / 4),
         }
     }
 }

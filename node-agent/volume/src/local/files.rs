@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde::{Serialize, de::DeserializeOwned};
-use skiff_pod_network::versioned::{self, Unreadable};
+use skiff_pod_network::versioned::{self, ReadError};
 
 /// The format version of all these files, and of the layout that they describe.
 const VERSION: u64 = 1;
@@ -31,7 +31,7 @@ pub enum StoreError {
     Remove(io::Error),
     /// One of the store's own files is corrupt or newer.
     #[error("{0}; run the skiff version that wrote it, or restore it")]
-    Format(Unreadable),
+    Format(ReadError),
     /// A volume directory lacks its marker file.
     #[error(
         "the volume directory {dir:?} is not available; mount its disk, or remove it from {record:?} if it is gone for good"

@@ -31,7 +31,7 @@ fn limit_agent(cluster: &Cluster, files: usize) -> Result<()> {
 fn floods_leave_descriptors_for_other_clients_and_for_the_agent(user: User) -> Result<()> {
     const LIMIT: usize = 1024;
     const NODE_PORT: u16 = 30080;
-    skiff_sys::process::raise_descriptors()?;
+    skiff_sys::process::raise_fd_limit()?;
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     host.up(host.node_options()).ok()?;

@@ -43,7 +43,7 @@ fn components(app: &App) -> Vec<Value> {
     let no_leader = leader.is_none().then(|| "no leader is known".to_owned());
     let faults = [
         ("controller-manager", no_leader.clone()),
-        ("etcd-0", store.trouble().or(no_leader.clone())),
+        ("etcd-0", store.write_error().or(no_leader.clone())),
         ("scheduler", no_leader),
     ];
     let component = |(name, fault): (&str, Option<String>)| {

@@ -355,7 +355,7 @@ mod golden;
 mod tests {
     use std::os::fd::AsFd as _;
 
-    use skiff_netns_proxy::{relay::Moved, remote};
+    use skiff_netns_proxy::{relay::ByteCounts, remote};
     use skiff_sys::net::is_at_urgent_mark;
     use socket2::SockRef;
     use tokio::{
@@ -501,7 +501,7 @@ mod tests {
             let home = Home::default();
             let carry = async |socket: TcpStream, connection| {
                 let stream = Stream::new(connection, home.sender.downgrade());
-                remote::relay(&socket, Box::new(stream), &Moved::default()).await
+                remote::relay(&socket, Box::new(stream), &ByteCounts::default()).await
             };
             let talk = async {
                 send_urgent(&mut client, &mut server).await;
