@@ -9,8 +9,8 @@ use anyhow::Context as _;
 
 use crate::Config;
 
-/// Addresses of this host: the one given or on the route to the API server, and with two families the one it has towards the
-/// IPv6 world.
+/// Returns the addresses of this host: the configured one or that on the route to the API server, and in a dual-stack cluster that
+/// of the IPv6 default route.
 pub(crate) fn host_ips(config: &Config, server: &http::Uri) -> anyhow::Result<Vec<IpAddr>> {
     let first = match config.node_ip {
         Some(ip) => ip,
@@ -18,7 +18,7 @@ pub(crate) fn host_ips(config: &Config, server: &http::Uri) -> anyhow::Result<Ve
     };
     let mut all = vec![first];
     if first.is_ipv4() && config.is_dual_stack {
-        // Set aside for documentation (RFC 3849), as 192.0.2.0/24 is.
+        // Reserved for documentation (RFC 3849), like 192.0.2.0/24.
         let elsewhere = SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1], 9));
         let second = source_address(elsewhere).ok();
         all.extend(second.filter(|ip| !ip.is_loopback() && !ip.is_unspecified()));
@@ -26,8 +26,8 @@ pub(crate) fn host_ips(config: &Config, server: &http::Uri) -> anyhow::Result<Ve
     Ok(all)
 }
 
-/// Our address on the route to the API server. For a server on this machine that is a loopback address, which means
-/// nothing to pods: then the address of the default route, if there is one.
+/// Returns the source address of the route to the API server. For a server on this machine that is a loopback address, which
+/// pods cannot use, so the default route's address is returned if there is one.
 fn route_to(url: &http::Uri) -> anyhow::Result<IpAddr> {
     let (host, port) = host_and_port(url);
     let server = (host, port)

@@ -1,4 +1,4 @@
-//! Events: what people read in `kubectl describe`. A [`Correlator`] counts, combines and limits them. Best effort: an event that
+//! Events, as shown by `kubectl describe`. A [`Correlator`] counts, combines and limits them. Best effort: an event that
 //! can't be written is dropped.
 
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use skiff_tasks::Tasks;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-/// As Kubernetes' node agent calls itself: tools filter on it.
+/// The name of Kubernetes' node agent, because tools filter on it.
 const COMPONENT: &str = "kubelet";
 
 /// Events that wait to be written; more are dropped. Source: the kubelet's queue.
 const QUEUE: usize = 1000;
 
-/// Where events are handed in. Cheap to clone; never blocks.
+/// Queues events for writing. Cheap to clone; never blocks.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     /// Applied before the queue, so that one object's flood does not crowd out the events of others.
@@ -58,7 +58,7 @@ impl Recorder {
         }
     }
 
-    /// Something about a pod or, with `container`, about a part of it (`spec.containers{web}`).
+    /// Records an event about a pod or, with `field`, about a part of it (`spec.containers{web}`).
     pub fn pod(&self, pod: &Pod, field: Option<String>, warning: bool, reason: &str, message: String) {
         let about = ObjectReference {
             api_version: Some("v1".into()),
@@ -72,7 +72,7 @@ impl Recorder {
         self.happened(about, warning, reason, message);
     }
 
-    /// Something about a service.
+    /// Records an event about a Service.
     pub fn service(&self, service: &Service, warning: bool, reason: &str, message: String) {
         let about = ObjectReference {
             api_version: Some("v1".into()),
@@ -85,7 +85,7 @@ impl Recorder {
         self.happened(about, warning, reason, message);
     }
 
-    /// Something about the node.
+    /// Records an event about the node.
     pub fn node(&self, node: &Node, warning: bool, reason: &str, message: String) {
         let about = ObjectReference {
             api_version: Some("v1".into()),

@@ -25,7 +25,7 @@ use tokio::sync::{Notify, watch};
 use self::{
     address::{host_and_port, host_ips},
     events::Recorder,
-    servers::{Renewing, Servers, listen},
+    servers::{NodeIdentity, Servers, listen},
 };
 
 /// Settings of the connection.
@@ -80,7 +80,7 @@ impl NodeContext {
     /// # Errors
     /// The kubeconfig is unusable, there is no route to its server, or the forwarder cannot listen.
     pub async fn connect(config: Config, tasks: &Tasks) -> anyhow::Result<Arc<Self>> {
-        let (identity, api) = Renewing::open(config.kubeconfig.clone(), config.node_name.clone()).await?;
+        let (identity, api) = NodeIdentity::open(config.kubeconfig.clone(), config.node_name.clone()).await?;
         let server = api.cluster_url.clone();
         let host_ips = host_ips(&config, &server)?;
         let (listener, port_file) = listen(
@@ -123,24 +123,24 @@ impl NodeContext {
         &self.config.key
     }
 
-    /// Address of this node now.
+    /// Returns the node's current primary address.
     pub fn host_ip(&self) -> IpAddr {
         self.host_ips()[0]
     }
 
-    /// The same, and with two families the one of the other family, if this node has one.
+    /// Returns the primary address and, in a dual-stack cluster, that of the other family if the node has one.
     pub fn host_ips(&self) -> Vec<IpAddr> {
         self.host_ips.borrow().clone()
     }
 
-    /// Changes whenever they do.
+    /// Returns a receiver that changes with [`Self::host_ips`].
     pub fn addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
         self.host_ips.subscribe()
     }
 
-    /// Looks whether the host's addresses have changed; true if so. One that was given stays.
+    /// Refreshes the host's addresses, and returns whether they changed. A configured address stays.
     pub fn look_at_address(&self) -> bool {
-        // No way to the server at all just now: that is no other address.
+        // Having no route to the server for the moment is not an address change.
         let Ok(now) = host_ips(&self.config, &self.server) else {
             return false;
         };
@@ -151,14 +151,14 @@ impl NodeContext {
         })
     }
 
-    /// Address of the API server, if its name can be resolved.
+    /// Returns the API server's address, if its name resolves.
     pub async fn server_address(&self) -> Option<IpAddr> {
         let (host, port) = host_and_port(&self.server);
         let mut found = tokio::net::lookup_host((host, port)).await.ok()?;
         found.next().map(|address| address.ip())
     }
 
-    /// Where the API server is if that is this machine: the kubeconfig names a loopback address then.
+    /// Returns the API server's address if it runs on this machine, in which case the kubeconfig names a loopback address.
     pub fn server_here(&self) -> Option<SocketAddr> {
         let (host, port) = host_and_port(&self.server);
         let ip: IpAddr = host.parse().ok()?;
@@ -166,7 +166,7 @@ impl NodeContext {
     }
 }
 
-/// `host:port` of a URL.
+/// Returns `host:port` of a URL.
 fn authority(url: &http::Uri) -> anyhow::Result<String> {
     let host = url.host().context("the API server's address has no host")?;
     Ok(format!("{host}:{}", url.port_u16().unwrap_or(443)))

@@ -22,7 +22,7 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_WATCH_DELAY: Duration = Duration::from_secs(3);
 /// A failure this long after the previous one starts with the first delay again.
 const RESET_AFTER: Duration = Duration::from_secs(30);
-/// When the server ends a watch, which is then resumed. The client accepts less than 295.
+/// The server-side timeout of a watch, which is then resumed. The client accepts less than 295.
 const WATCH_SECONDS: std::ops::Range<u32> = 240..295;
 
 /// Returns the backoff for API requests, which ends at `max`. Use its jittered delays.

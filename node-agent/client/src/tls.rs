@@ -1,4 +1,4 @@
-//! Servers that a TLS client talks to by a rule of its own.
+//! TLS server certificate verifiers with a custom rule.
 
 use std::{fmt, sync::Arc};
 
@@ -9,22 +9,22 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 
-/// What a server shows.
+/// The certificates that a server presents, and the other inputs of their verification.
 #[derive(Clone, Copy, Debug)]
 pub struct Shown<'a> {
-    /// Its certificate.
+    /// The end-entity certificate.
     pub certificate: &'a CertificateDer<'a>,
-    /// Those that came with it.
+    /// The rest of the chain.
     pub intermediates: &'a [CertificateDer<'a>],
-    /// The name it was asked for.
+    /// The server name that the client requested.
     pub name: &'a ServerName<'a>,
-    /// What it says of its certificate being in force.
+    /// The stapled OCSP response.
     pub ocsp: &'a [u8],
-    /// Now.
+    /// The current time.
     pub now: UnixTime,
 }
 
-/// Talks to servers that `rule` allows. That they hold the key of the certificate they show is verified as ever.
+/// A verifier that accepts the servers that `rule` allows. Possession of the certificate's key is verified as usual.
 pub struct ServersBy<F> {
     rule: F,
     provider: Arc<CryptoProvider>,
@@ -32,8 +32,8 @@ pub struct ServersBy<F> {
     verify_signature: bool,
 }
 
-/// Returns a verifier that checks nothing, for probes. To check the handshake's signature would need the certificate parsed, which
-/// rustls refuses for X.509 v1, and proves nothing about a certificate that anybody may have made.
+/// Returns a verifier that checks nothing, for probes. Checking the handshake's signature would need the certificate parsed, which
+/// rustls refuses for X.509 v1, and proves nothing about an untrusted certificate.
 pub fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     fn any(_: Shown<'_>) -> Result<(), Error> {
         Ok(())
@@ -46,7 +46,7 @@ pub fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> 
 }
 
 impl<F: Fn(Shown<'_>) -> Result<(), Error> + Send + Sync> ServersBy<F> {
-    /// A verifier for `dangerous().with_custom_certificate_verifier`.
+    /// Returns a verifier for `dangerous().with_custom_certificate_verifier`.
     pub fn new(provider: Arc<CryptoProvider>, rule: F) -> Arc<Self> {
         Arc::new(Self {
             rule,

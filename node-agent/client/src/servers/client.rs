@@ -1,5 +1,4 @@
-//! The API client with a certificate that is renewed in process: requests go through whichever client is the present
-//! one.
+//! The API client, whose certificate is renewed in process. Each request uses the client of the current certificate.
 
 use std::{
     fs::OpenOptions,
@@ -32,14 +31,14 @@ use tracing::{info, warn};
 
 use super::Connector;
 
-/// How often is looked whether the certificate is due: clocks jump, and machines sleep for weeks.
-const LOOK: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_secs(3);
+/// How often the certificate's expiry is checked. It is polled because clocks jump, and machines sleep for weeks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Each concurrent request takes a connection, with its buffers here and on the server, and many pods may start at once.
 const MAX_REQUESTS: usize = 16;
 
-/// The TLS to connect with now.
+/// The current TLS configuration, which a renewal replaces.
 #[derive(Clone)]
 pub(crate) struct TlsSource(Arc<RwLock<Arc<ClientConfig>>>);
 
@@ -53,36 +52,36 @@ impl TlsSource {
     }
 }
 
-/// The node's identity, from its kubeconfig, renewed before it ends, and when the cluster has another CA.
-pub(crate) struct Renewing {
+/// The node's identity, from its kubeconfig. It is renewed before it expires, and when the cluster's CA changes.
+pub(crate) struct NodeIdentity {
     kubeconfig: PathBuf,
     node: String,
     tls: TlsSource,
-    present: Arc<RwLock<Option<Client>>>,
+    current: Arc<RwLock<Option<Client>>>,
     renewals: watch::Sender<u64>,
-    /// The CA that the Node says its certificate is of.
-    said: Option<String>,
+    /// The issuing CA, as last reported in the Node's annotation.
+    reported_ca: Option<String>,
     unauthorized: Arc<Notify>,
 }
 
-impl Renewing {
+impl NodeIdentity {
     /// Reads the kubeconfig of this node.
     pub(crate) async fn open(kubeconfig: PathBuf, node: String) -> anyhow::Result<(Self, Config)> {
         let config = read(&kubeconfig).await?;
         let tls = config.rustls_client_config().context("TLS of the kubeconfig")?;
-        let renewing = Self {
+        let identity = Self {
             kubeconfig,
             node,
             tls: TlsSource::of(tls),
-            present: Arc::default(),
+            current: Arc::default(),
             renewals: watch::Sender::new(0),
-            said: None,
+            reported_ca: None,
             unauthorized: Arc::default(),
         };
-        Ok((renewing, config))
+        Ok((identity, config))
     }
 
-    /// Changes whenever the kubeconfig has another certificate.
+    /// Returns a receiver that changes whenever the kubeconfig gets a new certificate.
     pub(crate) fn renewals(&self) -> watch::Receiver<u64> {
         self.renewals.subscribe()
     }
@@ -92,19 +91,19 @@ impl Renewing {
         Arc::clone(&self.unauthorized)
     }
 
-    /// The TLS of the present certificate.
+    /// Returns the source of the current TLS configuration.
     pub(crate) fn tls(&self) -> TlsSource {
         self.tls.clone()
     }
 
-    /// A client that always uses the present certificate; `config` is the kubeconfig's.
+    /// Returns a client that always uses the current certificate. `config` comes from the kubeconfig.
     pub(crate) fn client(&self, config: &Config, connector: &Connector) -> anyhow::Result<Client> {
-        *self.present.write() = Some(connector.client(config.clone())?);
-        let present = Arc::clone(&self.present);
+        *self.current.write() = Some(connector.client(config.clone())?);
+        let current = Arc::clone(&self.current);
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let unauthorized = self.unauthorized();
         let service = tower::service_fn(move |request: Request<Body>| {
-            let client = present.read().clone();
+            let client = current.read().clone();
             let uri = request.uri();
             let is_urgent = uri.path().starts_with("/apis/coordination.k8s.io/")
                 || uri.path().starts_with("/api/v1/nodes/")
@@ -131,8 +130,8 @@ impl Renewing {
         Ok(Client::new(service, config.default_namespace.clone()))
     }
 
-    /// Renews the certificate in the last third of its life, and when the cluster announces CAs that are not those of the
-    /// kubeconfig, until `stop`.
+    /// Renews the certificate in the last third of its lifetime, and when the cluster announces CAs that differ from those of
+    /// the kubeconfig. Runs until `stop`.
     pub(crate) async fn run(
         mut self,
         connector: Connector,
@@ -143,7 +142,7 @@ impl Renewing {
             loop {
                 let authorities = announced.borrow_and_update().clone();
                 let pause = match self
-                    .bring_up(&connector, authorities.as_deref(), SystemTime::now())
+                    .reconcile(&connector, authorities.as_deref(), SystemTime::now())
                     .await
                 {
                     Ok(pause) => pause,
@@ -152,7 +151,7 @@ impl Renewing {
                             error = format!("{error:#}"),
                             "failed to renew this node's certificate"
                         );
-                        skiff_backoff::jittered(RETRY)
+                        skiff_backoff::jittered(RETRY_DELAY)
                     }
                 };
                 tokio::select! {
@@ -164,7 +163,7 @@ impl Renewing {
         stop.run_until_cancelled(work).await;
     }
 
-    async fn bring_up(
+    async fn reconcile(
         &mut self,
         connector: &Connector,
         announced: Option<&str>,
@@ -180,39 +179,39 @@ impl Renewing {
         if let Some(announced) = announced.filter(|announced| *announced != known) {
             anyhow::bail!("the server does not have the keys {announced} yet");
         }
-        let signs = known.split(',').next().map(str::to_owned);
+        let issuer = known.split(',').next().map(str::to_owned);
         // Only a cluster that announces its CAs asks nodes which they have.
-        if announced.is_some() && self.said != signs {
-            let nodes = kube::Api::<Node>::all(self.present.read().clone().context("no client")?);
+        if announced.is_some() && self.reported_ca != issuer {
+            let nodes = kube::Api::<Node>::all(self.current.read().clone().context("no client")?);
             let Some(node) = nodes.get_opt(&self.node).await.context("get the Node")? else {
                 // It is about to be registered.
-                return Ok(RETRY);
+                return Ok(RETRY_DELAY);
             };
-            let says = node
+            let annotated = node
                 .metadata
                 .annotations
                 .and_then(|mut all| all.remove(AUTHORITY));
-            let body = serde_json::json!({ "metadata": { "annotations": { AUTHORITY: signs } } });
-            if says != signs {
+            let body = serde_json::json!({ "metadata": { "annotations": { AUTHORITY: issuer } } });
+            if annotated != issuer {
                 nodes
                     .patch(&self.node, &PatchParams::default(), &Patch::Merge(body))
                     .await
                     .context("report the CA of this node's certificate")?;
             }
-            self.said = signs;
+            self.reported_ca = issuer;
         }
-        Ok(LOOK)
+        Ok(CHECK_INTERVAL)
     }
 
-    /// Asks for a certificate; returns the new kubeconfig, which is in use from then on.
+    /// Requests a certificate and starts to use it. Returns the new kubeconfig.
     async fn renew(&self, connector: &Connector, held: &str) -> anyhow::Result<String> {
-        // The key stays: it is what the cluster knows this node by.
+        // The key is kept, because the cluster identifies this node by it.
         let key = rcgen::KeyPair::from_pem(&decode(field(held, KEY)?)?).context("key")?;
         let csr = rcgen::CertificateParams::default()
             .serialize_request(&key)?
             .pem()?;
         let body = serde_json::to_vec(&serde_json::json!({ "csr": csr }))?;
-        let client = self.present.read().clone().context("no client")?;
+        let client = self.current.read().clone().context("no client")?;
         let request = Request::post("/skiff/v1/renew").body(body)?;
         let answer: serde_json::Value = client.request(request).await.context("request a certificate")?;
         let certificate = answer["certificate"]
@@ -225,7 +224,7 @@ impl Renewing {
         skiff_tasks::offload::in_place(|| write_private(&self.kubeconfig, &text))?;
         let fresh = read(&self.kubeconfig).await?;
         *self.tls.0.write() = Arc::new(fresh.rustls_client_config().context("TLS of the kubeconfig")?);
-        *self.present.write() = Some(connector.client(fresh)?);
+        *self.current.write() = Some(connector.client(fresh)?);
         self.renewals.send_modify(|count| *count += 1);
         info!("this node's certificate is renewed");
         Ok(text)
@@ -242,12 +241,12 @@ async fn read(kubeconfig: &Path) -> anyhow::Result<Config> {
     let mut config = Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default())
         .await
         .with_context(|| format!("kubeconfig {kubeconfig:?}"))?;
-    // What the environment names is the way to the world, which images take; servers are reached directly.
+    // A proxy in the environment is for outside traffic such as image pulls; API servers are reached directly.
     config.proxy_url = None;
     Ok(config)
 }
 
-/// A value of a kubeconfig that joining has written: one line each.
+/// Returns a field of a kubeconfig that joining wrote, with each field on one line.
 fn field<'a>(kubeconfig: &'a str, name: &str) -> anyhow::Result<&'a str> {
     let (_, rest) = kubeconfig
         .split_once(name)
@@ -259,7 +258,7 @@ fn decode(base64: &str) -> anyhow::Result<String> {
     Ok(String::from_utf8(BASE64_STANDARD.decode(base64)?)?)
 }
 
-/// The CAs of a kubeconfig as a cluster announces them: hex SHA-256 of each, with commas between them.
+/// Returns the CAs of a kubeconfig in the form that a cluster announces: comma-separated hex SHA-256 digests.
 fn pins(kubeconfig: &str) -> anyhow::Result<String> {
     use sha2::Digest as _;
     let bundle = decode(field(kubeconfig, CA)?)?;
@@ -269,7 +268,7 @@ fn pins(kubeconfig: &str) -> anyhow::Result<String> {
     Ok(pins.map_err(|error| anyhow::anyhow!("CA: {error}"))?.join(","))
 }
 
-/// Whether a certificate (PEM) is in the last third of its life, or past it.
+/// Whether a certificate (PEM) is in the last third of its lifetime, or has expired.
 fn is_due(pem: &str, now: SystemTime) -> anyhow::Result<bool> {
     let der =
         CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| anyhow::anyhow!("certificate: {e}"))?;

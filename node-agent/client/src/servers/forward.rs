@@ -1,12 +1,11 @@
-//! The forwarder: connections to a port of loopback go on to an API server.
+//! The forwarder, which passes connections from a loopback port to an API server.
 //!
-//! It moves bytes and knows nothing of what is in them: who a server is, the client finds out by its certificate, and who
-//! a client is, the server.
+//! It copies bytes without inspecting them. TLS is end to end, so client and server authenticate each other.
 
 use std::{
     fs::File,
     io::{Read as _, Seek as _, Write as _},
-    net::{Ipv4Addr, TcpListener as Bound},
+    net::{Ipv4Addr, TcpListener as StdTcpListener},
     os::unix::fs::OpenOptionsExt as _,
     path::Path,
     sync::Arc,
@@ -26,26 +25,26 @@ use tracing::warn;
 use super::Servers;
 use crate::socket;
 
-/// Tried when no port is asked for, from the last one down; then any. Each cluster on a machine has one of its own.
+/// Tried in descending order when no port is requested, then any free port. Each cluster on a machine has its own port.
 const PORTS: std::ops::RangeInclusive<u16> = 6421..=6440;
-const CONNECT: Duration = Duration::from_secs(2);
-/// How long a server may take to accept before the next one is tried beside it.
-const STAGGER: Duration = Duration::from_millis(150);
-const RETRY: Duration = Duration::from_millis(200);
-/// How long a server may be silent on a connection that asks it something, or whether it is there: a watch says nothing for minutes,
-/// and the kernel retransmits for a quarter of an hour.
-const LOSS: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a server may take to accept before the next one is tried in parallel.
+const STAGGER_DELAY: Duration = Duration::from_millis(150);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long a server may leave data or a keepalive probe unacknowledged. Needed because a watch is idle for minutes, and the kernel
+/// retransmits for 15 minutes.
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(4);
 
 fn parse_port(file: &str) -> Option<u16> {
     file.trim().parse().ok()
 }
 
-/// Takes the port that is asked for (0: any), else the one of the last run, else one that is free. It is written to `file`, which
-/// is locked for as long as the returned one is open: so whoever reads it knows whether it is true.
+/// Binds the requested port (0: any), else that of the last run, else a free one. Writes the port to `file`, which stays locked while
+/// the returned `File` is open, so a reader can tell whether the port is current.
 ///
 /// # Errors
-/// When the port that was asked for is taken.
-pub(crate) fn listen(wanted: Option<u16>, file: &Path) -> anyhow::Result<(Bound, File)> {
+/// The requested port is in use.
+pub(crate) fn listen(wanted: Option<u16>, file: &Path) -> anyhow::Result<(StdTcpListener, File)> {
     let mut held = File::options()
         .read(true)
         .write(true)
@@ -54,12 +53,12 @@ pub(crate) fn listen(wanted: Option<u16>, file: &Path) -> anyhow::Result<(Bound,
         .mode(0o600)
         .open(file)
         .with_context(|| format!("open {file:?}"))?;
-    // Whoever looks at it holds it for a moment.
+    // A reader holds the lock only briefly.
     held.lock().with_context(|| format!("lock {file:?}"))?;
     let mut text = String::new();
     let _ = held.read_to_string(&mut text);
     let before = parse_port(&text);
-    let bind = |port| Bound::bind((Ipv4Addr::LOCALHOST, port));
+    let bind = |port| StdTcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let listener = match (wanted, before) {
         (Some(port), _) => bind(port).with_context(|| {
             format!("port {port} of 127.0.0.1 is in use: stop the process that listens on it, or choose another with --forwarder-port")
@@ -98,36 +97,36 @@ pub(super) async fn accept(servers: Arc<Servers>, listener: TcpListener) {
             }
             Err(error) => {
                 warn!(%error, "the API server forwarder failed to accept a connection");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// Moves the bytes of one connection until either side ends it, or its server is lost.
+/// Copies the bytes of one connection until either side closes it, or its server fails.
 pub(super) async fn forward(servers: Arc<Servers>, mut near: impl Duplex) {
     let Some((server, far)) = dial(&servers).await else {
         return;
     };
-    let mut way = servers.way(&server);
-    let Ok(mut far) = socket::settle(far, LOSS) else {
+    let mut lost = servers.subscribe_loss(&server);
+    let Ok(mut far) = socket::settle(far, DEAD_PEER_TIMEOUT) else {
         return;
     };
     tokio::select! {
         _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
-        _ = way.changed() => {}
+        _ = lost.changed() => {}
     }
 }
 
-/// A connection to whoever accepts first. The present server has a lead over the others; which one is used from now on is the
-/// probe's to say.
+/// Connects to the server that accepts first. The current server has a head start; only the probe changes which server is
+/// current.
 async fn dial(servers: &Servers) -> Option<(String, TcpStream)> {
     let mut left = servers.all().into_iter();
     let mut trying = FuturesUnordered::new();
     loop {
         if let Some(server) = left.next() {
             trying.push(async {
-                let connecting = tokio::time::timeout(CONNECT, TcpStream::connect(&server));
+                let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&server));
                 let socket = connecting.await.ok().and_then(Result::ok);
                 (server, socket)
             });
@@ -135,9 +134,9 @@ async fn dial(servers: &Servers) -> Option<(String, TcpStream)> {
         tokio::select! {
             tried = trying.next() => match tried? {
                 (server, Some(socket)) => return Some((server, socket)),
-                (_, None) => servers.doubt.notify_one(),
+                (_, None) => servers.probe_now.notify_one(),
             },
-            () = tokio::time::sleep(STAGGER), if left.len() > 0 => {}
+            () = tokio::time::sleep(STAGGER_DELAY), if left.len() > 0 => {}
         }
     }
 }
@@ -153,7 +152,7 @@ mod tests {
         *,
     };
 
-    /// Starts a forwarder to one server, which the test plays.
+    /// Starts a forwarder to one server, whose listener the test serves.
     async fn start(dir: &Path, tasks: &Tasks) -> (TcpListener, Connector) {
         let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
@@ -162,7 +161,7 @@ mod tests {
             .with_root_certificates(RootCertStore::empty())
             .with_no_client_auth();
         let (_servers, connector) = Servers::start(
-            Bound::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(),
+            StdTcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(),
             server.local_addr().unwrap().to_string(),
             dir.join("servers"),
             TlsSource::of(tls),
@@ -213,7 +212,7 @@ mod tests {
         };
         let taking = async {
             let (mut taken, _) = server.accept().await.unwrap();
-            tokio::time::sleep(LOSS * 2).await;
+            tokio::time::sleep(DEAD_PEER_TIMEOUT * 2).await;
             let mut got = Vec::new();
             taken.read_to_end(&mut got).await.unwrap();
             got.len()
@@ -234,7 +233,7 @@ mod tests {
     fn a_port_stays_the_same_and_is_known_by_a_locked_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("forwarder");
-        let port = |listener: &Bound| listener.local_addr().unwrap().port();
+        let port = |listener: &StdTcpListener| listener.local_addr().unwrap().port();
         let (first, held) = listen(None, &file).unwrap();
         let chosen = port(&first);
         assert_eq!(std::fs::read_to_string(&file).unwrap(), format!("{chosen}\n"));
@@ -246,11 +245,11 @@ mod tests {
         let (again, held) = listen(None, &file).unwrap();
         assert_eq!(port(&again), chosen);
         drop(held);
-        // Another cluster of this machine has another one.
+        // Another cluster on this machine gets another port.
         let other = dir.path().join("other");
         let (elsewhere, _held) = listen(None, &other).unwrap();
         assert_ne!(port(&elsewhere), chosen);
-        // Taken meanwhile, it moves; one that was asked for does not.
+        // A saved port that is in use is replaced; a requested one is an error.
         let (moved, _held) = listen(None, &file).unwrap();
         assert_ne!(port(&moved), chosen);
         let text = std::fs::read_to_string(&file).unwrap();

@@ -1,13 +1,13 @@
-//! The API servers, as this agent and clients on this machine reach them: through a loopback address that leads to one
-//! that answers.
+//! Failover between API servers. The agent and clients on this machine use a loopback address, which forwards to a healthy
+//! server.
 //!
 //! ```text
-//! kubectl ──127.0.0.1:6440──────────┬─► forwarder ──TLS, end to end──► the present server
-//! API client, tunnel ──socket pair──┘   probe: GET /readyz ──► if it fails: the first one that answers
-//! EndpointSlices of the service `kubernetes` ──► which servers there are, kept on disk for the next start; which CAs
+//! kubectl ──127.0.0.1:6440──────────┬─► forwarder ──TLS, end to end──► the current server
+//! API client, tunnel ──socket pair──┘   probe: GET /readyz ──► on failure: the first server that responds
+//! EndpointSlices of the service `kubernetes` ──► the server list, saved for the next start; the cluster's CAs
 //! ```
-//! When a server stops answering, the connections to it are closed, and whoever had them connects again, to another
-//! one. A server on this machine is used before all others, and again when it is back.
+//! When a server stops responding, its connections are closed, and their clients reconnect to another server. A server on
+//! this machine is preferred, and is used again when it recovers.
 
 mod client;
 mod connector;
@@ -36,31 +36,31 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub(crate) use client::{Renewing, TlsSource};
+pub(crate) use client::{NodeIdentity, TlsSource};
 pub(crate) use connector::Connector;
 pub(crate) use forward::listen;
 
 /// The name that every API server's certificate has.
 const SERVER_NAME: &str = "kubernetes";
 
-/// Who the API servers are, and which one is used.
+/// The list of API servers, and the one in use.
 pub(crate) struct Servers {
-    /// `host:port`, the one of the kubeconfig first.
+    /// Each as `host:port`, the kubeconfig's server first.
     known: Mutex<Vec<String>>,
-    present: watch::Sender<String>,
-    /// The one on this machine.
-    home: Option<String>,
-    /// Of the forwarder, which must not lead to itself.
-    own: String,
-    /// Connections to a server hold receivers; they end when the sender is dropped.
-    ways: Mutex<HashMap<String, watch::Sender<()>>>,
-    probe: probe::Identity,
-    /// Which CAs are to be believed, as the cluster says.
+    current: watch::Sender<String>,
+    /// The server on this machine.
+    local: Option<String>,
+    /// The forwarder's own address, which it must not forward to.
+    own_address: String,
+    /// By server. Each connection holds a receiver, and is closed when the sender is dropped.
+    connections: Mutex<HashMap<String, watch::Sender<()>>>,
+    probe: probe::TlsSettings,
+    /// The CAs to trust, as the cluster announces them.
     authorities: watch::Sender<Option<String>>,
-    /// The present one could not be connected to.
-    doubt: Notify,
-    /// There are others than before.
-    learned: Notify,
+    /// Notified when a connection attempt fails, to probe the current server at once.
+    probe_now: Notify,
+    /// Notified when the server list changes.
+    list_changed: Notify,
     cache: PathBuf,
     node_count: watch::Sender<u32>,
 }
@@ -82,17 +82,17 @@ impl Servers {
         known.extend(read(&cache).into_iter().filter(|server| *server != first));
         let servers = Arc::new(Self {
             known: Mutex::new(known),
-            home: is_here(&first).then(|| first.clone()),
-            present: watch::Sender::new(first),
-            own: address.to_string(),
-            ways: Mutex::default(),
-            probe: probe::Identity {
+            local: is_on_this_host(&first).then(|| first.clone()),
+            current: watch::Sender::new(first),
+            own_address: address.to_string(),
+            connections: Mutex::default(),
+            probe: probe::TlsSettings {
                 tls,
                 name: ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?,
             },
             authorities: watch::Sender::new(None),
-            doubt: Notify::new(),
-            learned: Notify::new(),
+            probe_now: Notify::new(),
+            list_changed: Notify::new(),
             node_count: watch::Sender::new(1),
             cache,
         });
@@ -103,17 +103,17 @@ impl Servers {
         Ok((Arc::clone(&servers), Connector { servers, address }))
     }
 
-    /// Which CAs are to be believed, as the cluster announces it; `None` until it does.
+    /// Returns a receiver of the CAs to trust; `None` until the cluster announces them.
     pub(crate) fn authorities(&self) -> watch::Receiver<Option<String>> {
         self.authorities.subscribe()
     }
 
-    /// Takes the size of the cluster, which spaces the health checks.
+    /// Returns the sender for the number of nodes, which spaces the health checks.
     pub(crate) fn node_count(&self) -> watch::Sender<u32> {
         self.node_count.clone()
     }
 
-    /// Follows which servers there are.
+    /// Keeps the server list and the CAs up to date, until `stop`.
     pub(crate) async fn follow(self: Arc<Self>, client: Client, stop: CancellationToken) {
         let slices: Api<EndpointSlice> = Api::namespaced(client, "default");
         let config = watcher::Config::default().labels("kubernetes.io/service-name=kubernetes");
@@ -140,7 +140,7 @@ impl Servers {
                     }
                 }
                 if listing.is_none() {
-                    self.learn(by_name.values().flatten().cloned().collect());
+                    self.update_list(by_name.values().flatten().cloned().collect());
                 }
             }
         };
@@ -158,7 +158,7 @@ impl Servers {
         }
     }
 
-    fn learn(&self, servers: Vec<String>) {
+    fn update_list(&self, servers: Vec<String>) {
         if servers.is_empty() {
             return;
         }
@@ -167,7 +167,7 @@ impl Servers {
         now.extend(
             servers
                 .into_iter()
-                .filter(|server| *server != known[0] && !self.is_home(server)),
+                .filter(|server| *server != known[0] && !self.is_local_alias(server)),
         );
         if *known == now {
             return;
@@ -175,71 +175,77 @@ impl Servers {
         info!(servers = ?now, "API server list changed");
         known.clone_from(&now);
         drop(known);
-        self.learned.notify_one();
+        self.list_changed.notify_one();
         if let Err(error) = skiff_tasks::offload::in_place(|| write(&self.cache, &now)) {
             warn!(%error, path = ?self.cache, "failed to save the API server list");
         }
     }
 
     /// Whether this is the server of this machine under another of its addresses.
-    fn is_home(&self, server: &str) -> bool {
+    fn is_local_alias(&self, server: &str) -> bool {
         let port = |server: &str| server.rsplit_once(':').map(|(_, port)| port.to_owned());
-        let home = self.home.as_deref();
-        home.is_some_and(|home| port(home) == port(server)) && is_here(server)
+        let local = self.local.as_deref();
+        local.is_some_and(|local| port(local) == port(server)) && is_on_this_host(server)
     }
 
-    /// All servers, the present one first.
+    /// Returns all servers, the current one first.
     fn all(&self) -> Vec<String> {
-        let present = self.present.borrow().clone();
+        let current = self.current.borrow().clone();
         let known = self.known.lock();
-        let others = known.iter().filter(|server| **server != present);
-        let all = std::iter::once(&present).chain(others);
-        all.filter(|server| **server != self.own).cloned().collect()
+        let others = known.iter().filter(|server| **server != current);
+        let all = std::iter::once(&current).chain(others);
+        all.filter(|server| **server != self.own_address)
+            .cloned()
+            .collect()
     }
 
-    /// Uses another server from now on; connections to the one before stay until that is lost.
+    /// Switches to `server`. Connections to the previous server stay open until it fails.
     fn use_server(self: &Arc<Self>, server: &str) {
-        let before = self.present.send_replace(server.to_owned());
+        let before = self.current.send_replace(server.to_owned());
         if before == server {
             return;
         }
         info!(from = %before, to = server, "using another API server");
-        let way = self.ways.lock().get(&before).cloned();
-        if let Some(way) = way {
-            tokio::spawn(probe::mind(Arc::clone(self), before, way));
+        let sender = self.connections.lock().get(&before).cloned();
+        if let Some(sender) = sender {
+            tokio::spawn(probe::run_for_connections(Arc::clone(self), before, sender));
         }
     }
 
-    /// Something to hold for as long as a connection to a server lasts: it changes when the server is lost.
-    fn way(self: &Arc<Self>, server: &str) -> watch::Receiver<()> {
-        let mut ways = self.ways.lock();
-        if let Some(way) = ways.get(server) {
-            return way.subscribe();
+    /// Returns a receiver to hold for the lifetime of a connection to `server`. It is closed when the server fails.
+    fn subscribe_loss(self: &Arc<Self>, server: &str) -> watch::Receiver<()> {
+        let mut connections = self.connections.lock();
+        if let Some(sender) = connections.get(server) {
+            return sender.subscribe();
         }
-        let (way, held) = watch::channel(());
-        ways.insert(server.to_owned(), way.clone());
-        // The present one is looked at anyway.
-        if *self.present.borrow() != server {
-            tokio::spawn(probe::mind(Arc::clone(self), server.to_owned(), way));
+        let (sender, receiver) = watch::channel(());
+        connections.insert(server.to_owned(), sender.clone());
+        // The current server is probed anyway.
+        if *self.current.borrow() != server {
+            tokio::spawn(probe::run_for_connections(
+                Arc::clone(self),
+                server.to_owned(),
+                sender,
+            ));
         }
-        held
+        receiver
     }
 
-    /// Ends the connections to a server.
-    fn lose(&self, server: &str) {
-        self.ways.lock().remove(server);
+    /// Closes the connections to a server.
+    fn disconnect(&self, server: &str) {
+        self.connections.lock().remove(server);
     }
 }
 
 /// Whether a server (`host:port`) is on this machine.
-fn is_here(server: &str) -> bool {
+fn is_on_this_host(server: &str) -> bool {
     let addresses = server.to_socket_addrs().into_iter().flatten();
     addresses
         .map(|address| address.ip())
         .any(|ip: IpAddr| ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok())
 }
 
-/// `host:port` of each endpoint of a slice.
+/// Returns `host:port` of each endpoint of a slice.
 fn addresses(slice: &EndpointSlice) -> Vec<String> {
     let port = slice
         .ports

@@ -1,4 +1,4 @@
-//! Whether the present server answers. A process that is stopped, or cut off, still takes connections: so it is asked.
+//! Health checks of the current server. A stopped or partitioned server still accepts connections, so it is sent requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,59 +10,59 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::{
     net::TcpStream,
-    sync::{Notify, watch::Sender as Way},
+    sync::{Notify, watch::Sender},
 };
 use tokio_rustls::TlsConnector;
 
 use super::{Servers, client::TlsSource};
 
-/// Between two questions to a server that answers.
-const EVERY: Duration = Duration::from_millis(300);
-/// In a large cluster it is this much per node, so that all agents together ask about 500 times a second.
-const EVERY_PER_NODE: Duration = Duration::from_millis(2);
+/// The shortest interval between two probes of a healthy server.
+const MIN_INTERVAL: Duration = Duration::from_millis(300);
+/// The interval per node in a large cluster, so that all agents together send about 500 probes a second.
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(2);
 /// Failover must leave time to renew the node's lease.
-const EVERY_AT_MOST: Duration = Duration::from_secs(10);
-/// How long an answer may take before the others are asked too. Late is not dead: the present server takes part.
-const PATIENCE: Duration = Duration::from_millis(400);
-/// How long the first answer of anybody may take.
-const RACE: Duration = Duration::from_secs(2);
-/// How often is looked whether the server on this machine is back.
-const RETURN: Duration = Duration::from_secs(5);
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a probe may take before all servers are probed. That includes the current one, which may only be slow.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+/// How long to wait for the first healthy response when all servers are probed.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the server on this machine is probed while another one is in use.
+const FAILBACK_INTERVAL: Duration = Duration::from_secs(5);
 
-type Asking = SendRequest<Empty<bytes::Bytes>>;
+type ProbeConnection = SendRequest<Empty<bytes::Bytes>>;
 
-/// What servers are asked with.
-pub(super) struct Identity {
+/// The TLS settings of probes.
+pub(super) struct TlsSettings {
     pub(super) tls: TlsSource,
-    /// What is in their certificates.
+    /// The name in the servers' certificates.
     pub(super) name: ServerName<'static>,
 }
 
-/// Asks the present server until cancelled, and chooses another one when that does not answer.
+/// Probes the current server until cancelled, and fails over when it does not respond.
 pub(super) async fn run(servers: Arc<Servers>) {
     loop {
-        let present = servers.present.borrow().clone();
-        // Where there is nobody to move to, nothing follows from an answer.
-        if servers.all() == [present.as_str()] {
-            servers.learned.notified().await;
+        let current = servers.current.borrow().clone();
+        // With no other server to fail over to, probing is pointless.
+        if servers.all() == [current.as_str()] {
+            servers.list_changed.notified().await;
             continue;
         }
         tokio::select! {
-            () = watch(&servers, &present, &servers.doubt) => {}
-            home = is_back(&servers, &present) => {
-                servers.use_server(home);
+            () = wait_for_failure(&servers, &current, &servers.probe_now) => {}
+            local = wait_for_local(&servers, &current) => {
+                servers.use_server(local);
                 continue;
             }
         }
-        // Whoever answers first is used; the present one is asked first, and stays if it is merely slow.
+        // The first server to respond wins. The current one is probed first, and stays if it is merely slow.
         let mut race: FuturesUnordered<_> = servers
             .all()
             .into_iter()
             .map(|server| {
-                let identity = &servers.probe;
+                let settings = &servers.probe;
                 async move {
-                    let mut asking = connect(&server, identity).await?;
-                    is_ready(&mut asking).await.then_some(server)
+                    let mut connection = connect(&server, settings).await?;
+                    is_ready(&mut connection).await.then_some(server)
                 }
             })
             .collect();
@@ -74,74 +74,74 @@ pub(super) async fn run(servers: Arc<Servers>) {
             }
             None
         };
-        if let Ok(Some(server)) = tokio::time::timeout(RACE, first).await
-            && server != present
+        if let Ok(Some(server)) = tokio::time::timeout(FAILOVER_TIMEOUT, first).await
+            && server != current
         {
-            servers.lose(&present);
+            servers.disconnect(&current);
             servers.use_server(&server);
         }
         drop(race);
-        tokio::time::sleep(PATIENCE / 4).await;
+        tokio::time::sleep(PROBE_TIMEOUT / 4).await;
     }
 }
 
-/// Asks a server that is not the present one for as long as connections lead to it, and ends them when it does not answer.
-pub(super) async fn mind(servers: Arc<Servers>, server: String, way: Way<()>) {
-    let mut present = servers.present.subscribe();
-    // Doubts are about the present one.
-    let doubt = Notify::new();
+/// Probes a server other than the current one while it has connections, and closes them when it does not respond.
+pub(super) async fn run_for_connections(servers: Arc<Servers>, server: String, sender: Sender<()>) {
+    let mut current = servers.current.subscribe();
+    // Failed connection attempts wake only the probe of the current server.
+    let probe_now = Notify::new();
     tokio::select! {
-        () = watch(&servers, &server, &doubt) => servers.lose(&server),
-        () = way.closed() => servers.ways.lock().retain(|_, way| way.receiver_count() > 0),
-        _ = present.wait_for(|present| *present == server) => {}
+        () = wait_for_failure(&servers, &server, &probe_now) => servers.disconnect(&server),
+        () = sender.closed() => servers.connections.lock().retain(|_, sender| sender.receiver_count() > 0),
+        _ = current.wait_for(|current| *current == server) => {}
     }
 }
 
-/// Returns the server on this machine when it answers while another one is used.
-async fn is_back<'a>(servers: &'a Servers, present: &str) -> &'a str {
-    let Some(home) = servers.home.as_deref().filter(|home| *home != present) else {
+/// Returns the server on this machine once it is ready while another one is in use.
+async fn wait_for_local<'a>(servers: &'a Servers, current: &str) -> &'a str {
+    let Some(local) = servers.local.as_deref().filter(|local| *local != current) else {
         return std::future::pending().await;
     };
     loop {
-        tokio::time::sleep(RETURN).await;
-        let asked = async {
-            is_ready(&mut connect(home, &servers.probe).await?)
+        tokio::time::sleep(FAILBACK_INTERVAL).await;
+        let probe = async {
+            is_ready(&mut connect(local, &servers.probe).await?)
                 .await
                 .then_some(())
         };
-        if let Ok(Some(())) = tokio::time::timeout(PATIENCE, asked).await {
-            return home;
+        if let Ok(Some(())) = tokio::time::timeout(PROBE_TIMEOUT, probe).await {
+            return local;
         }
     }
 }
 
-/// Returns when a server does not answer in time, or that it is not ready. In doubt it is asked at once.
-async fn watch(servers: &Servers, server: &str, doubt: &Notify) {
-    let connecting = tokio::time::timeout(PATIENCE, connect(server, &servers.probe));
-    let Ok(Some(mut asking)) = connecting.await else {
+/// Returns when a server times out or is not ready. A notification of `probe_now` triggers a probe at once.
+async fn wait_for_failure(servers: &Servers, server: &str, probe_now: &Notify) {
+    let connecting = tokio::time::timeout(PROBE_TIMEOUT, connect(server, &servers.probe));
+    let Ok(Some(mut connection)) = connecting.await else {
         return;
     };
     loop {
         if !matches!(
-            tokio::time::timeout(PATIENCE, is_ready(&mut asking)).await,
+            tokio::time::timeout(PROBE_TIMEOUT, is_ready(&mut connection)).await,
             Ok(true)
         ) {
             return;
         }
-        let every = EVERY_PER_NODE * *servers.node_count.borrow();
+        let interval = INTERVAL_PER_NODE * *servers.node_count.borrow();
         tokio::select! {
-            () = tokio::time::sleep(every.clamp(EVERY, EVERY_AT_MOST)) => {}
-            () = doubt.notified() => {}
+            () = tokio::time::sleep(interval.clamp(MIN_INTERVAL, MAX_INTERVAL)) => {}
+            () = probe_now.notified() => {}
         }
     }
 }
 
-async fn connect(server: &str, identity: &Identity) -> Option<Asking> {
+async fn connect(server: &str, settings: &TlsSettings) -> Option<ProbeConnection> {
     let tcp = TcpStream::connect(server).await.ok()?;
-    let mut config = (*identity.tls.get()).clone();
+    let mut config = (*settings.tls.get()).clone();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let tls = TlsConnector::from(Arc::new(config))
-        .connect(identity.name.clone(), tcp)
+        .connect(settings.name.clone(), tcp)
         .await
         .ok()?;
     let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls))
@@ -151,18 +151,18 @@ async fn connect(server: &str, identity: &Identity) -> Option<Asking> {
     Some(sender)
 }
 
-async fn is_ready(asking: &mut Asking) -> bool {
+async fn is_ready(connection: &mut ProbeConnection) -> bool {
     let request = Request::get("/readyz")
         .header(header::HOST, super::SERVER_NAME)
         .body(Empty::new());
     let Ok(request) = request else { return false };
-    if asking.ready().await.is_err() {
+    if connection.ready().await.is_err() {
         return false;
     }
-    match asking.send_request(request).await {
+    match connection.send_request(request).await {
         Ok(response) => {
             let status = response.status();
-            // Read to its end, so that the connection can be used again.
+            // Drains the body, so that the connection can be reused.
             http_body_util::BodyExt::collect(response.into_body())
                 .await
                 .is_ok()

@@ -13,27 +13,27 @@ use tokio::{
 };
 use tokio_util::io::poll_read_buf;
 
-use super::silence::Silence;
+use super::dead_peer::DeadPeerDetector;
 
-/// What is read at once.
+/// The size of one read from the socket.
 const AHEAD_BYTES: usize = 64 * 1024;
 
-/// A socket under TLS, which asks for 4 KiB at a time: five system calls for a record, if each were one. The buffer is there only while
-/// bytes flow.
+/// A buffered socket for TLS, which reads 4 KiB at a time and so would need five system calls per record. The buffer is allocated only
+/// while data flows.
 #[derive(Debug)]
 pub struct ReadsAhead {
     socket: TcpStream,
     ahead: BytesMut,
-    silence: Silence,
+    detector: DeadPeerDetector,
 }
 
 impl ReadsAhead {
-    /// Who waits for something to read hears of too long a `silence`.
-    pub(super) fn new(socket: TcpStream, silence: Silence) -> Self {
+    /// Wraps `socket`. A pending read fails with `TimedOut` when `detector` finds the peer dead.
+    pub(super) fn new(socket: TcpStream, detector: DeadPeerDetector) -> Self {
         Self {
             socket,
             ahead: BytesMut::new(),
-            silence,
+            detector,
         }
     }
 }
@@ -52,7 +52,7 @@ impl AsyncRead for ReadsAhead {
                 this.ahead = BytesMut::new();
             }
             if read.is_pending() {
-                ready!(this.silence.poll_gone(cx, &this.socket));
+                ready!(this.detector.poll_gone(cx, &this.socket));
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             ready!(read)?;
@@ -100,7 +100,7 @@ mod tests {
     async fn bytes_come_in_order_whatever_is_asked_for_and_an_idle_socket_holds_no_buffer() {
         let data: Vec<u8> = (0..300_000_u32).map(|index| (index % 251) as u8).collect();
         let (near, mut far) = pair().await;
-        let mut near = ReadsAhead::new(near, Silence::new(std::time::Duration::from_secs(20)));
+        let mut near = ReadsAhead::new(near, DeadPeerDetector::new(std::time::Duration::from_secs(20)));
         let sent = data.clone();
         let sender = tokio::spawn(async move {
             far.write_all(&sent).await.unwrap();

@@ -1,7 +1,7 @@
-//! TCP connections to other hosts, which notice a peer that has vanished.
+//! TCP connections to other hosts that detect a dead peer.
 
 mod ahead;
-mod silence;
+mod dead_peer;
 #[cfg(test)]
 mod testing;
 
@@ -10,10 +10,10 @@ use std::{io, time::Duration};
 use tokio::net::TcpStream;
 
 pub use self::ahead::ReadsAhead;
-use self::silence::Silence;
+use self::dead_peer::DeadPeerDetector;
 
-/// What a connection to another host is made of whose far side may vanish without a word. That is noticed after `gone_after`, which is
-/// at least four seconds, by keepalive or by the lack of acknowledgements.
+/// Configures a connection to a host that may vanish without closing it. Keepalive or missing ACKs detect that after `gone_after`, which
+/// must be at least four seconds.
 pub fn settle(stream: TcpStream, gone_after: Duration) -> io::Result<ReadsAhead> {
     stream.set_nodelay(true)?;
     socket2::SockRef::from(&stream).set_tcp_keepalive(
@@ -22,5 +22,5 @@ pub fn settle(stream: TcpStream, gone_after: Duration) -> io::Result<ReadsAhead>
             .with_interval(gone_after / 4)
             .with_retries(2),
     )?;
-    Ok(ReadsAhead::new(stream, Silence::new(gone_after)))
+    Ok(ReadsAhead::new(stream, DeadPeerDetector::new(gone_after)))
 }
