@@ -21,7 +21,7 @@ use skiff_tasks::offload::{on_host_path, on_path};
 /// that start with `bundle:` as hostPath, so no other spelling may lead to a path of the node.
 const BUNDLE: &str = "bundle://";
 
-/// What was found.
+/// The source of a container's root filesystem.
 #[derive(Clone, Debug)]
 pub enum Source {
     /// An image of the store.
@@ -36,7 +36,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// As `imageID` in the status.
+    /// Returns the `imageID` for the container's status.
     pub fn id(&self) -> String {
         match self {
             Self::Image(image) => image.digests.first().unwrap_or(&image.id).clone(),
@@ -45,7 +45,7 @@ impl Source {
     }
 }
 
-/// Why there is no image: reason and message of the waiting container.
+/// A failure to get an image, as the reason and message of the waiting container.
 #[derive(Clone, Debug)]
 pub struct Missing {
     /// `ErrImagePull`, `ErrImageNeverPull`, `InvalidImageName`, …
@@ -111,7 +111,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
                 .node
                 .events
                 .pod(pod, field.clone(), true, "ErrImageNeverPull", message.clone());
-            refused(puller, pod, field, "ErrImageNeverPull");
+            record_failure(puller, pod, field, "ErrImageNeverPull");
             return Err(Missing {
                 reason: "ErrImageNeverPull",
                 message,
@@ -133,7 +133,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
         .await
     {
         Ok(image) => {
-            let took = took(begin.elapsed());
+            let took = format_duration(begin.elapsed());
             let text = format!(
                 "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {} bytes.",
                 image.size
@@ -145,8 +145,8 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     }
 }
 
-/// A span of time as Go prints it, to the millisecond: `203ms`, `1.5s`, `1m45.457s`.
-fn took(span: Duration) -> String {
+/// Formats a duration as Go does, to the millisecond: `203ms`, `1.5s`, `1m45.457s`.
+fn format_duration(span: Duration) -> String {
     let ms = span.as_millis();
     let (minutes, ms) = (ms / 60_000, ms % 60_000);
     match (minutes, ms) {
@@ -157,7 +157,7 @@ fn took(span: Duration) -> String {
     }
 }
 
-/// Thousandths, written as a decimal number without zeros at its end.
+/// Thousandths, displayed as a decimal number without trailing zeros.
 struct Decimal(u128);
 
 impl std::fmt::Display for Decimal {
@@ -181,7 +181,7 @@ fn failed(
             .node
             .events
             .pod(pod, field.clone(), true, "InspectFailed", text.clone());
-        refused(puller, pod, field, "InvalidImageName");
+        record_failure(puller, pod, field, "InvalidImageName");
         return Missing {
             reason: "InvalidImageName",
             message: text,
@@ -189,15 +189,15 @@ fn failed(
     }
     let text = format!("Failed to pull image \"{name}\": {message}");
     puller.node.events.pod(pod, field.clone(), true, "Failed", text);
-    refused(puller, pod, field, "ErrImagePull");
+    record_failure(puller, pod, field, "ErrImagePull");
     Missing {
         reason: "ErrImagePull",
         message,
     }
 }
 
-/// The event that ends each vain attempt to have an image.
-fn refused(puller: &Puller, pod: &Pod, field: Option<String>, reason: &str) {
+/// Records the event that ends each failed attempt to get an image.
+fn record_failure(puller: &Puller, pod: &Pod, field: Option<String>, reason: &str) {
     puller
         .node
         .events
@@ -235,7 +235,7 @@ async fn pull_secrets(puller: &Puller, pod: &Pod) -> Keyring {
         .as_ref()
         .and_then(|spec| spec.image_pull_secrets.clone())
         .unwrap_or_default();
-    // Templates leave names empty that nobody has set.
+    // Templates render an unset name as an empty one.
     for reference in secrets.into_iter().filter(|secret| !secret.name.is_empty()) {
         let api: Api<Secret> = Api::namespaced(puller.node.client.clone(), pod::namespace(pod));
         match api.get_opt(&reference.name).await {
@@ -285,7 +285,7 @@ mod tests {
             (60_000, "1m0s"),
             (105_450, "1m45.45s"),
         ] {
-            assert_eq!(took(Duration::from_millis(ms)), text);
+            assert_eq!(format_duration(Duration::from_millis(ms)), text);
         }
     }
 }
