@@ -64,7 +64,7 @@ impl Tasks {
         handle
     }
 
-    /// Cancels the tasks that speak for this node: its lease, status, endpoints and announcements.
+    /// Cancels the tasks that publish this node's state: its lease, status, endpoints and announcements.
     pub fn stop(&self) {
         self.stop.cancel();
     }

@@ -35,8 +35,8 @@ static LANES: Mutex<BTreeMap<PathBuf, Lane>> = Mutex::new(BTreeMap::new());
 
 /// Runs `work` on a blocking thread.
 ///
-/// While the agent ends, such work is put off for good. Then this never returns: taken for a failure, it would be noted, and the
-/// next agent would believe it.
+/// During shutdown the runtime cancels such work, and this never returns: an error would be recorded as a failure, which the next
+/// agent would trust.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -87,7 +87,7 @@ pub async fn on_path<T: Send + 'static>(path: &Path, work: impl FnOnce() -> T + 
     Lane::of(path).run(work).await
 }
 
-/// A filesystem has not answered in time.
+/// A filesystem has not responded in time.
 #[derive(Debug, thiserror::Error)]
 #[error("the filesystem of {0:?} has not responded for {HOST_PATH_TIMEOUT:?}")]
 pub struct Unresponsive(PathBuf);
