@@ -34,7 +34,7 @@ impl NodeDirs {
     }
 }
 
-/// Where things of a pod are kept on this node.
+/// The directories of a pod on this node.
 #[derive(Clone, Debug)]
 pub struct PodDirs {
     /// `<data>/pods/<uid>`.

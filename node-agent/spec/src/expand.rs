@@ -1,6 +1,6 @@
 //! `$(NAME)` references in environment variables, commands and sub-paths.
 
-/// The most that references may multiply an environment or a command line to. The kernel executes nothing above 6 MiB.
+/// The size limit of an expanded environment or command line. The kernel executes nothing above 6 MiB.
 pub const MAX_BYTES: usize = 8 << 20;
 
 /// Replaces `$(NAME)`; `$$` is a dollar sign, an unknown name stays as it is.

@@ -1,4 +1,4 @@
-//! Paths as pods spell them.
+//! Normalizes the paths in a pod's spec.
 
 use std::path::{Component, Path, PathBuf};
 

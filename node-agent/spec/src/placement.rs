@@ -1,4 +1,4 @@
-//! Checks a pod's node selector, required node affinity and tolerations against a Node. Pure.
+//! Checks a pod's node selector, required node affinity and tolerations against a Node. No I/O.
 //! Source: Kubernetes, "Assigning Pods to Nodes" and "Taints and Tolerations".
 
 use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, Taint};

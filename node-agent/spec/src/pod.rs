@@ -2,20 +2,20 @@
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
-/// What a container is for.
+/// The role of a container in its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Runs to its end before the next.
+    /// Runs to completion before the next container starts.
     Init,
     /// Init container with `restartPolicy: Always`.
     Sidecar,
-    /// Of `spec.containers`.
+    /// A container of `spec.containers`.
     Main,
     /// Added for debugging.
     Ephemeral,
 }
 
-/// All containers of a pod in order, with what they are for.
+/// Returns all containers of a pod in order, with their roles.
 pub fn containers(pod: &Pod) -> Vec<(Kind, Container)> {
     let Some(spec) = &pod.spec else {
         return Vec::new();
@@ -43,22 +43,22 @@ pub fn containers(pod: &Pod) -> Vec<(Kind, Container)> {
     init.chain(main).chain(ephemeral).collect()
 }
 
-/// `namespace`, or `default` for an object without one.
+/// Returns the pod's namespace, or `default` if it has none.
 pub fn namespace(pod: &Pod) -> &str {
     pod.metadata.namespace.as_deref().unwrap_or("default")
 }
 
-/// Name of the pod.
+/// Returns the pod's name.
 pub fn name(pod: &Pod) -> &str {
     pod.metadata.name.as_deref().unwrap_or_default()
 }
 
-/// Uid of the pod.
+/// Returns the pod's UID.
 pub fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
-/// The status of a pod that has ended, by the API. It never leaves its phase, whatever becomes known later.
+/// Returns the status of a pod whose phase in the API is terminal. That phase never changes, whatever is observed later.
 pub fn ended(pod: &Pod) -> Option<&PodStatus> {
     let ended = |status: &&PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
     pod.status.as_ref().filter(ended)
@@ -72,12 +72,12 @@ pub fn host_network(pod: &Pod) -> bool {
         .unwrap_or(false)
 }
 
-/// Whether the pod's users are to be others than the host's.
+/// Whether the pod asks for its own user namespace (`hostUsers: false`).
 pub fn own_users(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.host_users) == Some(false)
 }
 
-/// The field an event about a container points to.
+/// Returns the `fieldPath` for an event about a container.
 pub fn field_path(container: &Container, pod: &Pod) -> String {
     let kind = containers(pod)
         .into_iter()

@@ -2,13 +2,13 @@
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-/// The value times 1000 (so that `500m` CPU is 500), rounded up. `None`: not a quantity.
+/// Returns the value times 1000 (so that `500m` CPU is 500), rounded up. `None`: not a quantity.
 /// Source: Kubernetes API, resource.Quantity.
 pub fn milli(quantity: &Quantity) -> Option<i64> {
     parse(quantity).map(skiff_quantity::Quantity::to_milli)
 }
 
-/// The value itself (bytes, counts), rounded up.
+/// Returns the value in whole units (bytes, counts), rounded up.
 pub fn value(quantity: &Quantity) -> Option<i64> {
     parse(quantity).map(skiff_quantity::Quantity::to_units)
 }

@@ -9,7 +9,7 @@ use k8s_openapi::{
 
 use crate::quantity;
 
-/// What the machine has.
+/// The resources of the machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capacity {
     /// Millicores.
@@ -35,7 +35,7 @@ impl Capacity {
     }
 }
 
-/// `Guaranteed`, `Burstable` or `BestEffort`, by what the pod has as a whole or else by all its containers.
+/// Returns `Guaranteed`, `Burstable` or `BestEffort`, from the pod-level resources or else from those of all containers.
 /// Source: Kubernetes, "Pod Quality of Service Classes".
 pub fn qos(pod: &Pod) -> &'static str {
     let Some(spec) = &pod.spec else {
@@ -67,7 +67,7 @@ pub fn qos(pod: &Pod) -> &'static str {
     }
 }
 
-/// A limit or request that is set and not zero: millicores or bytes.
+/// Returns a limit or request that is set and not zero, in millicores or bytes.
 pub fn amount(resources: Option<&ResourceRequirements>, limit: bool, name: &str) -> Option<i64> {
     let resources = resources?;
     let map = if limit {
@@ -93,7 +93,7 @@ pub fn memory_limit(pod: &Pod) -> Option<i64> {
     sum(pod, true, "memory")
 }
 
-/// A pod's resource request: millicores of `cpu`, or whole units of any other resource.
+/// Returns a pod's request: millicores of `cpu`, or whole units of any other resource.
 pub fn requested(pod: &Pod, name: &str) -> i64 {
     sum(pod, false, name).unwrap_or(0)
 }
@@ -108,7 +108,7 @@ pub fn sum(pod: &Pod, limit: bool, name: &str) -> Option<i64> {
     Some(workload(spec, limit, name)?.saturating_add(overhead.unwrap_or(0)))
 }
 
-/// Limits or requests of the pod as a whole, or of as many containers as run at the same time. None: not all have such a limit.
+/// Returns the pod-level limit or request, or else the peak sum of containers that run at once. `None`: not all have such a limit.
 fn workload(spec: &PodSpec, limit: bool, name: &str) -> Option<i64> {
     let of = |resources: Option<&ResourceRequirements>| match limit {
         true => amount(resources, true, name),
