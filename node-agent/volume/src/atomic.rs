@@ -1,5 +1,5 @@
 //! Writes a set of files so that a reader sees the old set or the new one, never a mixture: files live in a directory
-//! with a name of its own, `..data` is a link to it that is replaced by rename, and the visible names are links
+//! with a unique name, `..data` is a link to it that is replaced by rename, and the visible names are links
 //! through `..data`. Source: Kubernetes, "Mounted ConfigMaps are updated automatically".
 
 use std::{
@@ -90,7 +90,7 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
     for entry in fs::read_dir(dir)?.flatten() {
         let entry_name = entry.file_name();
         let Some(text) = entry_name.to_str() else { continue };
-        // What is no symlink is the mount point of a nested volume.
+        // An entry that is not a symlink is the mount point of a nested volume.
         if !text.starts_with("..") && !tops.contains(text) && entry.file_type()?.is_symlink() {
             fs::remove_file(entry.path())?;
         }

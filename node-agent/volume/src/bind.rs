@@ -4,19 +4,19 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::VolumeMount;
 
-/// What a container may do with what is bound.
+/// A container's access to a bind mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// All that the owner and the mode of files allow.
+    /// Read-write, as far as the owner and mode of files allow.
     Write,
-    /// Read; what is mounted below stays as it is.
+    /// Read-only; submounts keep their flags.
     Read,
-    /// Read, here and in all that is mounted below.
+    /// Recursively read-only.
     ReadAll,
 }
 
 impl Access {
-    /// What a container asks for. The kernels we run on all know recursive read-only mounts, so that what is wanted if possible is done.
+    /// Returns the access that `mount` requests. All supported kernels have recursive read-only mounts, so `IfPossible` means `Enabled`.
     /// Source: Kubernetes, "Volumes", recursive read-only mounts.
     pub fn of(mount: &VolumeMount) -> Self {
         match (mount.read_only, mount.recursive_read_only.as_deref()) {
@@ -30,13 +30,13 @@ impl Access {
 /// A directory or file of the host that a container sees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bind {
-    /// On the host.
+    /// The path on the host.
     pub source: PathBuf,
-    /// In the container.
+    /// The path in the container.
     pub target: String,
-    /// What may be done there.
+    /// Read-write or read-only.
     pub access: Access,
-    /// Mounts below are included.
+    /// Whether submounts are included.
     pub recursive: bool,
     /// `None`, `HostToContainer` or `Bidirectional`.
     pub propagation: Option<String>,

@@ -52,10 +52,10 @@ impl Plugin for EmptyDir {
     }
 }
 
-/// Makes an emptyDir, for all users and the pod's group. A group that is not mapped here is left out: the files stay root's.
-/// One in memory holds at most `memory` bytes.
+/// Creates an emptyDir, for all users and the pod's group. A group that is not mapped here is skipped, so the files stay root's.
+/// A memory-backed one holds at most `memory` bytes.
 ///
-/// It has no mode until all else is done: so one that is only half made is known, and that of another is the pod's own to change.
+/// The mode is set last, so mode 0 marks an interrupted creation. Any other mode is left alone, because the pod may change it.
 fn empty_dir(
     path: &Path,
     wanted: &EmptyDirVolumeSource,
@@ -108,7 +108,7 @@ mod tests {
         set(0o700);
         make();
         assert_eq!(mode(), 0o700);
-        // An agent ended before it was through.
+        // An agent exited before it set the mode.
         set(0);
         make();
         assert_eq!(mode(), 0o777);

@@ -12,7 +12,7 @@ use nix::{
 };
 use skiff_tasks::offload::blocking;
 
-/// The paths in a directory; none if it cannot be read.
+/// Returns the paths in a directory; none if it cannot be read.
 pub fn entries(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.map(|entry| entry.path()).collect()

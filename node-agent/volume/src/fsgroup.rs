@@ -12,7 +12,7 @@ use crate::walk::{Entry, at, walk};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FsGroup {
     pub gid: u32,
-    /// Whether a volume whose root is right is left alone.
+    /// Whether to skip a volume whose root already has the group and permissions.
     on_root_mismatch: bool,
 }
 

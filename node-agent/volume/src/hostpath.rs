@@ -48,7 +48,7 @@ pub(super) async fn prepare(request: &Request<'_>, source: &HostPathVolumeSource
     Ok(path.into())
 }
 
-/// Checks or makes what a hostPath volume points to. Source: Kubernetes, "Volumes", hostPath types.
+/// Checks or creates the path of a hostPath volume. Source: Kubernetes, "Volumes", hostPath types.
 fn host_path(path: &str, kind: &str) -> Result<(), Error> {
     let wrong = |expected| {
         Err(Error::HostPathType {
@@ -59,7 +59,7 @@ fn host_path(path: &str, kind: &str) -> Result<(), Error> {
     let meta = fs::metadata(path).ok();
     match kind {
         "" if meta.is_some() => Ok(()),
-        // Container engines make what is to be bound and is missing.
+        // Container engines create a missing bind source.
         "" | "DirectoryOrCreate" if meta.is_none() => fs::create_dir_all(path)
             .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
             .map_err(Error::io("create", path)),

@@ -27,7 +27,7 @@ const PERIOD: Duration = Duration::from_secs(60);
 /// The concurrent requests for the objects of one namespace, or for trust bundles.
 const MAX_READS: usize = 6;
 
-/// What to read.
+/// The API objects to read.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Source {
     ConfigMap {

@@ -111,7 +111,7 @@ async fn update(context: &Context, pod: &Pod) {
                     warn!(?path, %error, "failed to update a volume");
                 }
             }
-            // What is there stays; the object may come back.
+            // The existing files stay; the object may come back.
             Err(error) => debug!(?path, error = chain(&error), "look at a volume's objects"),
         }
     }

@@ -39,7 +39,7 @@ impl Record {
         }
     }
 
-    /// Writes the record of `volume`, unless the saved one says as much. So a repeated set-up keeps the handle, and needs no disk
+    /// Writes the record of `volume`, unless the saved one covers it. So a repeated set-up keeps the handle, and needs no disk
     /// space. Blocks.
     pub fn save(&self, pod_dir: &Path, volume: &str) -> Result<(), Error> {
         let path = path(pod_dir, volume);

@@ -1,5 +1,5 @@
-//! Sub-paths of volumes. The volume may be written by a container that means harm: the path is resolved by the kernel
-//! inside the volume, and what was resolved (not the path) is bound where only the agent writes.
+//! Sub-paths of volumes. A hostile container may write to the volume, so the kernel resolves the path inside the volume, and
+//! the resolved file (not the path) is bound in a directory that only the agent writes to.
 
 use std::{
     fs, io,
@@ -11,7 +11,7 @@ use nix::mount::{MsFlags, mount};
 use rustix::fs::{Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, open, openat2};
 use skiff_pod_spec::path;
 
-/// Binds `sub` of the volume at `volume` to `at` and returns `at`. A sub-path that is missing is made, a directory.
+/// Binds `sub` of the volume at `volume` to `at` and returns `at`. A missing sub-path is created as a directory.
 ///
 /// # Errors
 /// When the path leads out of the volume, or the kernel refuses.
@@ -64,7 +64,7 @@ pub(super) fn bind(volume: &Path, sub: &str, at: &Path) -> io::Result<PathBuf> {
     Ok(at.to_owned())
 }
 
-/// What is missing gets the mode of the volume itself, as with a kubelet: whoever may write there may write in it.
+/// Opens `sub` below `root`. Missing directories get the volume's mode, as with a kubelet, so the volume's writers can write in them.
 fn resolve(root: &OwnedFd, sub: &str) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;

@@ -33,7 +33,7 @@ pub(super) async fn content(client: Client, source: &ClusterTrustBundleProjectio
     Ok(merge(bundles.iter().map(|bundle| bundle.spec.trust_bundle.as_str())).into_bytes())
 }
 
-/// The PEM blocks of some bundles, each once and without the text between them. Sorted, so that a refresh changes nothing.
+/// Returns the PEM blocks of the bundles, deduplicated and without the text between them. Sorted, so that a refresh changes nothing.
 fn merge<'a>(bundles: impl Iterator<Item = &'a str>) -> String {
     // The API server has parsed them.
     let mut blocks: Vec<_> = bundles.flat_map(pem::parse_many).flatten().collect();

@@ -19,17 +19,17 @@ use skiff_pod_spec::{
 
 use crate::walk::{Entry, walk};
 
-/// Pause between two looks. Source: the kubelet's eviction manager looks every 10 s.
+/// The interval between measurements. Source: the kubelet's eviction manager checks every 10 s.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Something with a limit.
+/// A storage limit.
 #[derive(Clone, Debug, PartialEq)]
 struct Limit {
-    /// What is counted.
+    /// The directories that count against it.
     paths: Vec<PathBuf>,
     /// Bytes.
     limit: i64,
-    /// What is said of a pod that takes more.
+    /// The eviction message for a pod that exceeds it.
     message: String,
 }
 
@@ -90,7 +90,7 @@ pub fn in_memory(dirs: &PodDirs, pod: &Pod) -> Usage {
     )
 }
 
-/// The limits of a pod. In memory the size of the file system is the limit.
+/// Returns the limits of a pod. A memory-backed volume is limited by the size of its file system instead.
 fn limits(dirs: &PodDirs, pod: &Pod) -> Vec<Limit> {
     let volumes = empty_dirs(dirs, pod, false).filter_map(|(name, source, path)| {
         let limit = source.size_limit.as_ref()?;
@@ -141,7 +141,7 @@ fn limits(dirs: &PodDirs, pod: &Pod) -> Vec<Limit> {
     all
 }
 
-/// What is said of the first limit that is exceeded.
+/// Returns the message of the first limit that is exceeded.
 fn exceeded(limits: &[Limit]) -> Option<String> {
     let over = limits
         .iter()

@@ -2,7 +2,7 @@
 //!
 //! The volume's description remembers the reclaim policy and the claim. Whenever they change, the agent raises a serial number on the
 //! object, and then in the description. An object with a lower number therefore stems from before that change, whatever was done to
-//! it since. It is believed only if it retains the data, or agrees with the description.
+//! it since. It is trusted only if it retains the data, or agrees with the description.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;

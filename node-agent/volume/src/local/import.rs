@@ -84,7 +84,7 @@ impl Store {
     }
 }
 
-/// Creates `root` with the archive's files. Nobody else writes there, so a path that was checked stays safe.
+/// Creates `root` with the archive's files. No other process writes there, so a path that was checked stays safe.
 fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
     make_dir(root, 0o777)?;
     let mut archive = Archive::new(input);

@@ -1,4 +1,4 @@
-//! Decides whose a volume is. Machines that mount one disk see the same paths, so a node is known by a random ID.
+//! Decides which node owns a volume. Machines that mount one disk see the same paths, so a node is identified by a random ID.
 //!
 //! The ID is in `<data>/volume-owner.json`, in the marker of each `--volume-dir`, and in each volume's `volume.json`. The marker only
 //! keeps a second node out. Release 0.2.0 could not do that, so the volume's own entry decides whether it may be changed.

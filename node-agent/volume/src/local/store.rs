@@ -77,7 +77,7 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Lists the volumes in one directory, whoever owns them.
+    /// Lists the volumes in one directory, regardless of their owner.
     pub fn all_in(dir: &Path) -> Vec<Self> {
         let volume = |dir: PathBuf| {
             let name = dir.file_name()?.to_str()?.to_owned();

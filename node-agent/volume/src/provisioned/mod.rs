@@ -2,7 +2,8 @@
 //! a directory on first use ([`open`]), and measures and deletes it ([`monitor`]).
 //!
 //! Data is deleted only on the evidence of an object, never because an object is absent, so an empty or restored control plane
-//! loses nothing. An object from an earlier time is no evidence ([`local::fence`]), and another node's volume is never changed ([`local::Owner`]).
+//! loses nothing. An object from an earlier time is no evidence ([`crate::local::fence`]), and another node's volume is never changed
+//! ([`crate::local::Owner`]).
 
 pub(crate) mod monitor;
 

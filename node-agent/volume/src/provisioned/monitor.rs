@@ -176,7 +176,7 @@ async fn record(context: &Context, volume: &PersistentVolume) -> Result<bool, Er
     Ok(true)
 }
 
-/// Whether the object says that its data is to go: it is being deleted, its claim is gone, and its policy is `Delete`.
+/// Whether the volume's data is to be deleted: the object is being deleted, its claim is gone, and its policy is `Delete`.
 pub(crate) fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
     let (Some(spec), Some(status)) = (&volume.spec, &volume.status) else {
         return false;
