@@ -1,4 +1,4 @@
-//! What a process is like that has entered the agent's namespaces.
+//! Checks the umask of a process that has entered the agent's namespaces.
 
 use rustix::{fs::Mode, process::umask};
 use skiff_node_agent::{Config, DualRange, open_images};

@@ -104,7 +104,7 @@ pub fn spawn_with(mut command: Command, descriptors: &[BorrowedFd<'_>]) -> io::R
         return Err(io::ErrorKind::InvalidInput.into());
     }
     // SAFETY: between fork and exec the closure makes system calls with integers, and neither allocates nor locks. The descriptors are open
-    // until the command has been started, which is done here and once. What they replace is the child's, which only executes a program.
+    // until the command has been started, which is done here and once. The ones they replace belong to the child, which only calls exec.
     unsafe {
         command.pre_exec(move || {
             for (to, &from) in (LISTEN_FDS_START..).zip(&numbers) {

@@ -93,7 +93,7 @@ fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Res
             .map_err(|error| error.context(format!("on day {days}")))?;
         eventually("an answer", answers)?;
     }
-    // What it has now is good for a start, too.
+    // The renewed certificate also works after a restart.
     node.end("agent", Signal::TERM)?;
     node.start(
         [vec!["agent".to_owned()], node.node_options()]
