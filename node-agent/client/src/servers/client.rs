@@ -1,9 +1,7 @@
 //! The API client, whose certificate is renewed in process. Each request uses the client of the current certificate.
 
 use std::{
-    fs::OpenOptions,
     io::Write as _,
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -24,6 +22,7 @@ use rustls::{
     ClientConfig,
     pki_types::{CertificateDer, pem::PemObject as _},
 };
+use skiff_atomic_file::AtomicFile;
 use skiff_names::pki::AUTHORITY;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -280,18 +279,10 @@ fn is_due(pem: &str, now: SystemTime) -> anyhow::Result<bool> {
 }
 
 fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)
-        .with_context(|| format!("open {temporary:?}"))?;
-    file.write_all(text.as_bytes())
-        .and_then(|()| file.sync_all())
-        .with_context(|| format!("write {temporary:?}"))?;
-    std::fs::rename(&temporary, path).with_context(|| format!("write {path:?}"))
+    // Syncs the file, but not its directory.
+    let file = AtomicFile::new(path).private().unsynced();
+    file.write_with(|file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+        .with_context(|| format!("write {path:?}"))
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Api, Client, runtime::watcher};
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
+use skiff_atomic_file::AtomicFile;
 use skiff_names::pki::AUTHORITIES;
 use skiff_tasks::Tasks;
 use tokio::{
@@ -274,9 +275,7 @@ fn read(cache: &Path) -> Vec<String> {
 }
 
 fn write(cache: &Path, servers: &[String]) -> io::Result<()> {
-    let temporary = cache.with_extension("new");
-    std::fs::write(&temporary, servers.join("\n") + "\n")?;
-    std::fs::rename(&temporary, cache)
+    AtomicFile::new(cache).unsynced().write(servers.join("\n") + "\n")
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use serde_json::json;
+use skiff_backoff::Backoff;
 use skiff_error_chain::chain;
 use skiff_pod_spec::quantity;
 use tokio::sync::watch;
@@ -69,7 +70,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVolume>) {
     let store = context.store();
     let name = updates.borrow().name_any();
-    let mut retry = FIRST_RETRY;
+    let mut backoff = Backoff::new(FIRST_RETRY, LONGEST_RETRY);
     // Whether the last measurement may be out of date.
     let mut is_stale = true;
     let mut is_recorded = false;
@@ -79,8 +80,7 @@ async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVo
         if is_to_be_deleted(&volume) {
             if let Err(error) = reclaim(&context, &volume).await {
                 report_failed_delete(&context, &volume, &error);
-                pause = retry;
-                retry = (retry * 2).min(LONGEST_RETRY);
+                pause = backoff.next_delay();
             }
         } else {
             is_recorded = is_recorded || try_record(&context, &volume).await;
