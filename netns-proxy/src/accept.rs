@@ -14,6 +14,8 @@ use rustix::net::{SocketAddrAny, SocketFlags};
 use tokio::net::{TcpListener, TcpStream};
 use tracing::debug;
 
+use crate::exposition::Exposition;
+
 /// A spare file descriptor. With none left, it lets a pending connection be accepted and closed; otherwise the client
 /// would hang and the loop would spin on the still readable listener.
 #[derive(Debug)]
@@ -80,11 +82,11 @@ impl ShedCounter {
         self.count.fetch_add(1, Relaxed);
     }
 
-    /// The count in Prometheus text.
-    pub fn metrics(&self) -> String {
-        let Self { name, help, count } = self;
-        let count = count.load(Relaxed);
-        format!("# HELP {name} {help}.\n# TYPE {name} counter\n{name} {count}\n")
+    /// Returns the count as a metric.
+    pub fn metrics(&self) -> Exposition {
+        let mut metrics = Exposition::default();
+        metrics.counter(self.name, self.help, self.count.load(Relaxed));
+        metrics
     }
 }
 

@@ -12,7 +12,6 @@
 
 use std::{
     collections::HashMap,
-    fmt::Write as _,
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     io,
     net::{IpAddr, Ipv6Addr},
@@ -21,6 +20,8 @@ use std::{
 
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::Mutex;
+
+use crate::exposition::Exposition;
 
 /// The reserve is a quarter of the limit within these bounds, and never more than half of it.
 const MIN_RESERVE: usize = 256;
@@ -241,25 +242,32 @@ impl Budget {
         self.0.lock().held_by(pool, holder)
     }
 
-    /// Returns the size, and the use and refusals of each pool, in the Prometheus text format.
-    pub fn metrics(&self) -> String {
+    /// Returns the size, and the use and refusals of each pool.
+    pub fn metrics(&self) -> Exposition {
         let mut ledger = self.0.lock();
         if ledger.age.is_some() {
             ledger.refresh();
         }
         let (size, held, refused) = (ledger.size, ledger.held, ledger.refused);
         drop(ledger);
-        let mut text = format!("# TYPE skiff_descriptors_budget gauge\nskiff_descriptors_budget {size}\n");
-        for (name, kind, values) in [
-            ("skiff_descriptors_held", "gauge", held.map(|held| held as u64)),
-            ("skiff_descriptors_refused_total", "counter", refused),
-        ] {
-            let _ = writeln!(text, "# TYPE {name} {kind}");
-            for (pool, value) in LABELS.iter().zip(values) {
-                let _ = writeln!(text, "{name}{{pool=\"{pool}\"}} {value}");
-            }
-        }
-        text
+        let pools = || LABELS.into_iter().map(|pool| vec![("pool", pool.to_owned())]);
+        let mut metrics = Exposition::default();
+        metrics.gauge(
+            "skiff_descriptors_budget",
+            "File descriptors that the pools share",
+            size as u64,
+        );
+        metrics.gauges(
+            "skiff_descriptors_held",
+            "File descriptors that a pool holds",
+            pools().zip(held.map(|held| held as u64)),
+        );
+        metrics.counters(
+            "skiff_descriptors_refused_total",
+            "Requests for file descriptors that a pool refused",
+            pools().zip(refused),
+        );
+        metrics
     }
 }
 
@@ -353,7 +361,7 @@ mod tests {
         let listen = |service| budget.take(Pool::Listeners, Holder::namespace_of(service), 1);
         assert!(listen("red/b").is_err() && listen("blue/a").is_ok());
         assert_eq!(flood(budget, Pool::Ingress, client(1)).len(), SIZE / 8);
-        let metrics = budget.metrics();
+        let metrics = budget.metrics().into_text();
         assert!(metrics.contains("skiff_descriptors_held{pool=\"cache\"} 384\n"));
         assert!(metrics.contains("skiff_descriptors_refused_total{pool=\"listeners\"} 2\n"));
     }

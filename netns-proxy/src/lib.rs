@@ -12,6 +12,7 @@ pub mod accept;
 mod balance;
 pub mod budget;
 pub mod dns;
+pub mod exposition;
 mod guard;
 mod handover;
 mod kernel;
@@ -38,6 +39,7 @@ use std::{
     time::Duration,
 };
 
+use exposition::Exposition;
 pub use guard::{Claimant, PortGuard, Reserved};
 pub use handover::Handover;
 use handover::Listeners;
@@ -319,9 +321,9 @@ impl Proxy {
         ports.map(|port| port.report(&carried)).collect()
     }
 
-    /// Metrics in Prometheus text format.
-    pub async fn metrics(&self) -> String {
-        metrics::text(&self.report().await, self.environment.workers.shed())
+    /// Returns the metrics of all ports.
+    pub async fn metrics(&self) -> Exposition {
+        metrics::collect(&self.report().await, self.environment.workers.shed())
     }
 }
 

@@ -1,11 +1,12 @@
-//! Counters per service and port: plain atomics that live connections add to, read as a report or as Prometheus text.
+//! Counters per service and port: plain atomics that live connections add to, read as a report or as Prometheus metrics.
 
 use std::{
-    fmt::Write as _,
     net::SocketAddr,
     sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
+
+use crate::exposition::{Exposition, HistogramSample, Labels};
 
 /// Upper bounds of the connect time buckets, from a connect on this node (some 20 µs) to a few timeouts.
 const BOUNDS: [f64; 16] = [
@@ -149,120 +150,79 @@ impl PortMetrics {
     }
 }
 
-/// A value of a port's report, by the name of its metric.
-type Column = (&'static str, &'static str, &'static str, fn(&PortReport) -> u64);
-
-const COLUMNS: [Column; 6] = [
-    (
-        "connections_total",
-        "counter",
-        "Connections accepted and UDP flows begun",
-        |report| report.connections,
-    ),
-    (
-        "connections_in_flight",
-        "gauge",
-        "Connections and UDP flows now",
-        |report| report.in_flight,
-    ),
-    (
-        "connect_failures_total",
-        "counter",
-        "Connections no backend took",
-        |report| report.failures,
-    ),
-    (
-        "connect_retries_total",
-        "counter",
-        "Failed attempts that went on to another backend",
-        |report| report.retries,
-    ),
-    ("received_bytes_total", "counter", "From clients", |report| {
-        report.received
-    }),
-    ("sent_bytes_total", "counter", "To clients", |report| report.sent),
-];
-
-/// Prometheus text of these ports and of the connections closed unserved for lack of descriptors.
-pub(crate) fn text(ports: &[PortReport], shed: u64) -> String {
-    let mut text = String::new();
-    // Writing to a String cannot fail.
-    let _ = write_text(&mut text, ports, shed);
-    text
-}
-
-fn labels(report: &PortReport) -> String {
-    // Names of services are DNS labels; those of host ports have colons. Nothing needs escaping.
-    format!(
-        "service=\"{}\",port=\"{}\",protocol=\"{}\"",
-        report.service, report.port, report.protocol
-    )
-}
-
-fn write_text(text: &mut String, ports: &[PortReport], shed: u64) -> std::fmt::Result {
-    let header = |text: &mut String, name: &str, kind: &str, help: &str| {
-        writeln!(
-            text,
-            "# HELP skiff_service_{name} {help}.\n# TYPE skiff_service_{name} {kind}"
-        )
-    };
-    for (name, kind, help, value) in COLUMNS {
-        header(text, name, kind, help)?;
-        for report in ports {
-            writeln!(
-                text,
-                "skiff_service_{name}{{{}}} {}",
-                labels(report),
-                value(report)
-            )?;
-        }
-    }
-    header(
-        text,
-        "connect_seconds",
-        "histogram",
-        "Time to a connected backend, retries included",
-    )?;
-    for report in ports.iter().filter(|report| report.protocol == "tcp") {
-        let (labels, (buckets, sum)) = (labels(report), &report.histogram);
-        for (bound, count) in buckets {
-            let bound = if bound.is_finite() {
-                bound.to_string()
-            } else {
-                "+Inf".to_owned()
-            };
-            writeln!(
-                text,
-                "skiff_service_connect_seconds_bucket{{{labels},le=\"{bound}\"}} {count}"
-            )?;
-        }
-        let count = buckets.last().map_or(0, |(_, count)| *count);
-        writeln!(text, "skiff_service_connect_seconds_sum{{{labels}}} {sum}")?;
-        writeln!(text, "skiff_service_connect_seconds_count{{{labels}}} {count}")?;
-    }
-    header(
-        text,
-        "backend_connections_total",
-        "counter",
-        "Connections and UDP flows given to a backend",
-    )?;
-    for (report, backend) in ports
+/// Returns the metrics of these ports and of the connections closed unserved for lack of descriptors.
+pub(crate) fn collect(ports: &[PortReport], shed: u64) -> Exposition {
+    let by_port = |value: fn(&PortReport) -> u64| ports.iter().map(move |port| (labels(port), value(port)));
+    let connect_times = ports
         .iter()
-        .flat_map(|report| report.backends.iter().map(move |one| (report, one)))
-    {
-        let (labels, address, count) = (labels(report), backend.address, backend.connections);
-        writeln!(
-            text,
-            "skiff_service_backend_connections_total{{{labels},backend=\"{address}\"}} {count}"
-        )?;
-    }
-    header(
-        text,
-        "connections_shed_total",
-        "counter",
+        .filter(|port| port.protocol == "tcp")
+        .map(|port| HistogramSample {
+            labels: labels(port),
+            buckets: port.histogram.0.clone(),
+            sum: port.histogram.1,
+        });
+    let by_backend = ports.iter().flat_map(|port| {
+        port.backends.iter().map(move |backend| {
+            let mut labels = labels(port);
+            labels.push(("backend", backend.address.to_string()));
+            (labels, backend.connections)
+        })
+    });
+    let mut metrics = Exposition::default();
+    metrics.counters(
+        "skiff_service_connections_total",
+        "Connections accepted and UDP flows begun",
+        by_port(|port| port.connections),
+    );
+    metrics.gauges(
+        "skiff_service_connections_in_flight",
+        "Connections and UDP flows now",
+        by_port(|port| port.in_flight),
+    );
+    metrics.counters(
+        "skiff_service_connect_failures_total",
+        "Connections no backend took",
+        by_port(|port| port.failures),
+    );
+    metrics.counters(
+        "skiff_service_connect_retries_total",
+        "Failed attempts that went on to another backend",
+        by_port(|port| port.retries),
+    );
+    metrics.counters(
+        "skiff_service_received_bytes_total",
+        "From clients",
+        by_port(|port| port.received),
+    );
+    metrics.counters(
+        "skiff_service_sent_bytes_total",
+        "To clients",
+        by_port(|port| port.sent),
+    );
+    metrics.histograms(
+        "skiff_service_connect_seconds",
+        "Time to a connected backend, retries included",
+        connect_times,
+    );
+    metrics.counters(
+        "skiff_service_backend_connections_total",
+        "Connections and UDP flows given to a backend",
+        by_backend,
+    );
+    metrics.counter(
+        "skiff_service_connections_shed_total",
         "Connections closed unserved for want of descriptors",
-    )?;
-    writeln!(text, "skiff_service_connections_shed_total {shed}")
+        shed,
+    );
+    metrics
+}
+
+fn labels(port: &PortReport) -> Labels {
+    vec![
+        ("service", port.service.clone()),
+        ("port", port.port.to_string()),
+        ("protocol", port.protocol.to_owned()),
+    ]
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The agent's limit of open files, from which the budget for clients and tenants follows.
 
 use nix::sys::resource::{Resource, getrlimit};
-use skiff_netns_proxy::budget::DESCRIPTORS;
+use skiff_netns_proxy::{budget::DESCRIPTORS, exposition::Exposition};
 use tracing::{info, warn};
 
 /// Below this, the limit is worth a warning: one client gets fewer than a thousand connections.
@@ -22,15 +22,22 @@ pub(crate) fn raise() {
     DESCRIPTORS.follow_process_limit();
 }
 
-/// The limit and what is in use, in Prometheus text.
-pub(crate) fn metrics() -> String {
+/// Returns the metrics of the limit, the open file descriptors and the budget.
+pub(crate) fn metrics() -> Exposition {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    format!(
-        "# TYPE skiff_descriptors_limit gauge\nskiff_descriptors_limit {limit}\n\
-         # TYPE skiff_descriptors_open gauge\nskiff_descriptors_open {open}\n{}",
-        DESCRIPTORS.metrics()
-    )
+    let mut metrics = DESCRIPTORS.metrics();
+    metrics.gauge(
+        "skiff_descriptors_limit",
+        "The agent's limit of open files",
+        limit,
+    );
+    metrics.gauge(
+        "skiff_descriptors_open",
+        "File descriptors that the agent has open",
+        open as u64,
+    );
+    metrics
 }
 
 #[cfg(test)]
@@ -42,6 +49,10 @@ mod tests {
         raise();
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         assert_eq!(soft, hard);
-        assert!(metrics().contains(&format!("skiff_descriptors_limit {hard}\n")));
+        assert!(
+            metrics()
+                .into_text()
+                .contains(&format!("skiff_descriptors_limit {hard}\n"))
+        );
     }
 }

@@ -46,7 +46,7 @@ use parking_lot::Mutex;
 pub use report::RouteReport;
 use router::Router;
 pub use server::{Listener, Server};
-use skiff_netns_proxy::accept::ShedCounter;
+use skiff_netns_proxy::{accept::ShedCounter, exposition::Exposition};
 pub use table::{BackendGroup, BackendProtocol, Host, PathMatch, Route, RouteTable};
 pub use tls::{Certificate, CertificateError};
 
@@ -146,14 +146,13 @@ impl Proxy {
         self.map_routes(|route, counters| RouteReport::new(route, &counters))
     }
 
-    /// Returns metrics in the Prometheus text format.
-    pub fn metrics(&self) -> String {
-        let exposition = report::Exposition {
-            routes: self.map_routes(|route, counters| (report::labels(route), counters)),
-            unrouted: self.0.unrouted.load(Relaxed),
-        };
-        let (shed, evicted) = (self.0.shed.metrics(), self.0.admission.evicted.metrics());
-        format!("{exposition}{shed}{evicted}")
+    /// Returns the metrics of all routes, and of shed and evicted connections.
+    pub fn metrics(&self) -> Exposition {
+        let routes = self.map_routes(|route, counters| (report::labels(route), counters));
+        let mut metrics = report::metrics(&routes, self.0.unrouted.load(Relaxed));
+        metrics.append(self.0.shed.metrics());
+        metrics.append(self.0.admission.evicted.metrics());
+        metrics
     }
 
     fn map_routes<T>(&self, convert: impl Fn(&Route, stats::Counters) -> T) -> Vec<T> {

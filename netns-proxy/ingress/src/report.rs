@@ -1,8 +1,7 @@
-//! Route counters as a JSON-ready report and as Prometheus text.
-
-use std::fmt;
+//! Route counters as a JSON-ready report and as Prometheus metrics.
 
 use serde::Serialize;
+use skiff_netns_proxy::exposition::{Exposition, HistogramSample, Labels};
 
 use crate::{
     PathMatch, Route,
@@ -62,115 +61,81 @@ fn path_labels(route: &Route) -> (&str, &'static str) {
     }
 }
 
-/// Formats a route's Prometheus labels.
-pub(crate) fn labels(route: &Route) -> String {
+/// Returns a route's Prometheus labels.
+pub(crate) fn labels(route: &Route) -> Labels {
     let (path, path_type) = path_labels(route);
-    let pairs = [
-        ("ingress", route.owner.as_str()),
-        ("host", &route.host.to_string()),
-        ("path", path),
-        ("path_type", path_type),
-        ("service", &route.service),
+    vec![
+        ("ingress", route.owner.clone()),
+        ("host", route.host.to_string()),
+        ("path", path.to_owned()),
+        ("path_type", path_type.to_owned()),
+        ("service", route.service.clone()),
     ]
-    .map(|(name, value)| {
-        let escaped = value
-            .replace('\\', r"\\")
-            .replace('"', "\\\"")
-            .replace('\n', r"\n");
-        format!("{name}=\"{escaped}\"")
+}
+
+/// Returns the metrics of routes, each given as its labels and counters.
+pub(crate) fn metrics(routes: &[(Labels, Counters)], unrouted: u64) -> Exposition {
+    let by_route = |value: fn(&Counters) -> u64| {
+        routes
+            .iter()
+            .map(move |(labels, counters)| (labels.clone(), value(counters)))
+    };
+    let by_code = routes.iter().flat_map(|(labels, counters)| {
+        let codes = ["1xx", "2xx", "3xx", "4xx", "5xx", "cancelled"];
+        let counts = counters.responses.into_iter().chain([counters.cancelled]);
+        codes.into_iter().zip(counts).map(move |(code, count)| {
+            let mut labels = labels.clone();
+            labels.push(("code", code.to_owned()));
+            (labels, count)
+        })
     });
-    pairs.join(",")
+    let latencies = routes.iter().map(|(labels, counters)| latency(labels, counters));
+    let mut metrics = Exposition::default();
+    metrics.counters(
+        "skiff_ingress_requests_total",
+        "Requests by status class",
+        by_code,
+    );
+    metrics.counters(
+        "skiff_ingress_errors_total",
+        "5xx and truncated responses",
+        by_route(|counters| counters.errors),
+    );
+    metrics.counters(
+        "skiff_ingress_retries_total",
+        "Attempts after a request's first",
+        by_route(|counters| counters.retries),
+    );
+    metrics.gauges(
+        "skiff_ingress_requests_in_flight",
+        "Open requests and tunnels",
+        by_route(|counters| counters.in_flight),
+    );
+    metrics.histograms(
+        "skiff_ingress_request_duration_seconds",
+        "Time to the response headers",
+        latencies,
+    );
+    metrics.counter(
+        "skiff_ingress_unrouted_requests_total",
+        "Requests that were invalid or matched no route",
+        unrouted,
+    );
+    metrics
 }
 
-/// The Prometheus text of routes, each given as its labels and counters.
-pub(crate) struct Exposition {
-    pub routes: Vec<(String, Counters)>,
-    pub unrouted: u64,
-}
-
-impl Exposition {
-    fn write_simple(
-        &self,
-        f: &mut fmt::Formatter<'_>,
-        [name, kind, help]: [&str; 3],
-        value: fn(&Counters) -> u64,
-    ) -> fmt::Result {
-        write_header(f, name, kind, help)?;
-        for (labels, counters) in &self.routes {
-            writeln!(f, "{name}{{{labels}}} {}", value(counters))?;
-        }
-        Ok(())
+fn latency(labels: &Labels, counters: &Counters) -> HistogramSample {
+    let bounds = BOUNDS
+        .iter()
+        .map(|micros| *micros as f64 / 1e6)
+        .chain([f64::INFINITY]);
+    let totals = counters.latency.iter().scan(0, |total, count| {
+        *total += count;
+        Some(*total)
+    });
+    HistogramSample {
+        labels: labels.clone(),
+        buckets: bounds.zip(totals).collect(),
+        sum: counters.latency_sum.as_secs_f64(),
     }
-
-    fn write_requests(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = "skiff_ingress_requests_total";
-        write_header(f, name, "counter", "Requests by status class")?;
-        for (labels, counters) in &self.routes {
-            let codes = ["1xx", "2xx", "3xx", "4xx", "5xx", "cancelled"];
-            for (code, count) in codes
-                .iter()
-                .zip(counters.responses.iter().chain([&counters.cancelled]))
-            {
-                writeln!(f, "{name}{{{labels},code=\"{code}\"}} {count}")?;
-            }
-        }
-        Ok(())
-    }
-
-    fn write_latency(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = "skiff_ingress_request_duration_seconds";
-        write_header(f, name, "histogram", "Time to the response headers")?;
-        for (labels, counters) in &self.routes {
-            let mut total = 0;
-            for (bucket, count) in counters.latency.iter().enumerate() {
-                total += count;
-                write!(f, "{name}_bucket{{{labels},le=\"")?;
-                match BOUNDS.get(bucket) {
-                    Some(micros) => write!(f, "{}", *micros as f64 / 1e6)?,
-                    None => f.write_str("+Inf")?,
-                }
-                writeln!(f, "\"}} {total}")?;
-            }
-            writeln!(f, "{name}_sum{{{labels}}} {}", counters.latency_sum.as_secs_f64())?;
-            writeln!(f, "{name}_count{{{labels}}} {total}")?;
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for Exposition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write_requests(f)?;
-        let errors = [
-            "skiff_ingress_errors_total",
-            "counter",
-            "5xx and truncated responses",
-        ];
-        self.write_simple(f, errors, |counters| counters.errors)?;
-        let retries = [
-            "skiff_ingress_retries_total",
-            "counter",
-            "Attempts after a request's first",
-        ];
-        self.write_simple(f, retries, |counters| counters.retries)?;
-        let in_flight = [
-            "skiff_ingress_requests_in_flight",
-            "gauge",
-            "Open requests and tunnels",
-        ];
-        self.write_simple(f, in_flight, |counters| counters.in_flight)?;
-        self.write_latency(f)?;
-        let name = "skiff_ingress_unrouted_requests_total";
-        write_header(
-            f,
-            name,
-            "counter",
-            "Requests that were invalid or matched no route",
-        )?;
-        writeln!(f, "{name} {}", self.unrouted)
-    }
-}
-
-fn write_header(f: &mut fmt::Formatter<'_>, name: &str, kind: &str, help: &str) -> fmt::Result {
-    writeln!(f, "# HELP {name} {help}.\n# TYPE {name} {kind}")
 }

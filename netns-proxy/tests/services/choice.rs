@@ -28,7 +28,7 @@ async fn ten_thousand_requests_succeed_and_spread_within_a_tenth_of_even() -> Re
         counts.iter().all(|&count| count.abs_diff(3333) <= 333),
         "{counts:?}"
     );
-    let metrics = proxy.metrics().await;
+    let metrics = proxy.metrics().await.into_text();
     let labels = format!("{{service=\"default/web\",port=\"{HIGH}\",protocol=\"tcp\"}}");
     ensure!(
         metrics.contains(&format!("skiff_service_connections_total{labels} 10000")),

@@ -73,18 +73,27 @@ async fn without_descriptors_connections_are_shed_and_service_resumes() -> Resul
     }
     drop(hoard);
     let again = ask(to).await;
-    ensure!(matches!(again, Ok(3)), "{again:?} {}", proxy.metrics().await);
+    ensure!(
+        matches!(again, Ok(3)),
+        "{again:?} {}",
+        proxy.metrics().await.into_text()
+    );
     // A client sees the reset a moment before it is counted.
     let counted = async {
         while !proxy
             .metrics()
             .await
+            .into_text()
             .contains("skiff_service_connections_shed_total 5")
         {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    ensure!(timeout(SOON, counted).await.is_ok(), "{}", proxy.metrics().await);
+    ensure!(
+        timeout(SOON, counted).await.is_ok(),
+        "{}",
+        proxy.metrics().await.into_text()
+    );
     Ok(())
 }
 
@@ -183,6 +192,7 @@ async fn one_client_is_limited_to_its_share_of_the_budget_and_gets_it_back() -> 
         proxy
             .metrics()
             .await
+            .into_text()
             .contains("skiff_service_connections_shed_total 1\n")
     );
     let _other = timeout(SOON, connect(other)).await??;
@@ -190,7 +200,7 @@ async fn one_client_is_limited_to_its_share_of_the_budget_and_gets_it_back() -> 
     drop(open);
     let deadline = Instant::now() + SOON;
     while DESCRIPTORS.held_by(Pool::ClusterIp, Holder::pod(from.into())) > 0 {
-        ensure!(Instant::now() < deadline, "{}", DESCRIPTORS.metrics());
+        ensure!(Instant::now() < deadline, "{}", DESCRIPTORS.metrics().into_text());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     Ok(())

@@ -32,7 +32,7 @@ async fn without_backends_a_service_is_refused_and_established_connections_stay(
         ensure!(timeout(SOON, stream.read_u8()).await?? == 9);
     }
     ensure!(
-        !proxy.metrics().await.contains("default/web"),
+        !proxy.metrics().await.into_text().contains("default/web"),
         "a service that is gone leaves no metrics"
     );
     Ok(())

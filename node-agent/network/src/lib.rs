@@ -49,6 +49,7 @@ use parking_lot::RwLock;
 use policy_file::RulesFile;
 use skiff_netns_proxy::{
     Dialer, Predialer, Protocol,
+    exposition::Exposition,
     netns::{Namespace, SharedThread},
 };
 use tokio::sync::watch;
@@ -71,9 +72,11 @@ const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 /// Link-local addresses, which are never routed.
 const LINK_LOCAL: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
 
-/// Returns the counts of connections and SYNs that were not served, in Prometheus text format.
-pub fn metrics() -> String {
-    egress::metrics() + &hold::metrics()
+/// Returns the counts of connections and SYNs that were not served.
+pub fn metrics() -> Exposition {
+    let mut metrics = egress::metrics();
+    metrics.append(hold::metrics());
+    metrics
 }
 
 /// Pod network settings.

@@ -1,8 +1,11 @@
 //! Renders `/metrics/resource` and `/metrics/cadvisor` with the kubelet's names and labels.
+//!
+//! The text is written by hand, because `prometheus-client` cannot give a sample a timestamp, and metrics-server needs one.
 
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
+use skiff_netns_proxy::exposition::format_labels;
 use skiff_pod::model;
 use skiff_pod_spec::pod;
 
@@ -57,10 +60,10 @@ pub(super) fn resource(snapshot: &Snapshot) -> String {
             ("namespace", pod::namespace(&measured.pod)),
             ("pod", pod::name(&measured.pod)),
         ];
-        pods.push((labels(&pod), measured.usage));
+        pods.push((format_labels(&pod), measured.usage));
         for container in &measured.containers {
             containers.push((
-                labels(&[("container", &container.name), pod[0], pod[1]]),
+                format_labels(&[("container", container.name.as_str()), pod[0], pod[1]]),
                 container.usage,
             ));
         }
@@ -81,9 +84,9 @@ pub(super) fn cadvisor(snapshot: &Snapshot) -> String {
     let (mut usages, mut received, mut transmitted) = (Vec::new(), Vec::new(), Vec::new());
     let mut add = |values: [&str; 6], usage: Usage, interfaces: &[Interface]| {
         let names = ["container", "id", "image", "name", "namespace", "pod"];
-        let own = labels(&names.into_iter().zip(values).collect::<Vec<_>>());
+        let own = format_labels(&names.into_iter().zip(values).collect::<Vec<_>>());
         for interface in interfaces {
-            let labels = format!("{own},{}", labels(&[("interface", &interface.name)]));
+            let labels = format!("{own},{}", format_labels(&[("interface", &interface.name)]));
             received.push((labels.clone(), interface.received));
             transmitted.push((labels, interface.transmitted));
         }
@@ -152,17 +155,6 @@ fn throttling(usage: &Usage) -> Option<Throttling> {
 
 fn seconds(nanoseconds: u64) -> f64 {
     nanoseconds as f64 / 1e9
-}
-
-fn labels(pairs: &[(&str, &str)]) -> String {
-    let pair = |(name, value): &(&str, &str)| {
-        let value = value
-            .replace('\\', r"\\")
-            .replace('"', "\\\"")
-            .replace('\n', r"\n");
-        format!("{name}=\"{value}\"")
-    };
-    pairs.iter().map(pair).collect::<Vec<_>>().join(",")
 }
 
 /// Prometheus text. Samples carry the time of the measurement, because a scrape may get a cached one.

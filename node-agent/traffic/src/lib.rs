@@ -34,7 +34,7 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use skiff_error_chain::chain;
-use skiff_netns_proxy::Handover;
+use skiff_netns_proxy::{Handover, exposition::Exposition};
 use skiff_node_client::NodeContext;
 use skiff_pod_network::{PodAddress, PodNetwork};
 use skiff_pod_spec::pod;
@@ -239,18 +239,15 @@ impl Traffic {
         self.ingress.report()
     }
 
-    /// Returns the metrics of the proxy, the pod network, the relay and the Ingress in Prometheus text format.
-    pub async fn metrics(&self) -> String {
-        let proxy = match self.context.proxy() {
+    /// Returns the metrics of the proxy, the pod network, the relay and the Ingress.
+    pub async fn metrics(&self) -> Exposition {
+        let mut metrics = match self.context.proxy() {
             Some(proxy) => proxy.metrics().await,
-            None => String::new(),
+            None => Exposition::default(),
         };
-        [
-            proxy,
-            skiff_pod_network::metrics(),
-            relay::metrics(),
-            self.ingress.metrics(),
-        ]
-        .concat()
+        metrics.append(skiff_pod_network::metrics());
+        metrics.append(relay::metrics());
+        metrics.append(self.ingress.metrics());
+        metrics
     }
 }

@@ -34,7 +34,7 @@ fn held(budget: &Budget, client: u8) -> usize {
 }
 
 fn counter(fixture: &Fixture, name: &str) -> usize {
-    let metrics = fixture.proxy.metrics();
+    let metrics = fixture.proxy.metrics().into_text();
     let prefix = format!("skiff_ingress_connections_{name}_total ");
     let value = metrics.lines().find_map(|line| line.strip_prefix(&prefix));
     value.unwrap().parse().unwrap()

@@ -69,7 +69,7 @@ async fn a_failed_connect_moves_any_request_to_another_backend() {
     let mut client = fixture.client(false).await;
     let response = client.send(request("POST").body(text("order")).unwrap()).await;
     assert_eq!(soon(response.collect()).await.unwrap().to_bytes(), "order");
-    let metrics = fixture.proxy.metrics();
+    let metrics = fixture.proxy.metrics().into_text();
     let retries = metrics
         .lines()
         .find(|line| line.starts_with("skiff_ingress_retries_total"));

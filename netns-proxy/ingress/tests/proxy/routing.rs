@@ -69,7 +69,7 @@ async fn the_most_specific_host_and_longest_path_win() {
         );
     }
     assert_eq!(outcome(&fixture, "a.test", "http://b.test/b?q").await, "b /b?q");
-    assert!(!fixture.proxy.metrics().contains("duplicate"));
+    assert!(!fixture.proxy.metrics().into_text().contains("duplicate"));
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn reports_and_metrics_count_each_route() {
         (&"".into(), &1.into())
     );
 
-    let metrics = fixture.proxy.metrics();
+    let metrics = fixture.proxy.metrics().into_text();
     let labels = r#"ingress="shop/front",host="*.test",path="/",path_type="Prefix",service="shop/web""#;
     for line in [
         &format!("skiff_ingress_requests_total{{{labels},code=\"2xx\"}} 2\n"),

@@ -71,7 +71,7 @@ async fn serve(dir: &Path, pods: &[&str]) -> Result<()> {
             ["many", services, endpoints] => {
                 println!("{}", many(&proxy, services.parse()?, endpoints.parse()?).await?);
             }
-            ["metrics"] => println!("{}", serde_json::to_string(&proxy.metrics().await)?),
+            ["metrics"] => println!("{}", serde_json::to_string(&proxy.metrics().await.into_text())?),
             _ => bail!("unknown command {line:?}"),
         }
     }

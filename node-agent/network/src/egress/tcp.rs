@@ -7,6 +7,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use skiff_netns_proxy::{
     accept::{ShedCounter, SpareDescriptor, accept_all, is_exhaustion},
     budget::Pool,
+    exposition::Exposition,
     netns::{Namespace, listen},
     parking::Parking,
     relay::{ByteCounts, MAX_CONNECT_TIME, abort, relay},
@@ -29,8 +30,8 @@ static SHED: ShedCounter = ShedCounter::new(
     "Outbound connections reset for want of descriptors, or of a share of them",
 );
 
-/// How many outbound connections were not served, in Prometheus text.
-pub(crate) fn metrics() -> String {
+/// How many outbound connections were not served.
+pub(crate) fn metrics() -> Exposition {
     SHED.metrics()
 }
 

@@ -31,7 +31,8 @@ use std::{
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::{Mutex, RwLock};
 use skiff_netns_proxy::{
-    Predial, Predialer, accept::ShedCounter, netns::Namespace, parking::Ticket, share::SlotLimiter,
+    Predial, Predialer, accept::ShedCounter, exposition::Exposition, netns::Namespace, parking::Ticket,
+    share::SlotLimiter,
 };
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
@@ -64,8 +65,8 @@ static DROPPED: ShedCounter = ShedCounter::new(
     "SYNs of pods dropped because too many handshakes were waiting for their destinations",
 );
 
-/// Returns the count of dropped SYNs in Prometheus text format.
-pub(crate) fn metrics() -> String {
+/// Returns the count of dropped SYNs.
+pub(crate) fn metrics() -> Exposition {
     DROPPED.metrics()
 }
 

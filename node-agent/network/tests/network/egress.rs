@@ -160,7 +160,7 @@ const DROPPED: &str = "skiff_held_syns_dropped_total";
 
 /// The value of one of the network's metrics.
 fn counter(name: &str) -> Result<u64> {
-    let text = skiff_pod_network::metrics();
+    let text = skiff_pod_network::metrics().into_text();
     let mut lines = text.lines();
     let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     Ok(value.context("the metric")?.parse()?)

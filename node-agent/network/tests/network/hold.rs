@@ -286,7 +286,11 @@ pub async fn a_burst_of_connects_needs_no_retransmission() -> Result<()> {
             .all(|line| drops(line).as_deref() == Some("0")),
         "{sockets}"
     );
-    ensure!(skiff_pod_network::metrics().contains("\nskiff_held_syns_dropped_total 0\n"));
+    ensure!(
+        skiff_pod_network::metrics()
+            .into_text()
+            .contains("\nskiff_held_syns_dropped_total 0\n")
+    );
     network.destroy().await?;
     Ok(())
 }

@@ -275,12 +275,11 @@ impl Node for Streams {
     }
 
     async fn metrics(&self) -> String {
-        let mut text = String::from("# TYPE skiff_pods gauge\n");
-        text.push_str(&format!("skiff_pods {}\n", self.pods.list().len()));
-        text.push_str(&self.traffic.metrics().await);
-        text.push_str(&descriptors::metrics());
-        text.push_str(&self.volumes.stats().metrics());
-        text
+        let mut metrics = self.traffic.metrics().await;
+        metrics.gauge("skiff_pods", "Pods of this node", self.pods.list().len() as u64);
+        metrics.append(descriptors::metrics());
+        metrics.collector(self.volumes.stats().metrics());
+        metrics.into_text()
     }
 
     async fn usage(&self, format: UsageFormat) -> Result<String, NodeError> {

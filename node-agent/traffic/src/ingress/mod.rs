@@ -29,6 +29,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::{Value, json};
 use skiff_ingress::Proxy;
 use skiff_ingress_rules::class::Class;
+use skiff_netns_proxy::exposition::Exposition;
 use tokio::{sync::watch, time::Instant};
 
 use self::{
@@ -66,8 +67,8 @@ impl State {
         json!({ "listeners": { "http": http, "https": https }, "routes": routes })
     }
 
-    /// Returns the route metrics in Prometheus text format.
-    pub fn metrics(&self) -> String {
+    /// Returns the route metrics.
+    pub fn metrics(&self) -> Exposition {
         self.proxy.get().map(Proxy::metrics).unwrap_or_default()
     }
 }

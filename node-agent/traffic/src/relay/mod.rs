@@ -28,6 +28,7 @@ use skiff_netns_proxy::{
     Dialer, Predial, Protocol,
     accept::{ShedCounter, SpareDescriptor, accept_all},
     budget::{DESCRIPTORS, Holder, Pool},
+    exposition::Exposition,
     netns::Namespace,
     relay::{ByteCounts, MAX_CONNECT_TIME, abort},
     remote::{self, Opener},
@@ -66,8 +67,8 @@ static SHED: ShedCounter = ShedCounter::new(
     "Connections of other agents reset for want of descriptors, or of a share of them",
 );
 
-/// How many connections of other agents were not served, in Prometheus text.
-pub(crate) fn metrics() -> String {
+/// Returns the counter of shed connections from other agents.
+pub(crate) fn metrics() -> Exposition {
     SHED.metrics()
 }
 

@@ -1,17 +1,20 @@
 //! The latest usage of each provisioned volume, as metrics with the kubelet's names.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, metrics::MetricType};
 
 use super::{StoreError, Usage, Volume};
+
+type Labels = [(&'static str, String); 2];
 
 /// One measurement.
 #[derive(Clone, Debug)]
 pub struct Sample {
     /// The metrics' labels, which name the claim.
-    labels: String,
+    labels: Labels,
     /// The space that the files take.
     pub usage: Usage,
     /// The claim's size in bytes.
@@ -43,8 +46,11 @@ impl Sample {
     }
 }
 
-fn labels(namespace: &str, claim: &str) -> String {
-    format!("namespace={namespace:?},persistentvolumeclaim={claim:?}")
+fn labels(namespace: &str, claim: &str) -> Labels {
+    [
+        ("namespace", namespace.to_owned()),
+        ("persistentvolumeclaim", claim.to_owned()),
+    ]
 }
 
 /// The samples by volume name.
@@ -76,26 +82,27 @@ impl Stats {
             .cloned()
     }
 
-    /// Renders the samples in Prometheus text format.
-    pub fn metrics(&self) -> String {
-        let samples = self.samples.lock();
-        let gauge = |name: &str, value: fn(&Sample) -> u64| {
-            let line = |sample: &Sample| {
-                format!(
-                    "kubelet_volume_stats_{name}{{{}}} {}\n",
-                    sample.labels,
-                    value(sample)
-                )
-            };
-            let lines: String = samples.values().map(line).collect();
-            format!("# TYPE kubelet_volume_stats_{name} gauge\n{lines}")
+    /// Returns a copy of the samples, for one scrape.
+    pub fn metrics(&self) -> impl Collector + use<> {
+        Gauges(self.samples.lock().values().cloned().collect())
+    }
+}
+
+#[derive(Debug)]
+struct Gauges(Vec<Sample>);
+
+impl Collector for Gauges {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut gauge = |name: &str, help: &str, value: fn(&Sample) -> u64| {
+            let name = format!("kubelet_volume_stats_{name}");
+            let mut metric = encoder.encode_descriptor(&name, help, None, MetricType::Gauge)?;
+            self.0
+                .iter()
+                .try_for_each(|sample| metric.encode_family(&sample.labels)?.encode_gauge(&value(sample)))
         };
-        [
-            gauge("used_bytes", |sample| sample.usage.bytes),
-            gauge("capacity_bytes", |sample| sample.capacity),
-            gauge("available_bytes", |sample| sample.available),
-            gauge("inodes_used", |sample| sample.usage.inodes),
-        ]
-        .concat()
+        gauge("used_bytes", "Bytes in use.", |sample| sample.usage.bytes)?;
+        gauge("capacity_bytes", "Size of the claim.", |sample| sample.capacity)?;
+        gauge("available_bytes", "Bytes left.", |sample| sample.available)?;
+        gauge("inodes_used", "Inodes in use.", |sample| sample.usage.inodes)
     }
 }
