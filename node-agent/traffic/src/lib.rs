@@ -56,6 +56,17 @@ use self::{context::Context, services::host_network};
 /// How long a stopping agent waits for its load balancer addresses to be released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A failure of [`Traffic::attach`].
+#[derive(Debug, thiserror::Error)]
+pub enum AttachError {
+    /// The pod network did not attach the pod's namespace.
+    #[error(transparent)]
+    Network(skiff_pod_network::Error),
+    /// The pod's NetworkPolicies are not in force. All pods that waited for the same update share the cause.
+    #[error("network policies")]
+    Policies(#[source] Arc<skiff_pod_network::Error>),
+}
+
 /// The traffic of this node, as pods and the node's endpoints use it. Cheap to clone.
 #[derive(Clone)]
 pub struct Traffic {
@@ -156,12 +167,12 @@ impl Traffic {
     ///
     /// # Errors
     /// The pod has no address, or its rules are not in force. It must not run containers; the caller retries.
-    pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, String> {
+    pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, AttachError> {
         let attached = self.network().await.attach(pod::uid(pod), netns).await;
-        let address = attached.map_err(|error| chain(&error))?;
+        let address = attached.map_err(AttachError::Network)?;
         if is_new {
             let isolated = policy::isolate(&self.policies, address).await;
-            isolated.map_err(|message| format!("network policies: {message}"))?;
+            isolated.map_err(AttachError::Policies)?;
         }
         Ok(address)
     }

@@ -133,7 +133,7 @@ impl Node for Streams {
                 _ => instance.hold.as_ref(),
             };
             match hold {
-                Some(hold) if hold.reason.contains("ImagePull") => {
+                Some(hold) if hold.is_image_pull() => {
                     failed(400, format!("{text}: trying and failing to pull image"))
                 }
                 Some(hold) => failed(400, format!("{text}: {}", hold.reason)),
@@ -189,7 +189,7 @@ impl Node for Streams {
         let dirs = self.pods.config().dirs.pod(&object);
         let process = exec::process(&dirs, &id, request.command.clone(), request.tty)
             .await
-            .map_err(|message| failed(500, message))?;
+            .map_err(|error| failed(500, chain(&error)))?;
         let permit = admit(ns, PER_SESSION)?;
         let exec = Exec {
             container: id.clone(),

@@ -39,6 +39,9 @@ const GATHER: Duration = Duration::from_millis(50);
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// The result of one update of the rules, which every waiting pod gets.
+type ApplyResult = Result<(), Arc<skiff_pod_network::Error>>;
+
 /// The watches that rules are made from.
 struct Watches {
     client: Client,
@@ -135,7 +138,7 @@ fn watch_pods(client: Client, scope: &Scope, node: String) -> Seen<Pod, PodFacts
 /// What is to be known of the pods of this node.
 pub(crate) enum News {
     /// One has these addresses, and no container yet. The answer comes when its rules are in force.
-    Attached(PodAddress, oneshot::Sender<Result<(), String>>),
+    Attached(PodAddress, oneshot::Sender<ApplyResult>),
     /// One may have other labels.
     Relabelled,
 }
@@ -145,7 +148,7 @@ pub(crate) enum News {
 ///
 /// # Errors
 /// What the kernel refused, if the pod has any rules.
-pub(crate) async fn isolate(news: &mpsc::UnboundedSender<News>, address: PodAddress) -> Result<(), String> {
+pub(crate) async fn isolate(news: &mpsc::UnboundedSender<News>, address: PodAddress) -> ApplyResult {
     let (answer, answered) = oneshot::channel();
     let _ = news.send(News::Attached(address, answer));
     match answered.await {
@@ -174,7 +177,7 @@ pub(crate) fn start(
     };
     let set = async move |rules| {
         let network = context.network().await;
-        network.set_rules(rules).await.map_err(|error| chain(&error))
+        network.set_rules(rules).await.map_err(Arc::new)
     };
     let task = async move { follow(client, &node, own, set, news).await };
     tasks.spawn_essential("network policies", task);
@@ -186,7 +189,7 @@ async fn follow(
     client: Client,
     node: &str,
     own: impl AsyncFn() -> Vec<PodFacts>,
-    set: impl AsyncFn(Rules) -> Result<(), String>,
+    set: impl AsyncFn(Rules) -> ApplyResult,
     mut news: mpsc::UnboundedReceiver<News>,
 ) {
     let mut watches = Watches::new(client, node);
@@ -220,7 +223,7 @@ async fn follow(
                     set(rules.clone()).await
                 };
                 due = outcome.as_ref().err().map(|error| {
-                    warn!(error, "failed to apply NetworkPolicies");
+                    warn!(error = chain(error), "failed to apply NetworkPolicies");
                     Instant::now() + RETRY
                 });
                 for (address, answer) in waiting.drain(..) {

@@ -260,7 +260,10 @@ async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<
     let (given, mut taken) = mpsc::unbounded_channel();
     let set = async |rules| {
         given.send(rules).unwrap();
-        kernel.clone()
+        kernel.clone().map_err(|operation| {
+            let source = std::io::ErrorKind::Unsupported.into();
+            std::sync::Arc::new(skiff_pod_network::Error { operation, source })
+        })
     };
     let (sender, news) = mpsc::unbounded_channel();
     let answers = ["10.0.0.2", "10.0.0.3"].map(|address| {
@@ -278,6 +281,7 @@ async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<
     while let Some(rules) = taken.recv().await {
         all.push(rules);
     }
+    let answers = answers.map(|answer| answer.map_err(|error| error.operation.clone()));
     (answers, all)
 }
 
