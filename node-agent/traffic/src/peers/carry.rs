@@ -38,7 +38,7 @@ impl Streams {
         for name in unreached {
             let pause = match self.0.get(&name) {
                 Some(tried) if !tried.task.is_finished() || tried.begun.elapsed() < tried.pause => continue,
-                Some(tried) => (tried.pause * 2).min(LONGEST_PAUSE),
+                Some(tried) => skiff_backoff::doubled(tried.pause, LONGEST_PAUSE),
                 None => SHORTEST_PAUSE,
             };
             let task = tokio::spawn(carry(Arc::clone(context), Arc::clone(network), name.clone()));

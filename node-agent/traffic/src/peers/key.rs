@@ -1,9 +1,10 @@
 //! The tunnel's key and port, which stay the same for as long as the node does.
 
-use std::{io, io::Write as _, path::Path};
+use std::{io, path::Path};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
+use skiff_atomic_file::AtomicFile;
 use skiff_pod_network::versioned;
 
 /// Tried first, so that firewalls can be told; what other WireGuards listen on, too.
@@ -65,13 +66,7 @@ impl Key {
             private_key: BASE64_STANDARD.encode(self.secret),
             port: self.port,
         };
-        // Replaced in one step; a temporary file of ours is readable by nobody else from the start.
-        let dir = file.parent().unwrap_or(Path::new("."));
-        let mut temporary = tempfile::NamedTempFile::new_in(dir)?;
-        temporary.write_all(&serde_json::to_vec(&saved)?)?;
-        temporary.as_file().sync_all()?;
-        temporary.persist(file)?;
-        Ok(())
+        AtomicFile::new(file).private().write(serde_json::to_vec(&saved)?)
     }
 
     /// The public half, as it is written in annotations.

@@ -27,7 +27,7 @@ impl Retries {
         }
         let pause = match self.waiting.get(name) {
             None => FIRST,
-            Some((at, pause)) if *at <= now => (*pause * 2).min(LONGEST),
+            Some((at, pause)) if *at <= now => skiff_backoff::doubled(*pause, LONGEST),
             Some((_, pause)) => *pause,
         };
         self.waiting.insert(name.to_owned(), (now + pause, pause));
