@@ -13,6 +13,7 @@ mod admit;
 mod allocation;
 mod arrivals;
 pub mod cgroup;
+mod cgroup_update;
 mod cleanup;
 mod container;
 mod context;
@@ -21,6 +22,8 @@ mod etc;
 pub mod exec;
 mod fd;
 mod handle;
+mod instance_files;
+mod lifecycle;
 mod manager;
 mod message;
 pub mod model;
@@ -31,10 +34,10 @@ mod publish;
 mod resize;
 mod restore;
 mod runtime_class;
+mod sandbox;
 pub mod saved;
 mod shared;
 mod status;
-mod steps;
 pub mod supervisors;
 mod users;
 mod worker;
@@ -44,9 +47,9 @@ pub use self::{
     context::{Config, Dependencies},
     fd::Fd,
     handle::Handle,
+    instance_files::{discard, discard_instance},
     manager::Pods,
     probe::refused,
     runtime_class::HANDLERS as RUNTIME_HANDLERS,
     shared::{PodState, PodWorker},
-    steps::{discard, discard_instance},
 };

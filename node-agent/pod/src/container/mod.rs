@@ -2,6 +2,9 @@
 
 pub(crate) mod declared_volumes;
 mod devices;
+mod objects;
+mod rootfs;
+mod seccomp;
 pub(crate) mod spec;
 pub(crate) mod user;
 
@@ -11,14 +14,11 @@ use std::{
     io::ErrorKind,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
-use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::{ConfigMap, Container, Pod, PodSecurityContext, Secret, SecurityContext};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, SecurityContext};
 use kube::Api;
 use nix::sys::resource::{Resource, getrlimit};
-use parking_lot::Mutex;
 use skiff_image_pull::Source;
 use skiff_pod_spec::PodDirs;
 use skiff_pod_spec::path;
@@ -29,6 +29,7 @@ use skiff_volume as volume;
 use skiff_volume::Mounted;
 use skiff_volume::{Access, Bind, IdRanges};
 
+pub(crate) use self::objects::Seen;
 use crate::{cgroup, context::Context, env, handle::Handle, model};
 
 /// Default size at which a log is rotated, and files kept. Source: Kubernetes, "Log rotation".
@@ -79,13 +80,6 @@ pub(crate) struct Plan {
     pub seen: Arc<Seen>,
 }
 
-/// Config maps and secrets as containers of a pod last had them: they are started again also while the API does not answer.
-#[derive(Debug, Default)]
-pub(crate) struct Seen {
-    config_maps: Mutex<BTreeMap<String, ConfigMap>>,
-    secrets: Mutex<BTreeMap<String, Secret>>,
-}
-
 /// Creates and starts an instance.
 pub(crate) async fn start(context: &Arc<Context>, plan: Plan) -> Result<ContainerState, Failed> {
     let config = |message: String| Failed::Config {
@@ -96,9 +90,13 @@ pub(crate) async fn start(context: &Arc<Context>, plan: Plan) -> Result<Containe
     let (maps, secrets) = env::references(&plan.container);
     let namespace = pod::namespace(pod);
     let api = Api::namespaced(context.node.client.clone(), namespace);
-    let config_maps = fetch(api, maps, &plan.seen.config_maps).await.map_err(config)?;
+    let config_maps = objects::fetch(api, maps, &plan.seen.config_maps)
+        .await
+        .map_err(config)?;
     let api = Api::namespaced(context.node.client.clone(), namespace);
-    let secrets = fetch(api, secrets, &plan.seen.secrets).await.map_err(config)?;
+    let secrets = objects::fetch(api, secrets, &plan.seen.secrets)
+        .await
+        .map_err(config)?;
     let links = context.traffic.service_links(pod).await;
     let facts = context.facts(plan.pod_ips.clone());
     let process = match &plan.source {
@@ -264,7 +262,7 @@ fn build(
 
     let instance = dirs.instance(&container.name, plan.attempt);
     fs::create_dir_all(&instance).map_err(|error| broken(format!("create {instance:?}: {error}")))?;
-    let rootfs = rootfs(context, &plan.source, &instance).map_err(broken)?;
+    let rootfs = rootfs::create(context, &plan.source, &instance).map_err(broken)?;
     let mut binds = volume::binds(&plan.mounted, container, given).map_err(config)?;
     binds.extend(files(&dirs, container));
     let host_ipc = pod.spec.as_ref().is_some_and(|spec| spec.host_ipc == Some(true));
@@ -310,7 +308,7 @@ fn build(
         RootFs::Overlay { upper, .. } => upper.clone(),
     };
     volume::make_mount_points(&dirs, &binds).map_err(broken)?;
-    let filter = filter(context, &pod_security, &security).map_err(broken)?;
+    let filter = seccomp::filter(context, &pod_security, &security).map_err(broken)?;
     let value = spec::spec(&spec::Input {
         pod,
         container,
@@ -396,64 +394,6 @@ fn wanted_user(pod: &PodSecurityContext, container: &SecurityContext) -> user::W
     }
 }
 
-/// The system calls a container may make. Profiles of the node are files below `<data>/seccomp`.
-fn filter(
-    context: &Context,
-    pod: &PodSecurityContext,
-    container: &SecurityContext,
-) -> Result<spec::Filter, String> {
-    let Some(profile) = container
-        .seccomp_profile
-        .as_ref()
-        .or(pod.seccomp_profile.as_ref())
-    else {
-        return Ok(spec::Filter::Default);
-    };
-    match profile.type_.as_str() {
-        "Unconfined" => Ok(spec::Filter::Unconfined),
-        "Localhost" => {
-            let name = profile.localhost_profile.as_deref().unwrap_or_default();
-            let dir = context.config.dirs.data.join("seccomp");
-            seccomp_file(&dir, Path::new(name))
-                .map(spec::Filter::Profile)
-                .map_err(|message| format!("cannot load seccomp profile {:?}: {message}", dir.join(name)))
-        }
-        _ => Ok(spec::Filter::Default),
-    }
-}
-
-/// A profile in the form of the OCI configuration, as Kubernetes' own examples are.
-fn seccomp_file(dir: &Path, name: &Path) -> Result<serde_json::Value, String> {
-    use std::path::Component::{CurDir, Normal};
-    if !name.components().all(|part| matches!(part, Normal(_) | CurDir)) {
-        return Err("the path is outside the seccomp profile directory".into());
-    }
-    let text = fs::read(dir.join(name)).map_err(|error| error.to_string())?;
-    let profile: oci_spec::runtime::LinuxSeccomp =
-        serde_json::from_slice(&text).map_err(|error| error.to_string())?;
-    serde_json::to_value(profile).map_err(|error| error.to_string())
-}
-
-fn rootfs(context: &Context, source: &Source, instance: &Path) -> Result<RootFs, String> {
-    match source {
-        Source::Bundle { rootfs, .. } => Ok(RootFs::Dir(rootfs.clone())),
-        Source::Image(image) => {
-            let (upper, work) = (instance.join("upper"), instance.join("work"));
-            for dir in [&upper, &work] {
-                // A writable layer belongs to one instance; what is there is of one that never ran.
-                skiff_sys::tree::remove(dir).map_err(|error| error.to_string())?;
-                fs::create_dir_all(dir).map_err(|error| format!("create {dir:?}: {error}"))?;
-            }
-            Ok(RootFs::Overlay {
-                lower: image.layers.clone(),
-                upper,
-                work,
-                userxattr: context.config.rootless,
-            })
-        }
-    }
-}
-
 /// `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, unless the container mounts its own.
 fn files(dirs: &PodDirs, container: &Container) -> Vec<Bind> {
     let own = |path: &str| {
@@ -485,102 +425,4 @@ fn files(dirs: &PodDirs, container: &Container) -> Vec<Bind> {
         propagation: None,
     })
     .collect()
-}
-
-/// How long the API is given to answer for an object that was seen before.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Reads at a time for one container, so that its names do not queue ahead of the requests of other pods.
-const CONCURRENT_READS: usize = 6;
-
-/// Objects by name; those that are missing are left out. Of one that can't be asked for now, what was seen last counts.
-async fn fetch<K>(
-    api: Api<K>,
-    names: Vec<String>,
-    seen: &Mutex<BTreeMap<String, K>>,
-) -> Result<BTreeMap<String, K>, String>
-where
-    K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
-{
-    let started = tokio::time::Instant::now();
-    let reads = futures::stream::iter(names).map(|name| {
-        let api = api.clone();
-        let timeout = match seen.lock().contains_key(&name) {
-            true => REFRESH_TIMEOUT.saturating_sub(started.elapsed()),
-            false => Duration::MAX,
-        };
-        async move {
-            let answer = tokio::time::timeout(timeout, api.get_opt(&name)).await;
-            let late = |late: tokio::time::error::Elapsed| Err(kube::Error::Service(late.into()));
-            (answer.unwrap_or_else(late), name)
-        }
-    });
-    let found: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;
-    let mut map = BTreeMap::new();
-    let mut seen = seen.lock();
-    for (answer, name) in found {
-        let object = match answer {
-            Ok(None) => {
-                seen.remove(&name);
-                continue;
-            }
-            Ok(Some(object)) => object,
-            Err(error) => {
-                let failed = || format!("get {name}: {}", skiff_error_chain::chain(&error));
-                seen.get(&name).cloned().ok_or_else(failed)?
-            }
-        };
-        seen.insert(name.clone(), object.clone());
-        map.insert(name, object);
-    }
-    Ok(map)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicU16, Ordering};
-
-    use serde_json::json;
-
-    use super::*;
-
-    /// Instead of a status: the API is there and does not answer.
-    const SILENT: u16 = 0;
-
-    #[tokio::test(start_paused = true)]
-    async fn what_a_container_had_before_counts_while_the_api_does_not_answer() {
-        let code = Arc::new(AtomicU16::new(503));
-        let answers = Arc::clone(&code);
-        let answer = move |_: http::Request<kube::client::Body>| {
-            let code = answers.load(Ordering::Relaxed);
-            let reason = if code == 404 { "NotFound" } else { "" };
-            let body = match code {
-                200 => json!({"metadata": {"name": "m"}, "data": {"key": "value"}}),
-                _ => {
-                    json!({"kind": "Status", "status": "Failure", "message": "", "reason": reason, "code": code})
-                }
-            };
-            let answer = http::Response::builder().status(code);
-            let answer = answer.body(kube::client::Body::from(body.to_string().into_bytes()));
-            async move {
-                if code == SILENT {
-                    std::future::pending::<()>().await;
-                }
-                answer
-            }
-        };
-        let client = kube::Client::new(tower::service_fn(answer), "default");
-        let seen = Mutex::default();
-        let get = async |now: u16| {
-            code.store(now, Ordering::Relaxed);
-            let api: Api<ConfigMap> = Api::namespaced(client.clone(), "n");
-            let found = fetch(api, vec!["m".to_owned()], &seen).await;
-            found.map(|map| map.contains_key("m"))
-        };
-        assert!(get(503).await.is_err());
-        assert_eq!(get(200).await, Ok(true));
-        assert_eq!(get(503).await, Ok(true));
-        assert_eq!(get(SILENT).await, Ok(true));
-        assert_eq!(get(404).await, Ok(false));
-        assert!(get(503).await.is_err());
-    }
 }

@@ -11,7 +11,7 @@ use super::Worker;
 use crate::{
     admit,
     model::{self, Image, Sandbox, State},
-    restore, steps,
+    restore,
 };
 
 impl Worker {
@@ -49,14 +49,7 @@ impl Worker {
                 None if pod::host_network(&self.pod) => Sandbox::Ready(None),
                 None => Sandbox::Creating,
             };
-            steps::attach(
-                &self.context,
-                &self.pod,
-                handle,
-                self.view.ip,
-                self.leaving.clone(),
-                &self.sender,
-            );
+            self.attach_sandbox(handle);
             for (name, attempt) in self.view.adopt(&self.pod) {
                 self.exits.insert(name.clone(), CancellationToken::new());
                 self.unprobed.push((name, attempt));

@@ -12,10 +12,10 @@ use tracing::{debug, info, warn};
 
 use super::{Worker, container_name, hold};
 use crate::{
-    container,
+    cgroup_update, container, instance_files, lifecycle,
     message::Msg,
     model::{self, Ended, Image, Sandbox, State, Step, Unhealthy},
-    plan, probe, restore, status, steps,
+    plan, probe, restore, status,
 };
 
 impl Worker {
@@ -132,7 +132,7 @@ impl Worker {
         };
         let (context, sender) = (self.context.clone(), self.sender.clone());
         tokio::spawn(async move {
-            steps::resize_sandbox(&context, &plan.pod, &plan.handle).await;
+            cgroup_update::resize_sandbox(&context, &plan.pod, &plan.handle).await;
             let result = container::start(&context, plan).await;
             let _ = sender.send(Msg::Started(name, attempt, result));
         });
@@ -170,7 +170,7 @@ impl Worker {
         let (Some(handle), Some(exited)) = (self.handle.clone(), self.exits.get(&name).cloned()) else {
             return;
         };
-        let stop = steps::Stop {
+        let stop = lifecycle::Stop {
             container,
             id,
             signal,
@@ -179,7 +179,12 @@ impl Worker {
             exited,
             pod_ip: self.ip(),
         };
-        let task = tokio::spawn(steps::stop(self.context.clone(), self.pod.clone(), handle, stop));
+        let task = tokio::spawn(lifecycle::stop(
+            self.context.clone(),
+            self.pod.clone(),
+            handle,
+            stop,
+        ));
         self.stops.insert(name, task.abort_handle());
     }
 
@@ -259,7 +264,7 @@ impl Worker {
                         let id = model::instance_id(&name, attempt);
                         let task = tokio::spawn(async move {
                             let result =
-                                steps::hook(&context, &pod, &handle, &container, &id, &hook, ip).await;
+                                lifecycle::hook(&context, &pod, &handle, &container, &id, &hook, ip).await;
                             let _ = sender.send(Msg::Hooked(name, attempt, result));
                         });
                         self.tasks
@@ -449,7 +454,7 @@ impl Worker {
         }
         self.stops.remove(&name);
         self.end_tasks(&name);
-        steps::remove(self.handle.clone(), &self.dirs, &name, attempt);
+        instance_files::remove(self.handle.clone(), &self.dirs, &name, attempt);
     }
 
     pub(super) fn end_tasks(&mut self, name: &str) {

@@ -1,9 +1,10 @@
 //! One pod's task. Everything that happens to the pod comes in as a [`Msg`], changes the view, and leads to a new plan;
-//! what the plan asks for runs beside the task ([`super::steps`]) and reports back as a message.
+//! what the plan asks for runs in tasks of its own and reports back as a message.
 
 mod adopt;
 mod instances;
 mod resizing;
+mod sandboxing;
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -32,7 +33,7 @@ use crate::{
     model::{self, Hold, Sandbox, Step, View},
     plan::{self, Action, Plan},
     publish::{self, Wanted},
-    resize, restore, saved, status, steps,
+    resize, restore, saved, status,
 };
 use crate::{
     message::Msg,
@@ -199,20 +200,8 @@ impl Worker {
                 self.view.sandbox = Sandbox::Creating;
                 match &self.handle {
                     // Only the network was missing.
-                    Some(handle) => steps::attach(
-                        &self.context,
-                        &self.pod,
-                        Arc::clone(handle),
-                        self.view.ip,
-                        self.leaving.clone(),
-                        &self.sender,
-                    ),
-                    None => steps::sandbox(
-                        &self.context,
-                        &self.allocated_pod(),
-                        self.leaving.clone(),
-                        &self.sender,
-                    ),
+                    Some(handle) => self.attach_sandbox(Arc::clone(handle)),
+                    None => self.create_sandbox(),
                 }
             }
             Action::Volumes => {
@@ -245,7 +234,7 @@ impl Worker {
                 tasks.into_iter().flatten().for_each(|task| task.abort());
                 *self.shared.handle.write() = None;
                 self.mounted = None;
-                steps::teardown(&self.context, &self.pod, self.handle.take(), &self.sender);
+                self.tear_down_sandbox();
             }
             // Asked for by `publish`, after the last status; and by `run`.
             Action::Finalize | Action::Forget => {}

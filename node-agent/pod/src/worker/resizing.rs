@@ -8,10 +8,10 @@ use tracing::{info, warn};
 use super::{Worker, hold};
 use crate::{
     allocation::Conflict,
-    cgroup,
+    cgroup, cgroup_update,
     message::Msg,
     model::{self, PendingResize, Step},
-    resize, steps,
+    resize,
 };
 
 /// Seconds until a failed cgroup update is retried.
@@ -83,7 +83,7 @@ impl Worker {
         let (context, pod, sender) = (self.context.clone(), self.pod.clone(), self.sender.clone());
         tokio::spawn(async move {
             let id = model::instance_id(&name, attempt);
-            let result = steps::resize(&context, &pod, &handle, &container, id).await;
+            let result = cgroup_update::resize(&context, &pod, &handle, &container, id).await;
             let given = Some(container.resources.unwrap_or_default());
             let _ = sender.send(Msg::Resized(name, attempt, given, result));
         });

@@ -1,0 +1,43 @@
+//! Applies a resize to the cgroups of a running pod.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_error_chain::chain;
+use tracing::debug;
+
+use crate::{cgroup, context::Context, handle::Handle};
+
+/// Gives a running container, and the pod's own group, what they ask for now. Where there are no limits, there is nothing to do.
+pub(crate) async fn resize(
+    context: &Context,
+    pod: &Pod,
+    handle: &Arc<Handle>,
+    container: &Container,
+    id: String,
+) -> Result<(), String> {
+    if !context.config.cgroups.any {
+        return Ok(());
+    }
+    let whole = cgroup::changed(cgroup::pod_resources(&context.config.cgroups, pod));
+    let own = cgroup::changed(cgroup::container_resources(&context.config.cgroups, container));
+    let changed = handle.call(move |pod| {
+        // More goes to the pod first, less to the container: the kernel refuses the other order.
+        let first = pod.update_pod(&whole);
+        pod.update(&id, &own)?;
+        first.or_else(|_| pod.update_pod(&whole))
+    });
+    changed.await.map_err(|error| chain(&error))
+}
+
+/// Updates the pod's cgroup before a container starts, in case the pod was resized while that container was not running.
+pub(crate) async fn resize_sandbox(context: &Context, pod: &Pod, handle: &Arc<Handle>) {
+    if !context.config.cgroups.any || pod.metadata.generation <= Some(1) {
+        return;
+    }
+    let whole = cgroup::changed(cgroup::pod_resources(&context.config.cgroups, pod));
+    // Lower limits are refused while another container has yet to shrink; its resize sets them.
+    if let Err(error) = handle.call(move |pod| pod.update_pod(&whole)).await {
+        debug!(%error, "update the cgroup of a pod");
+    }
+}

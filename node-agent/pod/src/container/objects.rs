@@ -1,0 +1,116 @@
+//! Fetches the ConfigMaps and Secrets that a container's environment refers to.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kube::Api;
+use parking_lot::Mutex;
+
+/// Config maps and secrets as containers of a pod last had them: they are started again also while the API does not answer.
+#[derive(Debug, Default)]
+pub(crate) struct Seen {
+    pub(super) config_maps: Mutex<BTreeMap<String, ConfigMap>>,
+    pub(super) secrets: Mutex<BTreeMap<String, Secret>>,
+}
+
+/// How long the API is given to answer for an object that was seen before.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Reads at a time for one container, so that its names do not queue ahead of the requests of other pods.
+const CONCURRENT_READS: usize = 6;
+
+/// Objects by name; those that are missing are left out. Of one that can't be asked for now, what was seen last counts.
+pub(super) async fn fetch<K>(
+    api: Api<K>,
+    names: Vec<String>,
+    seen: &Mutex<BTreeMap<String, K>>,
+) -> Result<BTreeMap<String, K>, String>
+where
+    K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
+{
+    let started = tokio::time::Instant::now();
+    let reads = futures::stream::iter(names).map(|name| {
+        let api = api.clone();
+        let timeout = match seen.lock().contains_key(&name) {
+            true => REFRESH_TIMEOUT.saturating_sub(started.elapsed()),
+            false => Duration::MAX,
+        };
+        async move {
+            let answer = tokio::time::timeout(timeout, api.get_opt(&name)).await;
+            let late = |late: tokio::time::error::Elapsed| Err(kube::Error::Service(late.into()));
+            (answer.unwrap_or_else(late), name)
+        }
+    });
+    let found: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;
+    let mut map = BTreeMap::new();
+    let mut seen = seen.lock();
+    for (answer, name) in found {
+        let object = match answer {
+            Ok(None) => {
+                seen.remove(&name);
+                continue;
+            }
+            Ok(Some(object)) => object,
+            Err(error) => {
+                let failed = || format!("get {name}: {}", skiff_error_chain::chain(&error));
+                seen.get(&name).cloned().ok_or_else(failed)?
+            }
+        };
+        seen.insert(name.clone(), object.clone());
+        map.insert(name, object);
+    }
+    Ok(map)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicU16, Ordering},
+    };
+
+    use serde_json::json;
+
+    use super::*;
+
+    /// Instead of a status: the API is there and does not answer.
+    const SILENT: u16 = 0;
+
+    #[tokio::test(start_paused = true)]
+    async fn what_a_container_had_before_counts_while_the_api_does_not_answer() {
+        let code = Arc::new(AtomicU16::new(503));
+        let answers = Arc::clone(&code);
+        let answer = move |_: http::Request<kube::client::Body>| {
+            let code = answers.load(Ordering::Relaxed);
+            let reason = if code == 404 { "NotFound" } else { "" };
+            let body = match code {
+                200 => json!({"metadata": {"name": "m"}, "data": {"key": "value"}}),
+                _ => {
+                    json!({"kind": "Status", "status": "Failure", "message": "", "reason": reason, "code": code})
+                }
+            };
+            let answer = http::Response::builder().status(code);
+            let answer = answer.body(kube::client::Body::from(body.to_string().into_bytes()));
+            async move {
+                if code == SILENT {
+                    std::future::pending::<()>().await;
+                }
+                answer
+            }
+        };
+        let client = kube::Client::new(tower::service_fn(answer), "default");
+        let seen = Mutex::default();
+        let get = async |now: u16| {
+            code.store(now, Ordering::Relaxed);
+            let api: Api<ConfigMap> = Api::namespaced(client.clone(), "n");
+            let found = fetch(api, vec!["m".to_owned()], &seen).await;
+            found.map(|map| map.contains_key("m"))
+        };
+        assert!(get(503).await.is_err());
+        assert_eq!(get(200).await, Ok(true));
+        assert_eq!(get(503).await, Ok(true));
+        assert_eq!(get(SILENT).await, Ok(true));
+        assert_eq!(get(404).await, Ok(false));
+        assert!(get(503).await.is_err());
+    }
+}

@@ -1,0 +1,50 @@
+//! Removes container instances that have exited, and their files.
+
+use std::{path::Path, sync::Arc};
+
+use skiff_pod_spec::PodDirs;
+use skiff_tasks::offload::on_path;
+use tracing::{debug, warn};
+
+use crate::{container::declared_volumes, handle::Handle, model};
+
+/// Removes an instance that has ended, and the writable layer of the one before: nobody looks at it again.
+pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, attempt: u32) {
+    let id = model::instance_id(name, attempt);
+    let (dirs, name) = (dirs.clone(), name.to_owned());
+    tokio::spawn(async move {
+        if let Some(handle) = handle
+            && let Err(error) = handle.call(move |pod| pod.remove(&id)).await
+        {
+            debug!(%error, "remove a container that has ended");
+        }
+        let lane = dirs.containers().join(&name);
+        let remove = move || {
+            // Logs: the last and the one before stay.
+            if let Some(old) = attempt.checked_sub(2) {
+                discard_instance(&dirs, &name, old);
+            }
+            for part in ["upper", "work", declared_volumes::DIR] {
+                discard(&dirs.instance(&name, attempt).join(part));
+            }
+        };
+        on_path(&lane, remove).await;
+    });
+}
+
+/// Removes the logs and files of an instance that another has followed.
+pub fn discard_instance(dirs: &PodDirs, name: &str, attempt: u32) {
+    let path = dirs.log(name, attempt);
+    let _ = std::fs::remove_file(&path);
+    for rotated in 1..10 {
+        let _ = std::fs::remove_file(path.with_extension(format!("log.{rotated}")));
+    }
+    discard(&dirs.instance(name, attempt));
+}
+
+/// Removes files of an instance that has ended. A failure is only logged: the pod's teardown tries again and reports it.
+pub fn discard(path: &Path) {
+    if let Err(error) = skiff_sys::tree::remove(path) {
+        warn!(%error, "failed to remove the files of a container");
+    }
+}

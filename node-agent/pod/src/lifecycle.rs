@@ -1,0 +1,183 @@
+//! Stops containers gracefully and runs their lifecycle hooks.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+use skiff_pod_spec::pod;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use crate::{context::Context, exec, handle::Handle, probe};
+
+/// How a container is told to end.
+pub(crate) struct Stop {
+    /// Container.
+    pub container: Container,
+    /// Instance.
+    pub id: String,
+    /// The image's stop signal.
+    pub signal: Option<String>,
+    /// Seconds until SIGKILL.
+    pub grace_s: i64,
+    /// Run the preStop hook.
+    pub hook: bool,
+    /// Done when the process has ended.
+    pub exited: CancellationToken,
+    /// Address of the pod, for hooks.
+    pub pod_ip: IpAddr,
+}
+
+/// preStop hook, signal, and SIGKILL at the end of the grace period.
+pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handle>, stop: Stop) {
+    if stop.grace_s == 0 {
+        return kill(&handle, stop.id).await;
+    }
+    let grace = seconds(stop.grace_s, 1);
+    let deadline = tokio::time::Instant::now() + grace;
+    let lifecycle = stop.container.lifecycle.clone().unwrap_or_default();
+    if stop.hook
+        && let Some(pre_stop) = &lifecycle.pre_stop
+    {
+        let run = hook(
+            &context,
+            &pod,
+            &handle,
+            &stop.container,
+            &stop.id,
+            pre_stop,
+            stop.pod_ip,
+        );
+        tokio::select! {
+            result = run => if let Err(message) = result {
+                warn!(container = stop.container.name, message, "preStop hook failed");
+                let field = pod::field_path(&stop.container, &pod);
+                // What the hook said may be secret: it is in the agent's log, not in an event.
+                let text = "PreStopHook failed".to_owned();
+                context.node.events.pod(&pod, Some(field), true, "FailedPreStopHook", text);
+            },
+            () = stop.exited.cancelled() => return,
+            () = tokio::time::sleep_until(deadline) => {}
+        }
+    }
+    let name = lifecycle.stop_signal.or(stop.signal).unwrap_or_default();
+    let signal = signal_number(&name).unwrap_or(nix::libc::SIGTERM);
+    let id = stop.id.clone();
+    if let Err(error) = handle
+        .call(move |supervisor| supervisor.kill(&id, signal, false))
+        .await
+    {
+        debug!(%error, "signal a container");
+    }
+    // A hook that took the whole period leaves the process two seconds, as Kubernetes documents.
+    let last = if deadline <= tokio::time::Instant::now() {
+        tokio::time::Instant::now() + Duration::from_secs(2)
+    } else {
+        deadline
+    };
+    tokio::select! {
+        () = stop.exited.cancelled() => return,
+        () = tokio::time::sleep_until(last) => {}
+    }
+    kill(&handle, stop.id).await;
+}
+
+/// Converts a pod's number of seconds, or returns `if_negative`. It is capped at 136 years, because adding more to an instant can panic.
+fn seconds(count: i64, if_negative: u64) -> Duration {
+    Duration::from_secs(u64::try_from(count.min(u32::MAX.into())).unwrap_or(if_negative))
+}
+
+async fn kill(handle: &Arc<Handle>, id: String) {
+    if let Err(error) = handle
+        .call(move |supervisor| supervisor.kill(&id, nix::libc::SIGKILL, true))
+        .await
+    {
+        warn!(%error, "failed to kill a container");
+    }
+}
+
+/// `SIGTERM`, `TERM`, `15` or `SIGRTMIN+3` as a number.
+pub(crate) fn signal_number(name: &str) -> Option<i32> {
+    let name = name.trim().to_uppercase();
+    if let Ok(number) = name.parse::<i32>() {
+        return (1..=64).contains(&number).then_some(number);
+    }
+    let full = if name.starts_with("SIG") {
+        name
+    } else {
+        format!("SIG{name}")
+    };
+    // 34 and 64 with glibc, which images expect.
+    if let Some(offset) = full.strip_prefix("SIGRTMIN") {
+        let offset = offset.trim_start_matches('+');
+        return if offset.is_empty() {
+            Some(34)
+        } else {
+            offset.parse::<u8>().ok().map(|n| 34 + i32::from(n))
+        };
+    }
+    if let Some(offset) = full.strip_prefix("SIGRTMAX") {
+        let offset = offset.trim_start_matches('-');
+        return if offset.is_empty() {
+            Some(64)
+        } else {
+            offset.parse::<u8>().ok().map(|n| 64 - i32::from(n))
+        };
+    }
+    full.parse::<nix::sys::signal::Signal>()
+        .ok()
+        .map(|signal| signal as i32)
+}
+
+/// Runs a lifecycle hook to its end.
+pub(crate) async fn hook(
+    context: &Context,
+    pod: &Pod,
+    handle: &Arc<Handle>,
+    container: &Container,
+    id: &str,
+    hook: &LifecycleHandler,
+    ip: IpAddr,
+) -> Result<(), String> {
+    if let Some(exec) = &hook.exec {
+        let command = exec.command.clone().unwrap_or_default();
+        let (code, output) = exec::run(&context.config.dirs.pod(pod), handle, id, command, 10 << 10).await?;
+        return if code == 0 {
+            Ok(())
+        } else {
+            Err(format!(
+                "command exited with {code}: {}",
+                String::from_utf8_lossy(&output)
+            ))
+        };
+    }
+    if let Some(http) = &hook.http_get {
+        // Any answer will do: of a hook the kubelet does not look at the status either.
+        let caller = probe::Caller::Lifecycle;
+        let endpoint = probe::Endpoint::of(container, http.host.as_deref(), &http.port, ip)?;
+        let client = probe::Client::of(context, pod);
+        return probe::get(&client, &endpoint, http, caller, Duration::from_secs(3600))
+            .await
+            .map(drop);
+    }
+    if let Some(sleep) = &hook.sleep {
+        tokio::time::sleep(seconds(sleep.seconds, 0)).await;
+        return Ok(());
+    }
+    // Source: the API's documentation of `LifecycleHandler.tcpSocket`: accepted for compatibility, fails at run time.
+    Err("a lifecycle hook takes exec, httpGet or sleep, and nothing else".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signals_have_many_names() {
+        assert_eq!(signal_number("SIGQUIT"), Some(3));
+        assert_eq!(signal_number("usr1"), Some(10));
+        assert_eq!(signal_number("15"), Some(15));
+        assert_eq!(signal_number("SIGRTMIN+3"), Some(37));
+        assert_eq!(signal_number(""), None);
+        assert_eq!(signal_number("NOPE"), None);
+    }
+}

@@ -1,0 +1,167 @@
+//! Creates, attaches and tears down a pod's sandbox: its supervisor, network and `/etc` files.
+
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_backoff::Backoff;
+use skiff_error_chain::chain;
+use skiff_pod_network::PodAddress;
+use skiff_pod_spec::pod::{self, uid};
+use skiff_runtime::supervisor;
+use skiff_tasks::offload::{blocking, on_path};
+use skiff_volume as volume;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{
+    cgroup, cleanup,
+    context::Context,
+    handle::{Handle, Notice},
+    runtime_class, users,
+};
+
+/// Starts the supervisor and attaches the sandbox. The supervisor's notices go to `listener`. `leaving` is cancelled when the sandbox is
+/// no longer needed.
+pub(crate) async fn create(
+    context: &Arc<Context>,
+    pod: &Arc<Pod>,
+    leaving: &CancellationToken,
+    listener: impl Fn(Notice) -> bool + Send + 'static,
+) -> Result<(Arc<Handle>, Option<PodAddress>), String> {
+    runtime_class::check(&context.node.client, pod)
+        .await
+        .map_err(|error| chain(&error))?;
+    let dirs = context.config.dirs.pod(pod);
+    let spec = pod.spec.clone().unwrap_or_default();
+    if let Some(message) = cgroup::unenforced_warning(pod, &context.config.cgroups) {
+        context
+            .node
+            .events
+            .pod(pod, None, true, cgroup::LIMITS_NOT_ENFORCED, message);
+    }
+    context.traffic.warn_of_host_network_limits(pod);
+    let host_network = pod::host_network(pod);
+    let sysctls = spec
+        .security_context
+        .iter()
+        .flat_map(|security| security.sysctls.iter().flatten());
+    let mut sandbox = supervisor::Sandbox {
+        dir: dirs.run.clone(),
+        uid: uid(pod).to_owned(),
+        hostname: (!host_network).then(|| context.hostname(pod)),
+        net: !host_network,
+        ipc: !spec.host_ipc.unwrap_or(false),
+        shared_pid: spec.share_process_namespace.unwrap_or(false),
+        host_pid: spec.host_pid.unwrap_or(false),
+        users: None,
+        sysctls: sysctls
+            .map(|sysctl| (sysctl.name.clone(), sysctl.value.clone()))
+            .collect(),
+        cgroup: context
+            .config
+            .cgroups
+            .any
+            .then(|| cgroup::pod_path(&context.config.dirs.run, pod)),
+        resources: context
+            .config
+            .cgroups
+            .any
+            .then(|| cgroup::pod_resources(&context.config.cgroups, pod)),
+    };
+    let owner = Arc::clone(context);
+    // Without root no pod has the host's users.
+    let own_users = pod::own_users(pod) && !context.config.rootless;
+    let supervisor = blocking(move || {
+        let _chosen = match own_users {
+            true => Some(users::choose(&owner.config.dirs.run, &mut sandbox)?),
+            false => None,
+        };
+        match owner.spawner.create_pod(&sandbox) {
+            // An agent that ended just now had it made, and nobody knew of it yet.
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+                let found = supervisor::Pod::adopt(&sandbox.dir)?;
+                for container in found.list()? {
+                    found.remove(&container.id)?;
+                }
+                Ok(found)
+            }
+            made => made,
+        }
+    })
+    .await
+    .map_err(|error| format!("start the supervisor: {error}"))?;
+    let handle = Handle::new(supervisor, listener).map_err(|error| error.to_string())?;
+    match attach(context, pod, &handle, None, leaving).await {
+        Ok(ip) => Ok((handle, ip)),
+        Err(message) => {
+            let _ = handle.call(supervisor::Pod::stop).await;
+            Err(message)
+        }
+    }
+}
+
+/// Attaches a sandbox to the pod network and writes its `/etc` files. `known` is the address that an adopted sandbox already has.
+pub(crate) async fn attach(
+    context: &Arc<Context>,
+    pod: &Arc<Pod>,
+    handle: &Arc<Handle>,
+    known: Option<PodAddress>,
+    leaving: &CancellationToken,
+) -> Result<Option<PodAddress>, String> {
+    let dirs = context.config.dirs.pod(pod);
+    let ip = if pod::host_network(pod) {
+        None
+    } else {
+        let netns = handle
+            .netns()
+            .map_err(|error| format!("network namespace: {error}"))?;
+        tokio::select! {
+            _ = context.traffic.network() => {}
+            () = leaving.cancelled() => return Err("the pod ended before the node's network was up".into()),
+        }
+        Some(context.traffic.attach(pod, netns, known.is_none()).await?)
+    };
+    let owned = (Arc::clone(context), dirs.clone(), Arc::clone(pod));
+    let write_etc = move || {
+        let (context, dirs, pod) = owned;
+        context.write_etc(&dirs, &pod, ip)
+    };
+    on_path(&dirs.data, write_etc)
+        .await
+        .map_err(|error| format!("{:?}: {error}", dirs.data))?;
+    let adapted = context.traffic.adapt_host_network_names(pod, &dirs.data);
+    if let Some(Err(error)) = leaving.run_until_cancelled(adapted).await {
+        return Err(format!("{:?}: {error}", dirs.data));
+    }
+    Ok(ip)
+}
+
+/// Stops the supervisor, detaches the network and tears down the volumes. Retries until it succeeds.
+pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<Handle>>) {
+    let dirs = context.config.dirs.pod(pod);
+    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+    if let Some(handle) = handle {
+        while let Err(error) = handle.call(supervisor::Pod::stop).await {
+            // Gone is what was wanted.
+            if dirs.run.join("state.json").exists() && may_be_running(&error) {
+                warn!(%error, "failed to stop a supervisor");
+                let text = format!("Cannot stop the pod sandbox, will retry: {error}");
+                context.node.events.pod(pod, None, true, "FailedKillPod", text);
+                tokio::time::sleep(backoff.next_delay()).await;
+                continue;
+            }
+            break;
+        }
+    }
+    context.traffic.detach(pod).await;
+    // The logs and `pod.json` stay until the object is gone.
+    cleanup::retry(context, Some(pod), || volume::tear_down(&dirs)).await;
+}
+
+fn may_be_running(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
+    !matches!(
+        error.kind(),
+        NotFound | ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof
+    )
+}
