@@ -1,12 +1,16 @@
 //! Applies a resize to the cgroups of a running pod.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use skiff_error_chain::chain;
 use tracing::debug;
 
 use crate::{cgroup, context::Context, handle::Handle};
+
+/// The supervisor refused a cgroup update, or did not answer.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct ResizeError(io::Error);
 
 /// Gives a running container, and the pod's own group, what they ask for now. Where there are no limits, there is nothing to do.
 pub(crate) async fn resize(
@@ -15,7 +19,7 @@ pub(crate) async fn resize(
     handle: &Arc<Handle>,
     container: &Container,
     id: String,
-) -> Result<(), String> {
+) -> Result<(), ResizeError> {
     if !context.config.cgroups.any {
         return Ok(());
     }
@@ -27,7 +31,7 @@ pub(crate) async fn resize(
         pod.update(&id, &own)?;
         first.or_else(|_| pod.update_pod(&whole))
     });
-    changed.await.map_err(|error| chain(&error))
+    changed.await.map_err(ResizeError)
 }
 
 /// Updates the pod's cgroup before a container starts, in case the pod was resized while that container was not running.

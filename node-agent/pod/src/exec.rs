@@ -1,8 +1,7 @@
 //! Runs commands in containers, for probes, hooks and `kubectl exec`.
 
-use std::{fs, sync::Arc};
+use std::{fs, io, path::PathBuf, sync::Arc};
 
-use skiff_error_chain::chain;
 use skiff_pod_spec::PodDirs;
 use skiff_runtime::supervisor::{self, Exec};
 use skiff_tasks::offload::on_path;
@@ -10,26 +9,55 @@ use tokio::io::AsyncReadExt as _;
 
 use crate::{container::PROCESS, fd::Fd, handle::Handle};
 
+/// Why a command could not be run in a container.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum ExecError {
+    #[error("bad container id {0:?}")]
+    BadContainerId(String),
+    #[error("{path:?}")]
+    ReadProcess { path: PathBuf, source: io::Error },
+    #[error("{path:?}")]
+    ParseProcess {
+        path: PathBuf,
+        source: serde_json::Error,
+    },
+    #[error("you must specify at least one command for the container")]
+    EmptyCommand,
+    #[error(transparent)]
+    Start(io::Error),
+    #[error("the container has exited")]
+    ContainerExited,
+}
+
 /// The OCI process of an exec: the container's own with another command. Source: the note made at its creation.
 pub async fn process(
     dirs: &PodDirs,
     id: &str,
     command: Vec<String>,
     tty: bool,
-) -> Result<oci_spec::runtime::Process, String> {
+) -> Result<oci_spec::runtime::Process, ExecError> {
     let (container, attempt) = id
         .rsplit_once('-')
-        .ok_or_else(|| format!("bad container id {id:?}"))?;
-    let attempt = attempt.parse().map_err(|_| format!("bad container id {id:?}"))?;
+        .ok_or_else(|| ExecError::BadContainerId(id.to_owned()))?;
+    let attempt = attempt
+        .parse()
+        .map_err(|_| ExecError::BadContainerId(id.to_owned()))?;
     let path = dirs.instance(container, attempt).join(PROCESS);
     let file = path.clone();
     let text = on_path(&path, move || fs::read(file))
         .await
-        .map_err(|error| format!("{path:?}: {error}"))?;
-    let mut process: serde_json::Value =
-        serde_json::from_slice(&text).map_err(|error| format!("{path:?}: {error}"))?;
+        .map_err(|source| ExecError::ReadProcess {
+            path: path.clone(),
+            source,
+        })?;
+    let malformed = |source| ExecError::ParseProcess {
+        path: path.clone(),
+        source,
+    };
+    let mut process: serde_json::Value = serde_json::from_slice(&text).map_err(malformed)?;
     if command.is_empty() {
-        return Err("you must specify at least one command for the container".into());
+        return Err(ExecError::EmptyCommand);
     }
     process["args"] = command.into();
     process["terminal"] = tty.into();
@@ -41,7 +69,7 @@ pub async fn process(
     {
         env.push("TERM=xterm".into());
     }
-    serde_json::from_value(process).map_err(|error| format!("{path:?}: {error}"))
+    serde_json::from_value(process).map_err(malformed)
 }
 
 /// Runs a command in a container to its end: exit code and the first `limit` bytes of output. The command is killed
@@ -53,13 +81,13 @@ pub(crate) async fn run(
     id: &str,
     command: Vec<String>,
     limit: usize,
-) -> Result<(i32, Vec<u8>), String> {
+) -> Result<(i32, Vec<u8>), ExecError> {
     let process = process(dirs, id, command, false).await?;
     let exec = Exec {
         container: id.to_owned(),
         process,
     };
-    let (exec, streams, exit) = handle.exec(exec).await.map_err(|error| chain(&error))?;
+    let (exec, streams, exit) = handle.exec(exec).await.map_err(ExecError::Start)?;
     let guard = KillOnDrop {
         handle: Some(Arc::clone(handle)),
         exec,
@@ -99,7 +127,7 @@ pub(crate) async fn run(
         }
     };
     guard.disarm();
-    let exit = exit.map_err(|_| "the container has exited".to_owned())?;
+    let exit = exit.map_err(|_| ExecError::ContainerExited)?;
     Ok((exit.code, text))
 }
 

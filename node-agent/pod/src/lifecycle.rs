@@ -3,11 +3,27 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+use skiff_error_chain::chain;
 use skiff_pod_spec::pod;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::{context::Context, exec, handle::Handle, probe};
+
+/// Why a lifecycle hook failed. The text may hold secrets from the hook's output.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HookError {
+    #[error(transparent)]
+    Exec(#[from] exec::ExecError),
+    #[error("command exited with {code}: {output}")]
+    Exit { code: i32, output: String },
+    #[error(transparent)]
+    Port(#[from] probe::PortError),
+    #[error("{}", .0.detail())]
+    Http(probe::ProbeFailure),
+    #[error("a lifecycle hook takes exec, httpGet or sleep, and nothing else")]
+    UnsupportedHandler,
+}
 
 /// How a container is told to end.
 pub(crate) struct Stop {
@@ -48,7 +64,8 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
             stop.pod_ip,
         );
         tokio::select! {
-            result = run => if let Err(message) = result {
+            result = run => if let Err(error) = result {
+                let message = chain(&error);
                 warn!(container = stop.container.name, message, "preStop hook failed");
                 let field = pod::field_path(&stop.container, &pod);
                 // What the hook said may be secret: it is in the agent's log, not in an event.
@@ -137,17 +154,17 @@ pub(crate) async fn hook(
     id: &str,
     hook: &LifecycleHandler,
     ip: IpAddr,
-) -> Result<(), String> {
+) -> Result<(), HookError> {
     if let Some(exec) = &hook.exec {
         let command = exec.command.clone().unwrap_or_default();
         let (code, output) = exec::run(&context.config.dirs.pod(pod), handle, id, command, 10 << 10).await?;
         return if code == 0 {
             Ok(())
         } else {
-            Err(format!(
-                "command exited with {code}: {}",
-                String::from_utf8_lossy(&output)
-            ))
+            Err(HookError::Exit {
+                code,
+                output: String::from_utf8_lossy(&output).into_owned(),
+            })
         };
     }
     if let Some(http) = &hook.http_get {
@@ -155,16 +172,17 @@ pub(crate) async fn hook(
         let caller = probe::Caller::Lifecycle;
         let endpoint = probe::Endpoint::of(container, http.host.as_deref(), &http.port, ip)?;
         let client = probe::Client::of(context, pod);
-        return probe::get(&client, &endpoint, http, caller, Duration::from_secs(3600))
+        return probe::request(&client, &endpoint, http, caller, Duration::from_secs(3600))
             .await
-            .map(drop);
+            .map(drop)
+            .map_err(HookError::Http);
     }
     if let Some(sleep) = &hook.sleep {
         tokio::time::sleep(seconds(sleep.seconds, 0)).await;
         return Ok(());
     }
     // Source: the API's documentation of `LifecycleHandler.tcpSocket`: accepted for compatibility, fails at run time.
-    Err("a lifecycle hook takes exec, httpGet or sleep, and nothing else".into())
+    Err(HookError::UnsupportedHandler)
 }
 
 #[cfg(test)]

@@ -10,9 +10,12 @@ use skiff_volume::{self as volume, Mounted};
 use tokio::sync::mpsc;
 
 use crate::{
+    cgroup_update::ResizeError,
     container,
     handle::{Handle, Notice},
+    lifecycle::HookError,
     probe,
+    sandbox::SandboxError,
 };
 
 /// What can happen to a pod.
@@ -23,7 +26,7 @@ pub(crate) enum Msg {
     /// The API has it no more.
     Gone,
     /// The sandbox is there, or not.
-    Sandbox(Result<(Arc<Handle>, Option<PodAddress>), String>),
+    Sandbox(Result<(Arc<Handle>, Option<PodAddress>), SandboxError>),
     /// The volumes are there, or not.
     Volumes(Result<Arc<Mounted>, volume::Failed>),
     /// The image of this name that a container wanted is there, or not.
@@ -31,9 +34,9 @@ pub(crate) enum Msg {
     /// A container runs, or does not.
     Started(String, u32, Result<ContainerState, container::Failed>),
     /// A running container has been given these amounts, or not.
-    Resized(String, u32, Option<ResourceRequirements>, Result<(), String>),
+    Resized(String, u32, Option<ResourceRequirements>, Result<(), ResizeError>),
     /// Its postStart hook is through, or has failed.
-    Hooked(String, u32, Result<(), String>),
+    Hooked(String, u32, Result<(), HookError>),
     /// A container's process has ended.
     Exited(ContainerState),
     /// The supervisor with this process id is gone without having been told to go.

@@ -19,6 +19,10 @@ pub const NODE_WAS_LOW: &str = "The node was low on resource: ";
 pub(crate) const SHUTDOWN_REASON: &str = "Terminated";
 pub(crate) const SHUTDOWN_MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
 
+/// The waiting reasons just after a failed pull, and during the backoff that follows.
+pub(crate) const ERR_IMAGE_PULL: &str = "ErrImagePull";
+pub(crate) const IMAGE_PULL_BACK_OFF: &str = "ImagePullBackOff";
+
 /// Resources by container name.
 pub type Resources = BTreeMap<String, ResourceRequirements>;
 
@@ -176,6 +180,13 @@ pub struct Hold {
     pub message: String,
     /// Try again then.
     pub until: Timestamp,
+}
+
+impl Hold {
+    /// Returns whether the container waits because pulling its image has failed.
+    pub fn is_image_pull(&self) -> bool {
+        matches!(self.reason.as_str(), ERR_IMAGE_PULL | IMAGE_PULL_BACK_OFF)
+    }
 }
 
 /// One container.

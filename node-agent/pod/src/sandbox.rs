@@ -1,10 +1,9 @@
 //! Creates, attaches and tears down a pod's sandbox: its supervisor, network and `/etc` files.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_backoff::Backoff;
-use skiff_error_chain::chain;
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{self, uid};
 use skiff_runtime::supervisor;
@@ -20,6 +19,25 @@ use crate::{
     runtime_class, users,
 };
 
+/// Why a sandbox could not be created or attached.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SandboxError {
+    #[error(transparent)]
+    RuntimeClass(#[from] runtime_class::Error),
+    #[error("start the supervisor")]
+    StartSupervisor(#[source] io::Error),
+    #[error(transparent)]
+    WatchSupervisor(io::Error),
+    #[error("network namespace")]
+    NetworkNamespace(#[source] io::Error),
+    #[error("the pod ended before the node's network was up")]
+    PodEnded,
+    #[error(transparent)]
+    Attach(#[from] skiff_traffic::AttachError),
+    #[error("{dir:?}")]
+    WriteEtc { dir: PathBuf, source: io::Error },
+}
+
 /// Starts the supervisor and attaches the sandbox. The supervisor's notices go to `listener`. `leaving` is cancelled when the sandbox is
 /// no longer needed.
 pub(crate) async fn create(
@@ -27,10 +45,8 @@ pub(crate) async fn create(
     pod: &Arc<Pod>,
     leaving: &CancellationToken,
     listener: impl Fn(Notice) -> bool + Send + 'static,
-) -> Result<(Arc<Handle>, Option<PodAddress>), String> {
-    runtime_class::check(&context.node.client, pod)
-        .await
-        .map_err(|error| chain(&error))?;
+) -> Result<(Arc<Handle>, Option<PodAddress>), SandboxError> {
+    runtime_class::check(&context.node.client, pod).await?;
     let dirs = context.config.dirs.pod(pod);
     let spec = pod.spec.clone().unwrap_or_default();
     if let Some(message) = cgroup::unenforced_warning(pod, &context.config.cgroups) {
@@ -78,7 +94,7 @@ pub(crate) async fn create(
         };
         match owner.spawner.create_pod(&sandbox) {
             // An agent that ended just now had it made, and nobody knew of it yet.
-            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 let found = supervisor::Pod::adopt(&sandbox.dir)?;
                 for container in found.list()? {
                     found.remove(&container.id)?;
@@ -89,13 +105,13 @@ pub(crate) async fn create(
         }
     })
     .await
-    .map_err(|error| format!("start the supervisor: {error}"))?;
-    let handle = Handle::new(supervisor, listener).map_err(|error| error.to_string())?;
+    .map_err(SandboxError::StartSupervisor)?;
+    let handle = Handle::new(supervisor, listener).map_err(SandboxError::WatchSupervisor)?;
     match attach(context, pod, &handle, None, leaving).await {
         Ok(ip) => Ok((handle, ip)),
-        Err(message) => {
+        Err(error) => {
             let _ = handle.call(supervisor::Pod::stop).await;
-            Err(message)
+            Err(error)
         }
     }
 }
@@ -107,17 +123,15 @@ pub(crate) async fn attach(
     handle: &Arc<Handle>,
     known: Option<PodAddress>,
     leaving: &CancellationToken,
-) -> Result<Option<PodAddress>, String> {
+) -> Result<Option<PodAddress>, SandboxError> {
     let dirs = context.config.dirs.pod(pod);
     let ip = if pod::host_network(pod) {
         None
     } else {
-        let netns = handle
-            .netns()
-            .map_err(|error| format!("network namespace: {error}"))?;
+        let netns = handle.netns().map_err(SandboxError::NetworkNamespace)?;
         tokio::select! {
             _ = context.traffic.network() => {}
-            () = leaving.cancelled() => return Err("the pod ended before the node's network was up".into()),
+            () = leaving.cancelled() => return Err(SandboxError::PodEnded),
         }
         Some(context.traffic.attach(pod, netns, known.is_none()).await?)
     };
@@ -128,10 +142,16 @@ pub(crate) async fn attach(
     };
     on_path(&dirs.data, write_etc)
         .await
-        .map_err(|error| format!("{:?}: {error}", dirs.data))?;
+        .map_err(|source| SandboxError::WriteEtc {
+            dir: dirs.data.clone(),
+            source,
+        })?;
     let adapted = context.traffic.adapt_host_network_names(pod, &dirs.data);
-    if let Some(Err(error)) = leaving.run_until_cancelled(adapted).await {
-        return Err(format!("{:?}: {error}", dirs.data));
+    if let Some(Err(source)) = leaving.run_until_cancelled(adapted).await {
+        return Err(SandboxError::WriteEtc {
+            dir: dirs.data.clone(),
+            source,
+        });
     }
     Ok(ip)
 }
@@ -158,7 +178,7 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
     cleanup::retry(context, Some(pod), || volume::tear_down(&dirs)).await;
 }
 
-fn may_be_running(error: &std::io::Error) -> bool {
+fn may_be_running(error: &io::Error) -> bool {
     use std::io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
     !matches!(
         error.kind(),

@@ -8,6 +8,20 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 
 use crate::quantity;
 
+/// Why a downward API reference has no value.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The `fieldPath` is unknown.
+    #[error("unsupported fieldPath: {0}")]
+    UnsupportedField(String),
+    /// The pod has no container with this name.
+    #[error("container {0} not found")]
+    ContainerNotFound(String),
+    /// The `resource` is unknown.
+    #[error("unsupported container resource: {0}")]
+    UnsupportedResource(String),
+}
+
 /// What the node adds to the pod object.
 #[derive(Clone, Debug)]
 pub struct Facts {
@@ -40,14 +54,14 @@ impl Facts {
 }
 
 /// The value of a `fieldPath`. Source: Kubernetes, "Downward API".
-pub fn pod(pod: &Pod, path: &str, facts: &Facts) -> Result<String, String> {
+pub fn pod(pod: &Pod, path: &str, facts: &Facts) -> Result<String, Error> {
     let meta = &pod.metadata;
     let spec = pod.spec.as_ref();
     if let Some((map, key)) = subscript(path) {
         let map = match map {
             "metadata.labels" => meta.labels.as_ref(),
             "metadata.annotations" => meta.annotations.as_ref(),
-            _ => return Err(format!("unsupported fieldPath: {path}")),
+            _ => return Err(Error::UnsupportedField(path.to_owned())),
         };
         return Ok(map.and_then(|map| map.get(key)).cloned().unwrap_or_default());
     }
@@ -65,7 +79,7 @@ pub fn pod(pod: &Pod, path: &str, facts: &Facts) -> Result<String, String> {
         "status.hostIPs" => joined(&facts.host_ips),
         "status.podIP" => first(&facts.pod_ips),
         "status.podIPs" => joined(&facts.pod_ips),
-        _ => return Err(format!("unsupported fieldPath: {path}")),
+        _ => return Err(Error::UnsupportedField(path.to_owned())),
     })
 }
 
@@ -102,7 +116,7 @@ pub fn resource(
     own: &Container,
     reference: &ResourceFieldSelector,
     facts: &Facts,
-) -> Result<String, String> {
+) -> Result<String, Error> {
     let container = match reference
         .container_name
         .as_deref()
@@ -118,12 +132,10 @@ pub fn resource(
                     .chain(spec.init_containers.iter().flatten())
             })
             .find(|container| container.name == name)
-            .ok_or_else(|| format!("container {name} not found"))?,
+            .ok_or_else(|| Error::ContainerNotFound(name.to_owned()))?,
     };
-    let (kind, name) = reference
-        .resource
-        .split_once('.')
-        .ok_or_else(|| bad(&reference.resource))?;
+    let unsupported = || Error::UnsupportedResource(reference.resource.clone());
+    let (kind, name) = reference.resource.split_once('.').ok_or_else(unsupported)?;
     let resources = container.resources.as_ref();
     let limit = resources.and_then(|resources| resources.limits.as_ref()?.get(name));
     let set = match kind {
@@ -131,14 +143,14 @@ pub fn resource(
         "requests" => resources
             .and_then(|resources| resources.requests.as_ref()?.get(name))
             .or(limit),
-        _ => return Err(bad(&reference.resource)),
+        _ => return Err(unsupported()),
     };
     let whole = match name {
         "cpu" => facts.cpu_milli,
         "memory" => facts.memory.saturating_mul(1000),
         "ephemeral-storage" => facts.ephemeral_storage.saturating_mul(1000),
         _ if name.starts_with("hugepages-") => 0,
-        _ => return Err(bad(&reference.resource)),
+        _ => return Err(unsupported()),
     };
     let default = if kind == "limits" { whole } else { 0 };
     let milli = set.and_then(quantity::milli).unwrap_or(default);
@@ -151,10 +163,6 @@ pub fn resource(
     Ok((i128::from(milli) + i128::from(divisor) - 1)
         .div_euclid(i128::from(divisor))
         .to_string())
-}
-
-fn bad(resource: &str) -> String {
-    format!("unsupported container resource: {resource}")
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use crate::local::StoreError;
+use crate::{ids::IdError, local::StoreError};
 
 /// Why one volume could not be set up or torn down.
 #[derive(Debug, thiserror::Error)]
@@ -21,8 +21,8 @@ pub enum Error {
     #[error("the pod ended before the volume was ready")]
     PodEnded,
     /// The owner of a file does not exist in the pod's user namespace.
-    #[error("{0}")]
-    Owner(String),
+    #[error(transparent)]
+    Owner(IdError),
     #[error("{action} {path:?}")]
     Io {
         action: &'static str,
@@ -38,8 +38,8 @@ pub enum Error {
     #[error("references non-existent {object} key: {key}")]
     MissingKey { object: String, key: String },
     /// A field of the downward API cannot be resolved.
-    #[error("{0}")]
-    Field(String),
+    #[error(transparent)]
+    Field(skiff_pod_spec::downward::Error),
     #[error("failed to fetch token")]
     Token(#[source] Option<Box<kube::Error>>),
     #[error("hostPath type check failed: {path} is not a {expected}")]

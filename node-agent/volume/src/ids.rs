@@ -8,6 +8,28 @@ use skiff_pod_spec::pod;
 /// The ids of a pod with `hostUsers: false`.
 const OWN_USERS: Range<u64> = 0..65_536;
 
+/// A user or group ID that does not exist in a pod's user namespace. The text gives the cause and the remedy.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum IdError {
+    #[error("{kind} id {id} is out of range: a pod with hostUsers: false has the ids 0 to {highest}")]
+    OutsidePodRange {
+        kind: &'static str,
+        id: u32,
+        highest: u64,
+    },
+    #[error(
+        "{kind} id {id} is out of range: pods of this rootless node have the ids 0 to {highest}. Use one of these, or give \
+         the node's user at least {id} ids in {file}, then run `skiff down` and start the node again"
+    )]
+    OutsideNodeRange {
+        kind: &'static str,
+        id: u32,
+        highest: u64,
+        file: &'static str,
+    },
+}
+
 /// The ids that a pod can use.
 #[derive(Debug)]
 pub struct IdRanges {
@@ -33,18 +55,24 @@ impl IdRanges {
     }
 
     /// Returns the cause and the remedy if the user or one of the groups does not exist.
-    pub fn check(&self, uid: u32, groups: impl IntoIterator<Item = u32>) -> Result<(), String> {
+    pub fn check(&self, uid: u32, groups: impl IntoIterator<Item = u32>) -> Result<(), IdError> {
         self.check_user(uid)?;
         let mut groups = groups.into_iter();
         groups.try_for_each(|gid| self.check_id(gid, &self.groups, "group", "/etc/subgid"))
     }
 
     /// Returns the cause and the remedy if `uid` does not exist.
-    pub fn check_user(&self, uid: u32) -> Result<(), String> {
+    pub fn check_user(&self, uid: u32) -> Result<(), IdError> {
         self.check_id(uid, &self.users, "user", "/etc/subuid")
     }
 
-    fn check_id(&self, id: u32, ranges: &[Range<u64>], kind: &str, file: &str) -> Result<(), String> {
+    fn check_id(
+        &self,
+        id: u32,
+        ranges: &[Range<u64>],
+        kind: &'static str,
+        file: &'static str,
+    ) -> Result<(), IdError> {
         let Some(end) = ranges.iter().map(|range| range.end).max() else {
             return Ok(());
         };
@@ -53,13 +81,13 @@ impl IdRanges {
         }
         let highest = end.saturating_sub(1);
         Err(match self.own_namespace {
-            true => format!(
-                "{kind} id {id} is out of range: a pod with hostUsers: false has the ids 0 to {highest}"
-            ),
-            false => format!(
-                "{kind} id {id} is out of range: pods of this rootless node have the ids 0 to {highest}. Use one of these, or give \
-                 the node's user at least {id} ids in {file}, then run `skiff down` and start the node again"
-            ),
+            true => IdError::OutsidePodRange { kind, id, highest },
+            false => IdError::OutsideNodeRange {
+                kind,
+                id,
+                highest,
+                file,
+            },
         })
     }
 }
@@ -87,13 +115,13 @@ mod tests {
         };
         let check = |uid, gid, group| ranges.check(uid, [gid, group]);
         assert_eq!(check(65_536, 999, 0), Ok(()));
-        let user = check(65_537, 0, 0).unwrap_err();
+        let user = check(65_537, 0, 0).unwrap_err().to_string();
         assert!(
             user.contains("0 to 65536") && user.contains("/etc/subuid"),
             "{user}"
         );
         for group in [check(0, 1000, 0), check(0, 0, 1000)] {
-            assert!(group.unwrap_err().contains("1000 ids in /etc/subgid"));
+            assert!(group.unwrap_err().to_string().contains("1000 ids in /etc/subgid"));
         }
     }
 }

@@ -2,11 +2,11 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
 };
 
 use k8s_openapi::api::core::v1::Container;
-use skiff_error_chain::chain;
 use skiff_pod_spec::{expand::expand, path};
 
 use crate::{
@@ -14,6 +14,22 @@ use crate::{
     plugin::Ready,
     subpath,
 };
+
+/// Why a container cannot use a volume.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum BindError {
+    #[error("volume {0:?} not found")]
+    UnknownVolume(String),
+    #[error("missing value for {0}")]
+    MissingVariables(String),
+    #[error("failed to prepare subPath for volumeMount {mount:?} of container {container:?}")]
+    SubPath {
+        mount: String,
+        container: String,
+        source: io::Error,
+    },
+}
 
 /// The volumes of a pod, ready to be bound.
 #[derive(Debug, Default)]
@@ -25,14 +41,14 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    fn volume(&self, name: &str) -> Result<&Ready, String> {
+    fn volume(&self, name: &str) -> Result<&Ready, BindError> {
         self.volumes
             .get(name)
-            .ok_or_else(|| format!("volume {name:?} not found"))
+            .ok_or_else(|| BindError::UnknownVolume(name.to_owned()))
     }
 
     /// Returns the directory of a volume on the node.
-    pub fn path(&self, name: &str) -> Result<&Path, String> {
+    pub fn path(&self, name: &str) -> Result<&Path, BindError> {
         Ok(&self.volume(name)?.path)
     }
 }
@@ -42,7 +58,7 @@ pub fn binds(
     mounted: &Mounted,
     container: &Container,
     env: &[(String, String)],
-) -> Result<Vec<Bind>, String> {
+) -> Result<Vec<Bind>, BindError> {
     let mut binds = Vec::new();
     for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = mounted.volume(&wanted.name)?;
@@ -54,13 +70,10 @@ pub fn binds(
             None => volume.path.clone(),
             Some(sub) => {
                 let at = mounted.subpaths.join(format!("{}-{index}", container.name));
-                subpath::bind(&volume.path, &sub, &at).map_err(|error| {
-                    format!(
-                        "failed to prepare subPath for volumeMount {:?} of container {:?}: {}",
-                        wanted.name,
-                        container.name,
-                        chain(&error)
-                    )
+                subpath::bind(&volume.path, &sub, &at).map_err(|source| BindError::SubPath {
+                    mount: wanted.name.clone(),
+                    container: container.name.clone(),
+                    source,
                 })?
             }
         };
@@ -79,7 +92,7 @@ pub fn binds(
 }
 
 /// Expands a `subPathExpr`. An empty variable is an error, because it would mount more of the volume than was meant.
-fn expand_sub_path(text: &str, env: &[(String, String)]) -> Result<String, String> {
+fn expand_sub_path(text: &str, env: &[(String, String)]) -> Result<String, BindError> {
     let missing = std::cell::RefCell::new(Vec::new());
     let expanded = expand(text, |name| {
         let found = env
@@ -92,7 +105,7 @@ fn expand_sub_path(text: &str, env: &[(String, String)]) -> Result<String, Strin
     });
     match missing.into_inner().join(", ") {
         names if names.is_empty() => Ok(expanded),
-        names => Err(format!("missing value for {names}")),
+        names => Err(BindError::MissingVariables(names)),
     }
 }
 
@@ -105,7 +118,7 @@ mod tests {
         let env = [("A".into(), "a".into()), ("EMPTY".into(), String::new())];
         assert_eq!(expand_sub_path("$(A)/$$(B)", &env).unwrap(), "a/$(B)");
         assert_eq!(
-            expand_sub_path("$(EMPTY)/$(B)", &env).unwrap_err(),
+            expand_sub_path("$(EMPTY)/$(B)", &env).unwrap_err().to_string(),
             "missing value for EMPTY, B"
         );
     }

@@ -18,8 +18,17 @@ use skiff_sys::path::{Kind, make_in_root, open_in_root};
 use crate::bind::Access;
 use crate::bind::Bind;
 
+/// A mount point could not be created.
+#[derive(Debug, thiserror::Error)]
+#[error("create the mount point {inner:?} in the read-only volume at {outer:?}")]
+pub struct MountPointError {
+    inner: String,
+    outer: String,
+    source: io::Error,
+}
+
 /// Creates the missing mount points in the pod's own read-only volumes. A read-only hostPath or persistent volume is never written to.
-pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), String> {
+pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), MountPointError> {
     let own = dirs.data.join(SCRATCH);
     for inner in binds {
         let around = binds.iter().filter_map(|outer| {
@@ -30,9 +39,10 @@ pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), String> {
             && outer.access != Access::Write
             && outer.source.starts_with(&own)
         {
-            make(&outer.source, below, inner.source.is_dir()).map_err(|error| {
-                let (inner, outer) = (&inner.target, &outer.target);
-                format!("create the mount point {inner:?} in the read-only volume at {outer:?}: {error}")
+            make(&outer.source, below, inner.source.is_dir()).map_err(|source| MountPointError {
+                inner: inner.target.clone(),
+                outer: outer.target.clone(),
+                source,
             })?;
         }
     }

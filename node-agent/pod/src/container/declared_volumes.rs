@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::ErrorKind,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
 };
 
@@ -17,8 +17,19 @@ pub(crate) const DIR: &str = "volumes";
 /// The runtime mounts these itself.
 const SYSTEM: [&str; 3] = ["/dev", "/proc", "/sys"];
 
+/// Why an image's volumes could not be created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    RemoveStale(io::Error),
+    #[error("create {path:?}")]
+    Create { path: PathBuf, source: io::Error },
+    #[error("copy the image's volume {path:?}")]
+    Copy { path: PathBuf, source: io::Error },
+}
+
 /// Creates the volumes of an instance and puts their mounts before the pod's `binds`. Blocks.
-pub(super) fn add(source: &Source, instance: &Path, binds: &mut Vec<Bind>) -> Result<(), String> {
+pub(super) fn add(source: &Source, instance: &Path, binds: &mut Vec<Bind>) -> Result<(), Error> {
     if let Source::Image(image) = source
         && !image.process.volumes.is_empty()
     {
@@ -28,14 +39,17 @@ pub(super) fn add(source: &Source, instance: &Path, binds: &mut Vec<Bind>) -> Re
     Ok(())
 }
 
-fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, String> {
+fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, Error> {
     let resolve = |path: &str| image.resolve(Path::new(path)).ok();
     let declared = image.process.volumes.iter().filter_map(|path| resolve(path));
     let mounted = binds.iter().map(|bind| bind.target.as_str()).chain(SYSTEM);
     let mounted: Vec<_> = mounted.filter_map(resolve).collect();
     // What is there belongs to an instance that never ran.
-    skiff_sys::tree::remove(dir).map_err(|error| error.to_string())?;
-    fs::create_dir(dir).map_err(|error| format!("create {dir:?}: {error}"))?;
+    skiff_sys::tree::remove(dir).map_err(Error::RemoveStale)?;
+    fs::create_dir(dir).map_err(|source| Error::Create {
+        path: dir.to_owned(),
+        source,
+    })?;
     let mut volumes = Vec::new();
     for (number, path) in uncovered(declared, &mounted).into_iter().enumerate() {
         let source = dir.join(number.to_string());
@@ -49,7 +63,7 @@ fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, String
             }),
             // A file cannot be a volume, and stays as it is.
             Err(error) if error.kind() == ErrorKind::NotADirectory => {}
-            Err(error) => return Err(format!("copy the image's volume {path:?}: {error}")),
+            Err(source) => return Err(Error::Copy { path, source }),
         }
     }
     Ok(volumes)

@@ -2,6 +2,7 @@
 
 pub(crate) mod declared_volumes;
 mod devices;
+mod error;
 mod objects;
 mod rootfs;
 mod seccomp;
@@ -29,7 +30,8 @@ use skiff_volume as volume;
 use skiff_volume::Mounted;
 use skiff_volume::{Access, Bind, IdRanges};
 
-pub(crate) use self::objects::Seen;
+use self::error::CreateError;
+pub(crate) use self::{error::Failed, objects::Seen};
 use crate::{cgroup, context::Context, env, handle::Handle, model};
 
 /// Default size at which a log is rotated, and files kept. Source: Kubernetes, "Log rotation".
@@ -39,25 +41,6 @@ const LOG_FILES: u32 = 5;
 
 /// File in the instance's directory with its OCI process.
 pub(crate) const PROCESS: &str = "process.json";
-
-/// Why a container did not come up.
-#[derive(Clone, Debug)]
-pub(crate) enum Failed {
-    /// Something it refers to is missing or wrong; it was not created. Tried again later, not a restart.
-    Config {
-        /// `CreateContainerConfigError` or `CreateContainerError`.
-        reason: &'static str,
-        /// Text.
-        message: String,
-    },
-    /// The runtime could not create or start it: counts as an instance that has ended.
-    Start {
-        /// Text.
-        message: String,
-    },
-    /// The supervisor was gone before it could answer: no fault of the container's.
-    Lost,
-}
 
 /// What a container is made from.
 #[derive(Clone)]
@@ -82,54 +65,12 @@ pub(crate) struct Plan {
 
 /// Creates and starts an instance.
 pub(crate) async fn start(context: &Arc<Context>, plan: Plan) -> Result<ContainerState, Failed> {
-    let config = |message: String| Failed::Config {
-        reason: "CreateContainerConfigError",
-        message,
-    };
-    let pod = &*plan.pod;
-    let (maps, secrets) = env::references(&plan.container);
-    let namespace = pod::namespace(pod);
-    let api = Api::namespaced(context.node.client.clone(), namespace);
-    let config_maps = objects::fetch(api, maps, &plan.seen.config_maps)
-        .await
-        .map_err(config)?;
-    let api = Api::namespaced(context.node.client.clone(), namespace);
-    let secrets = objects::fetch(api, secrets, &plan.seen.secrets)
-        .await
-        .map_err(config)?;
-    let links = context.traffic.service_links(pod).await;
-    let facts = context.facts(plan.pod_ips.clone());
-    let process = match &plan.source {
-        Source::Image(image) => image.process.clone(),
-        Source::Bundle { spec, .. } => bundle_process(spec),
-    };
-    let pid_of = target(&plan).await.map_err(config)?;
-    let (dir, handle) = (
-        context.config.dirs.pod(pod).containers(),
-        Arc::clone(&plan.handle),
-    );
-    let context = Arc::clone(context);
-    // Both read volumes, which may be on any filesystem.
-    let prepare = move || {
-        let given = env::environment(&env::Input {
-            pod: &plan.pod,
-            container: &plan.container,
-            services: &links,
-            config_maps: &config_maps,
-            secrets: &secrets,
-            facts: &facts,
-            volumes: &plan.mounted,
-        })
-        .map_err(config)?;
-        build(&context, &plan, &process, &given, pid_of)
-    };
-    let container = on_path(&dir, prepare).await?;
+    let handle = Arc::clone(&plan.handle);
+    let container = prepare(context, plan).await.map_err(Failed::Create)?;
     let id = container.id.clone();
     let failed = |error: std::io::Error| match error.kind() {
         ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => Failed::Lost,
-        _ => Failed::Start {
-            message: skiff_error_chain::chain(&error),
-        },
+        _ => Failed::Start(error),
     };
     handle
         .call(move |supervisor| {
@@ -146,8 +87,42 @@ pub(crate) async fn start(context: &Arc<Context>, plan: Plan) -> Result<Containe
         .map_err(failed)
 }
 
+/// Resolves everything that a container refers to, and creates its files and configuration.
+async fn prepare(context: &Arc<Context>, plan: Plan) -> Result<supervisor::Container, CreateError> {
+    let pod = &*plan.pod;
+    let (maps, secrets) = env::references(&plan.container);
+    let namespace = pod::namespace(pod);
+    let api = Api::namespaced(context.node.client.clone(), namespace);
+    let config_maps = objects::fetch(api, maps, &plan.seen.config_maps).await?;
+    let api = Api::namespaced(context.node.client.clone(), namespace);
+    let secrets = objects::fetch(api, secrets, &plan.seen.secrets).await?;
+    let links = context.traffic.service_links(pod).await;
+    let facts = context.facts(plan.pod_ips.clone());
+    let process = match &plan.source {
+        Source::Image(image) => image.process.clone(),
+        Source::Bundle { spec, .. } => bundle_process(spec),
+    };
+    let pid_of = target(&plan).await?;
+    let dir = context.config.dirs.pod(pod).containers();
+    let context = Arc::clone(context);
+    // Both read volumes, which may be on any filesystem.
+    let work = move || {
+        let given = env::environment(&env::Input {
+            pod: &plan.pod,
+            container: &plan.container,
+            services: &links,
+            config_maps: &config_maps,
+            secrets: &secrets,
+            facts: &facts,
+            volumes: &plan.mounted,
+        })?;
+        build(&context, &plan, &process, &given, pid_of)
+    };
+    on_path(&dir, work).await
+}
+
 /// The process of the container an ephemeral container targets (`kubectl debug --target`).
-async fn target(plan: &Plan) -> Result<Option<u32>, String> {
+async fn target(plan: &Plan) -> Result<Option<u32>, CreateError> {
     let spec = plan.pod.spec.iter();
     let mut ephemeral = spec.flat_map(|spec| spec.ephemeral_containers.iter().flatten());
     let name = ephemeral
@@ -157,11 +132,11 @@ async fn target(plan: &Plan) -> Result<Option<u32>, String> {
         return Ok(None);
     };
     let all = plan.handle.call(supervisor::Pod::list).await;
-    let all = all.map_err(|error| error.to_string())?;
+    let all = all.map_err(CreateError::ListContainers)?;
     let running = all
         .iter()
         .find(|state| state.exit.is_none() && state.labels.get("name") == Some(&name));
-    let state = running.ok_or_else(|| format!("unable to find target container {name:?}"))?;
+    let state = running.ok_or(CreateError::UnknownTarget(name))?;
     Ok(Some(state.pid))
 }
 
@@ -186,15 +161,7 @@ fn build(
     process: &skiff_image::ImageProcess,
     given: &[(String, String)],
     pid_of: Option<u32>,
-) -> Result<supervisor::Container, Failed> {
-    let config = |message: String| Failed::Config {
-        reason: "CreateContainerConfigError",
-        message,
-    };
-    let broken = |message: String| Failed::Config {
-        reason: "CreateContainerError",
-        message,
-    };
+) -> Result<supervisor::Container, CreateError> {
     let pod = &*plan.pod;
     let container = &plan.container;
     let dirs = context.config.dirs.pod(pod);
@@ -207,7 +174,7 @@ fn build(
 
     let args = env::arguments(container, &process.entrypoint, &process.cmd, given);
     if args.is_empty() {
-        return Err(broken("no command specified".into()));
+        return Err(CreateError::NoCommand);
     }
     let layers = match &plan.source {
         Source::Image(image) => image.layers.clone(),
@@ -219,31 +186,29 @@ fn build(
         &user::read(&layers, "etc/passwd").unwrap_or_default(),
         &user::read(&layers, "etc/group").unwrap_or_default(),
     )
-    .map_err(|message| {
-        if !message.contains("non-root") && !message.contains("runAsNonRoot") {
-            return config(message);
-        }
-        let pod = format!("{}_{}({})", pod::name(pod), pod::namespace(pod), pod::uid(pod));
-        config(format!("{message} (pod: {pod:?}, container: {})", container.name))
+    .map_err(|error| match error {
+        user::Error::NonRoot(violation) => CreateError::NonRoot {
+            violation,
+            pod: format!("{}_{}({})", pod::name(pod), pod::namespace(pod), pod::uid(pod)),
+            container: container.name.clone(),
+        },
+        error => CreateError::User(error),
     })?;
 
     if context.config.single_id {
         if (user.uid, user.gid) != (0, 0) {
-            return Err(config(format!(
-                "container can't run as user {} and group {}: the user who runs this node has no range in \
-                 /etc/subuid and /etc/subgid, so pods can only use user and group 0",
-                user.uid, user.gid
-            )));
+            return Err(CreateError::SingleId {
+                uid: user.uid,
+                gid: user.gid,
+            });
         }
         // No group but our own exists here, and the kernel refuses setgroups.
         user.groups.clear();
     }
-    IdRanges::of(pod, context.config.rootless)
-        .check(
-            user.uid,
-            std::iter::once(user.gid).chain(user.groups.iter().copied()),
-        )
-        .map_err(config)?;
+    IdRanges::of(pod, context.config.rootless).check(
+        user.uid,
+        std::iter::once(user.gid).chain(user.groups.iter().copied()),
+    )?;
     let mut environment = env::merged(&process.env, given);
     let set = |environment: &[String], name: &str| {
         environment
@@ -261,9 +226,9 @@ fn build(
     }
 
     let instance = dirs.instance(&container.name, plan.attempt);
-    fs::create_dir_all(&instance).map_err(|error| broken(format!("create {instance:?}: {error}")))?;
-    let rootfs = rootfs::create(context, &plan.source, &instance).map_err(broken)?;
-    let mut binds = volume::binds(&plan.mounted, container, given).map_err(config)?;
+    fs::create_dir_all(&instance).map_err(CreateError::file(&instance))?;
+    let rootfs = rootfs::create(context, &plan.source, &instance)?;
+    let mut binds = volume::binds(&plan.mounted, container, given)?;
     binds.extend(files(&dirs, container));
     let host_ipc = pod.spec.as_ref().is_some_and(|spec| spec.host_ipc == Some(true));
     let shm = if host_ipc {
@@ -285,7 +250,7 @@ fn build(
     let target = container.termination_message_path.as_deref();
     let target = path::absolute(target.unwrap_or("/dev/termination-log"));
     let source = dirs.termination(&container.name, plan.attempt);
-    fs::write(&source, "").map_err(|error| broken(format!("create {source:?}: {error}")))?;
+    fs::write(&source, "").map_err(CreateError::file(&source))?;
     let _ = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666));
     binds.push(Bind {
         source,
@@ -295,11 +260,11 @@ fn build(
         propagation: None,
     });
 
-    declared_volumes::add(&plan.source, &instance, &mut binds).map_err(broken)?;
+    declared_volumes::add(&plan.source, &instance, &mut binds)?;
 
     let log = dirs.log(&container.name, plan.attempt);
     if let Some(dir) = log.parent() {
-        fs::create_dir_all(dir).map_err(|error| broken(format!("create {dir:?}: {error}")))?;
+        fs::create_dir_all(dir).map_err(CreateError::file(dir))?;
     }
     let cwd = container.working_dir.as_deref().filter(|dir| !dir.is_empty());
     let cwd = path::absolute(cwd.unwrap_or(&process.working_dir));
@@ -307,8 +272,8 @@ fn build(
         RootFs::Dir(dir) => dir.clone(),
         RootFs::Overlay { upper, .. } => upper.clone(),
     };
-    volume::make_mount_points(&dirs, &binds).map_err(broken)?;
-    let filter = seccomp::filter(context, &pod_security, &security).map_err(broken)?;
+    volume::make_mount_points(&dirs, &binds)?;
+    let filter = seccomp::filter(context, &pod_security, &security)?;
     let value = spec::spec(&spec::Input {
         pod,
         container,
@@ -336,9 +301,8 @@ fn build(
     });
     // What exec runs with, also after a restart of the agent.
     let process = instance.join(PROCESS);
-    write_private(&process, value["process"].to_string().as_bytes())
-        .map_err(|error| broken(format!("create {process:?}: {error}")))?;
-    let spec = serde_json::from_value(value).map_err(|error| broken(format!("configuration: {error}")))?;
+    write_private(&process, value["process"].to_string().as_bytes()).map_err(CreateError::file(&process))?;
+    let spec = serde_json::from_value(value).map_err(CreateError::Spec)?;
     Ok(supervisor::Container {
         id: model::instance_id(&container.name, plan.attempt),
         spec,

@@ -7,6 +7,14 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::Api;
 use parking_lot::Mutex;
 
+/// An object could not be read from the API, and is not cached.
+#[derive(Debug, thiserror::Error)]
+#[error("get {name}")]
+pub(crate) struct Error {
+    name: String,
+    source: Box<kube::Error>,
+}
+
 /// Config maps and secrets as containers of a pod last had them: they are started again also while the API does not answer.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
@@ -24,7 +32,7 @@ pub(super) async fn fetch<K>(
     api: Api<K>,
     names: Vec<String>,
     seen: &Mutex<BTreeMap<String, K>>,
-) -> Result<BTreeMap<String, K>, String>
+) -> Result<BTreeMap<String, K>, Error>
 where
     K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
 {
@@ -52,7 +60,10 @@ where
             }
             Ok(Some(object)) => object,
             Err(error) => {
-                let failed = || format!("get {name}: {}", skiff_error_chain::chain(&error));
+                let failed = || Error {
+                    name: name.clone(),
+                    source: Box::new(error),
+                };
                 seen.get(&name).cloned().ok_or_else(failed)?
             }
         };
@@ -107,10 +118,10 @@ mod tests {
             found.map(|map| map.contains_key("m"))
         };
         assert!(get(503).await.is_err());
-        assert_eq!(get(200).await, Ok(true));
-        assert_eq!(get(503).await, Ok(true));
-        assert_eq!(get(SILENT).await, Ok(true));
-        assert_eq!(get(404).await, Ok(false));
+        assert_eq!(get(200).await.ok(), Some(true));
+        assert_eq!(get(503).await.ok(), Some(true));
+        assert_eq!(get(SILENT).await.ok(), Some(true));
+        assert_eq!(get(404).await.ok(), Some(false));
         assert!(get(503).await.is_err());
     }
 }

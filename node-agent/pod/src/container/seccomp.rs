@@ -1,18 +1,39 @@
 //! Selects and loads the seccomp profile of a container.
 
-use std::{fs, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use k8s_openapi::api::core::v1::{PodSecurityContext, SecurityContext};
 
 use super::spec;
 use crate::context::Context;
 
+/// A `Localhost` profile could not be loaded.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot load seccomp profile {path:?}")]
+pub(crate) struct Error {
+    path: PathBuf,
+    source: LoadError,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error("the path is outside the seccomp profile directory")]
+    OutsideDirectory,
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Parse(#[from] serde_json::Error),
+}
+
 /// The system calls a container may make. Profiles of the node are files below `<data>/seccomp`.
 pub(super) fn filter(
     context: &Context,
     pod: &PodSecurityContext,
     container: &SecurityContext,
-) -> Result<spec::Filter, String> {
+) -> Result<spec::Filter, Error> {
     let Some(profile) = container
         .seccomp_profile
         .as_ref()
@@ -27,20 +48,22 @@ pub(super) fn filter(
             let dir = context.config.dirs.data.join("seccomp");
             seccomp_file(&dir, Path::new(name))
                 .map(spec::Filter::Profile)
-                .map_err(|message| format!("cannot load seccomp profile {:?}: {message}", dir.join(name)))
+                .map_err(|source| Error {
+                    path: dir.join(name),
+                    source,
+                })
         }
         _ => Ok(spec::Filter::Default),
     }
 }
 
 /// A profile in the form of the OCI configuration, as Kubernetes' own examples are.
-fn seccomp_file(dir: &Path, name: &Path) -> Result<serde_json::Value, String> {
+fn seccomp_file(dir: &Path, name: &Path) -> Result<serde_json::Value, LoadError> {
     use std::path::Component::{CurDir, Normal};
     if !name.components().all(|part| matches!(part, Normal(_) | CurDir)) {
-        return Err("the path is outside the seccomp profile directory".into());
+        return Err(LoadError::OutsideDirectory);
     }
-    let text = fs::read(dir.join(name)).map_err(|error| error.to_string())?;
-    let profile: oci_spec::runtime::LinuxSeccomp =
-        serde_json::from_slice(&text).map_err(|error| error.to_string())?;
-    serde_json::to_value(profile).map_err(|error| error.to_string())
+    let text = fs::read(dir.join(name))?;
+    let profile: oci_spec::runtime::LinuxSeccomp = serde_json::from_slice(&text)?;
+    Ok(serde_json::to_value(profile)?)
 }

@@ -130,8 +130,36 @@ pub(crate) struct Wanted {
     pub non_root: bool,
 }
 
+/// Why the user of a container cannot be resolved.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    NonRoot(NonRootError),
+    #[error("user {0}: bad id")]
+    BadUserId(String),
+    #[error("unable to find user {0}: no matching entries in passwd file")]
+    UnknownUser(String),
+    #[error("bad group id {0}")]
+    BadGroupId(i64),
+    #[error("unable to find group {0}: no matching entries in group file")]
+    UnknownGroup(String),
+}
+
+/// How a container violates `runAsNonRoot`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NonRootError {
+    #[error(
+        "container has runAsNonRoot and image has non-numeric user ({0}), cannot verify user is non-root"
+    )]
+    NonNumericUser(String),
+    #[error("container's runAsUser breaks non-root policy")]
+    RunAsRoot,
+    #[error("container has runAsNonRoot and image will run as root")]
+    RootImage,
+}
+
 /// The user a process runs as. `image_user` is the image's `USER`.
-pub(crate) fn resolve(wanted: &Wanted, image_user: &str, passwd: &str, group: &str) -> Result<User, String> {
+pub(crate) fn resolve(wanted: &Wanted, image_user: &str, passwd: &str, group: &str) -> Result<User, Error> {
     let (user_part, group_part) = match image_user.split_once(':') {
         Some((user, group)) => (user, Some(group)),
         None => (image_user, None),
@@ -151,32 +179,25 @@ pub(crate) fn resolve(wanted: &Wanted, image_user: &str, passwd: &str, group: &s
         None => user_part.to_owned(),
     };
     if wanted.non_root && wanted.uid.is_none() && by_name {
-        return Err(format!(
-            "container has runAsNonRoot and image has non-numeric user ({user_part}), cannot verify user is non-root"
-        ));
+        return Err(Error::NonRoot(NonRootError::NonNumericUser(user_part.to_owned())));
     }
     let known = entry(&user_name);
     let uid = match (&known, user_name.parse::<u32>()) {
         (_, Ok(uid)) => uid,
         (Some(fields), Err(_)) => fields[2]
             .parse()
-            .map_err(|_| format!("user {user_name}: bad id"))?,
-        (None, Err(_)) => {
-            return Err(format!(
-                "unable to find user {user_name}: no matching entries in passwd file"
-            ));
-        }
+            .map_err(|_| Error::BadUserId(user_name.clone()))?,
+        (None, Err(_)) => return Err(Error::UnknownUser(user_name)),
     };
     if wanted.non_root && uid == 0 {
-        return Err(if wanted.uid.is_some() {
-            "container's runAsUser breaks non-root policy".into()
-        } else {
-            "container has runAsNonRoot and image will run as root".into()
-        });
+        return Err(Error::NonRoot(match wanted.uid {
+            Some(_) => NonRootError::RunAsRoot,
+            None => NonRootError::RootImage,
+        }));
     }
     let account_gid = known.as_ref().and_then(|fields| fields[3].parse::<u32>().ok());
     let gid = match (wanted.gid, group_part) {
-        (Some(gid), _) => u32::try_from(gid).map_err(|_| format!("bad group id {gid}"))?,
+        (Some(gid), _) => u32::try_from(gid).map_err(|_| Error::BadGroupId(gid))?,
         (None, Some(name)) if wanted.uid.is_none() => group_id(group, name)?,
         _ => account_gid.unwrap_or(0),
     };
@@ -198,7 +219,7 @@ pub(crate) fn resolve(wanted: &Wanted, image_user: &str, passwd: &str, group: &s
     })
 }
 
-fn group_id(group: &str, name: &str) -> Result<u32, String> {
+fn group_id(group: &str, name: &str) -> Result<u32, Error> {
     if let Ok(gid) = name.parse() {
         return Ok(gid);
     }
@@ -207,7 +228,7 @@ fn group_id(group: &str, name: &str) -> Result<u32, String> {
         .map(|line| line.split(':').collect::<Vec<_>>())
         .find(|fields| fields.len() >= 3 && fields[0] == name)
         .and_then(|fields| fields[2].parse().ok())
-        .ok_or_else(|| format!("unable to find group {name}: no matching entries in group file"))
+        .ok_or_else(|| Error::UnknownGroup(name.to_owned()))
 }
 
 fn member_of(group: &str, user: &str) -> Vec<u32> {
@@ -307,11 +328,13 @@ mod tests {
         assert!(
             resolve(&wanted, "", PASSWD, GROUP)
                 .expect_err("root")
+                .to_string()
                 .contains("will run as root")
         );
         assert!(
             resolve(&wanted, "web", PASSWD, GROUP)
                 .expect_err("name")
+                .to_string()
                 .contains("non-numeric")
         );
         assert!(resolve(&wanted, "33", PASSWD, GROUP).is_ok());

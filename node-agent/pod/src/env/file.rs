@@ -16,9 +16,38 @@ const MAX_BYTES: u64 = 1 << 20;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
+/// Why a `fileKeyRef` has no value. The text never quotes the file, which may hold secrets.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("couldn't read env file {path:?} of volume {volume:?}")]
+    Read {
+        path: String,
+        volume: String,
+        source: io::Error,
+    },
+    #[error("couldn't parse env file {path:?} of volume {volume:?}")]
+    Parse {
+        path: String,
+        volume: String,
+        source: SyntaxError,
+    },
+    #[error("environment variable key {key:?} not found in file {path:?} of volume {volume:?}")]
+    MissingKey {
+        key: String,
+        path: String,
+        volume: String,
+    },
+}
+
+/// A malformed line, numbered from 1.
+#[derive(Debug, thiserror::Error)]
+#[error("line {line} is not of the form NAME='value'")]
+pub(crate) struct SyntaxError {
+    line: usize,
+}
+
 /// Returns the value that `selector` names in the volume at `volume`, or `None` if it is optional and missing.
-/// Errors never quote the file, which may hold secrets.
-pub(super) fn value(volume: &Path, selector: &FileKeySelector) -> Result<Option<String>, String> {
+pub(super) fn value(volume: &Path, selector: &FileKeySelector) -> Result<Option<String>, Error> {
     let FileKeySelector {
         key,
         path,
@@ -26,13 +55,25 @@ pub(super) fn value(volume: &Path, selector: &FileKeySelector) -> Result<Option<
         ..
     } = selector;
     let optional = selector.optional == Some(true);
-    let file = format!("file {path:?} of volume {volume_name:?}");
     let text = match read(volume, path) {
         Err(error) if optional && error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        text => text.map_err(|error| format!("couldn't read env {file}: {error}"))?,
+        text => text.map_err(|source| Error::Read {
+            path: path.clone(),
+            volume: volume_name.clone(),
+            source,
+        })?,
     };
-    match find(&text, key).map_err(|error| format!("couldn't parse env {file}: {error}"))? {
-        None if !optional => Err(format!("environment variable key {key:?} not found in {file}")),
+    let found = find(&text, key).map_err(|source| Error::Parse {
+        path: path.clone(),
+        volume: volume_name.clone(),
+        source,
+    })?;
+    match found {
+        None if !optional => Err(Error::MissingKey {
+            key: key.clone(),
+            path: path.clone(),
+            volume: volume_name.clone(),
+        }),
         value => Ok(value),
     }
 }
@@ -53,7 +94,7 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
 }
 
 /// Returns the first value of `key` in lines of the form `NAME='value'`. A value is literal and may span lines.
-fn find(text: &str, key: &str) -> Result<Option<String>, String> {
+fn find(text: &str, key: &str) -> Result<Option<String>, SyntaxError> {
     let is_comment = |text: &str| text.trim_start_matches(BLANKS).starts_with('#');
     let is_blank = |text: &str| text.trim_start_matches(BLANKS).is_empty();
     let ends_line =
@@ -63,7 +104,7 @@ fn find(text: &str, key: &str) -> Result<Option<String>, String> {
         if is_blank(line) || is_comment(line) {
             continue;
         }
-        let malformed = || format!("line {number} is not of the form NAME='value'");
+        let malformed = || SyntaxError { line: number };
         let (name, rest) = line
             .trim_start_matches(BLANKS)
             .split_once('=')
@@ -109,7 +150,7 @@ mod tests {
             "A", "A=secret", "A = 'x'", "A= 'x'", "='x'", "A='x", "A='x'y", "A='x'#", "A=\"x\"",
         ] {
             let error = find(&format!("\n{line}"), "A").unwrap_err();
-            assert_eq!(error, "line 2 is not of the form NAME='value'");
+            assert_eq!(error.to_string(), "line 2 is not of the form NAME='value'");
         }
     }
 
@@ -136,9 +177,9 @@ mod tests {
             };
             value(&volume, &selector)
         };
-        assert_eq!(get("./env", false), Ok(Some("inside".into())));
+        assert_eq!(get("./env", false).unwrap(), Some("inside".into()));
         for missing in ["link", "absent", "other"] {
-            assert_eq!(get(missing, true), Ok(None));
+            assert_eq!(get(missing, true).unwrap(), None);
             assert!(get(missing, false).is_err());
         }
         assert!(get("fifo", true).is_err() && get("large", true).is_err());

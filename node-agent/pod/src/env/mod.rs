@@ -10,7 +10,31 @@ use skiff_pod_spec::{
     downward,
     expand::{MAX_BYTES, expand},
 };
-use skiff_volume::Mounted;
+use skiff_volume::{BindError, Mounted};
+
+/// Why a container's environment cannot be built. Missing objects and keys are in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the environment is larger than {MAX_BYTES} bytes")]
+    TooLarge,
+    #[error("configmap \"{0}\" not found")]
+    ConfigMapNotFound(String),
+    #[error("secret \"{0}\" not found")]
+    SecretNotFound(String),
+    #[error("couldn't find key {key} in {kind} {namespace}/{name}")]
+    MissingKey {
+        key: String,
+        kind: &'static str,
+        namespace: String,
+        name: String,
+    },
+    #[error(transparent)]
+    Downward(#[from] downward::Error),
+    #[error(transparent)]
+    Volume(#[from] BindError),
+    #[error(transparent)]
+    File(#[from] file::Error),
+}
 
 /// What the environment depends on.
 #[derive(Debug)]
@@ -81,7 +105,7 @@ impl Variables {
 /// # Errors
 /// The kubelet's words for a config map, secret or key that is missing: the container waits with
 /// `CreateContainerConfigError`.
-pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, String> {
+pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Error> {
     // What the pod gives; the image's variables are no part of expansion.
     let mut given = Variables::default();
     let mut bytes = 0;
@@ -89,7 +113,7 @@ pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, St
         bytes += name.len() + value.len();
         given.set(name, value);
         match bytes > MAX_BYTES {
-            true => Err(format!("the environment is larger than {MAX_BYTES} bytes")),
+            true => Err(Error::TooLarge),
             false => Ok(()),
         }
     };
@@ -104,7 +128,7 @@ pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, St
                     }
                 }
                 None if reference.optional == Some(true) => {}
-                None => return Err(format!("configmap \"{}\" not found", reference.name)),
+                None => return Err(Error::ConfigMapNotFound(reference.name.clone())),
             }
         }
         if let Some(reference) = &from.secret_ref {
@@ -119,7 +143,7 @@ pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, St
                     }
                 }
                 None if reference.optional == Some(true) => {}
-                None => return Err(format!("secret \"{}\" not found", reference.name)),
+                None => return Err(Error::SecretNotFound(reference.name.clone())),
             }
         }
     }
@@ -164,7 +188,7 @@ fn value_of(
     variable: &EnvVar,
     given: &Variables,
     namespace: &str,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Error> {
     let Some(source) = &variable.value_from else {
         let value = variable.value.as_deref().unwrap_or_default();
         let see = |name: &str| {
@@ -176,13 +200,25 @@ fn value_of(
         return Ok(Some(expand(value, see)));
     };
     if let Some(reference) = &source.field_ref {
-        return downward::pod(input.pod, &reference.field_path, input.facts).map(Some);
+        return Ok(Some(downward::pod(
+            input.pod,
+            &reference.field_path,
+            input.facts,
+        )?));
     }
     if let Some(reference) = &source.resource_field_ref {
-        return downward::resource(input.pod, input.container, reference, input.facts).map(Some);
+        return Ok(Some(downward::resource(
+            input.pod,
+            input.container,
+            reference,
+            input.facts,
+        )?));
     }
     if let Some(reference) = &source.file_key_ref {
-        return file::value(input.volumes.path(&reference.volume_name)?, reference);
+        return Ok(file::value(
+            input.volumes.path(&reference.volume_name)?,
+            reference,
+        )?);
     }
     if let Some(reference) = &source.config_map_key_ref {
         let optional = reference.optional == Some(true);
@@ -195,11 +231,13 @@ fn value_of(
         return match value {
             Some(Some(value)) => Ok(Some(value)),
             _ if optional => Ok(None),
-            Some(None) => Err(format!(
-                "couldn't find key {} in ConfigMap {namespace}/{}",
-                reference.key, reference.name
-            )),
-            None => Err(format!("configmap \"{}\" not found", reference.name)),
+            Some(None) => Err(Error::MissingKey {
+                key: reference.key.clone(),
+                kind: "ConfigMap",
+                namespace: namespace.to_owned(),
+                name: reference.name.clone(),
+            }),
+            None => Err(Error::ConfigMapNotFound(reference.name.clone())),
         };
     }
     if let Some(reference) = &source.secret_key_ref {
@@ -214,11 +252,13 @@ fn value_of(
         return match value {
             Some(Some(value)) => Ok(Some(String::from_utf8_lossy(&value.0).into_owned())),
             _ if optional => Ok(None),
-            Some(None) => Err(format!(
-                "couldn't find key {} in Secret {namespace}/{}",
-                reference.key, reference.name
-            )),
-            None => Err(format!("secret \"{}\" not found", reference.name)),
+            Some(None) => Err(Error::MissingKey {
+                key: reference.key.clone(),
+                kind: "Secret",
+                namespace: namespace.to_owned(),
+                name: reference.name.clone(),
+            }),
+            None => Err(Error::SecretNotFound(reference.name.clone())),
         };
     }
     Ok(Some(String::new()))
@@ -277,7 +317,7 @@ mod tests {
         .expect("pod")
     }
 
-    fn run(container: serde_json::Value) -> Result<Vec<(String, String)>, String> {
+    fn run(container: serde_json::Value) -> Result<Vec<(String, String)>, Error> {
         let pod = pod(container);
         let map: ConfigMap =
             serde_json::from_value(json!({"data": {"k": "v", "l": "w"}})).expect("config map");
@@ -326,11 +366,14 @@ mod tests {
     #[test]
     fn what_is_missing_is_named() {
         let wanted = json!({"name": "c", "envFrom": [{"secretRef": {"name": "s"}}]});
-        assert_eq!(run(wanted).expect_err("missing"), "secret \"s\" not found");
+        assert_eq!(
+            run(wanted).expect_err("missing").to_string(),
+            "secret \"s\" not found"
+        );
         let wanted = json!({"name": "c", "env": [
             {"name": "K", "valueFrom": {"configMapKeyRef": {"name": "m", "key": "zz"}}}]});
         assert_eq!(
-            run(wanted).expect_err("missing"),
+            run(wanted).expect_err("missing").to_string(),
             "couldn't find key zz in ConfigMap n/m"
         );
     }

@@ -22,6 +22,15 @@ use tokio_util::either::Either;
 use super::ProbeFailure;
 use crate::context::Context;
 
+/// Why the `port` of a probe or hook is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PortError {
+    #[error("the container has no port named {0:?}")]
+    UnknownName(String),
+    #[error("{0} is not a port")]
+    OutOfRange(i32),
+}
+
 /// A host, by address or name, and a port.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
@@ -36,7 +45,7 @@ impl Endpoint {
         host: Option<&str>,
         port: &IntOrString,
         ip: IpAddr,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, PortError> {
         let host = host.filter(|host| !host.is_empty());
         Ok(Self {
             host: host.map_or_else(|| ip.to_string(), str::to_owned),
@@ -54,17 +63,17 @@ impl fmt::Display for Endpoint {
     }
 }
 
-fn port_number(container: &Container, port: &IntOrString) -> Result<u16, String> {
+fn port_number(container: &Container, port: &IntOrString) -> Result<u16, PortError> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {
             let mut ports = container.ports.iter().flatten();
             let named = ports.find(|port| port.name.as_deref() == Some(name));
             let number = name.parse().ok().or(named.map(|port| port.container_port));
-            number.ok_or_else(|| format!("the container has no port named {name:?}"))?
+            number.ok_or_else(|| PortError::UnknownName(name.clone()))?
         }
     };
-    u16::try_from(number).map_err(|_| format!("{number} is not a port"))
+    u16::try_from(number).map_err(|_| PortError::OutOfRange(number))
 }
 
 /// A connection with or without TLS.

@@ -23,6 +23,15 @@ use super::{Client, Endpoint, OUTPUT, ProbeFailure};
 /// The most requests for one probe, as with the kubelet.
 const MAX_REQUESTS: usize = 10;
 
+/// Why an `httpGet` action does not make a valid request.
+#[derive(Debug, thiserror::Error)]
+enum ActionError {
+    #[error("parse {text:?}")]
+    Url { text: String, source: url::ParseError },
+    #[error("invalid header {0:?}")]
+    Header(String),
+}
+
 /// The purpose of a request, which sets its `User-Agent`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Caller {
@@ -30,29 +39,18 @@ pub(crate) enum Caller {
     Lifecycle,
 }
 
-/// Like [`request`], for a hook, which fails whatever the cause.
-pub(crate) async fn get(
-    client: &Client,
-    endpoint: &Endpoint,
-    action: &HTTPGetAction,
-    caller: Caller,
-    timeout: Duration,
-) -> Result<u16, String> {
-    let answer = request(client, endpoint, action, caller, timeout).await;
-    answer.map_err(|(ProbeFailure::Failed(text) | ProbeFailure::Errored(text))| text)
-}
-
 /// Sends the request and returns the last status code. Follows redirects to the same host, on any port; a redirect to another host is
 /// returned as it is.
-pub(super) async fn request(
+pub(crate) async fn request(
     client: &Client,
     endpoint: &Endpoint,
     action: &HTTPGetAction,
     caller: Caller,
     timeout: Duration,
 ) -> Result<u16, ProbeFailure> {
-    let mut url = url(endpoint, action).map_err(ProbeFailure::Failed)?;
-    let mut headers = headers(action, caller).map_err(ProbeFailure::Failed)?;
+    let invalid = |error: ActionError| ProbeFailure::Failed(chain(&error));
+    let mut url = url(endpoint, action).map_err(invalid)?;
+    let mut headers = headers(action, caller).map_err(invalid)?;
     let http2 = action.protocol.as_deref() == Some("HTTP2");
     let follow = async {
         for _ in 0..MAX_REQUESTS {
@@ -93,14 +91,14 @@ pub(super) async fn request(
 }
 
 /// Returns the URL of an action, with the characters escaped that a request line cannot carry.
-fn url(endpoint: &Endpoint, action: &HTTPGetAction) -> Result<Url, String> {
+fn url(endpoint: &Endpoint, action: &HTTPGetAction) -> Result<Url, ActionError> {
     let scheme = action.scheme.as_deref().unwrap_or("http");
     let path = action.path.as_deref().unwrap_or_default();
     let text = format!("{scheme}://{endpoint}/{}", path.strip_prefix('/').unwrap_or(path));
-    Url::parse(&text).map_err(|error| format!("parse {text:?}: {error}"))
+    Url::parse(&text).map_err(|source| ActionError::Url { text, source })
 }
 
-fn headers(action: &HTTPGetAction, caller: Caller) -> Result<HeaderMap, String> {
+fn headers(action: &HTTPGetAction, caller: Caller) -> Result<HeaderMap, ActionError> {
     let mut headers = HeaderMap::new();
     for header in action.http_headers.iter().flatten() {
         let (name, value) = (
@@ -108,7 +106,7 @@ fn headers(action: &HTTPGetAction, caller: Caller) -> Result<HeaderMap, String> 
             HeaderValue::try_from(&header.value),
         );
         let (Ok(name), Ok(value)) = (name, value) else {
-            return Err(format!("invalid header {:?}", header.name));
+            return Err(ActionError::Header(header.name.clone()));
         };
         headers.append(name, value);
     }
@@ -222,7 +220,7 @@ mod tests {
     }
 
     /// Runs an action against a new server. Its certificate is one that rustls cannot parse, like those of X.509 v1.
-    async fn probe(mut action: Value) -> Result<u16, String> {
+    async fn probe(mut action: Value) -> Result<u16, ProbeFailure> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let key = rcgen::KeyPair::generate()
             .unwrap()
@@ -259,7 +257,7 @@ mod tests {
         action["port"] = json!(port);
         let action = serde_json::from_value(action).unwrap();
         let host = "localhost".into();
-        get(
+        request(
             &client,
             &Endpoint { host, port },
             &action,
@@ -280,7 +278,10 @@ mod tests {
             Ok(200)
         );
         let error = probe(json!({"path": "/loop"})).await.unwrap_err();
-        assert!(error.ends_with("/loop\": stopped after 10 redirects"), "{error}");
+        assert!(
+            error.detail().ends_with("/loop\": stopped after 10 redirects"),
+            "{error}"
+        );
     }
 
     #[tokio::test]

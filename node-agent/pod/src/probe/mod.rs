@@ -20,8 +20,8 @@ use tracing::Instrument as _;
 pub use self::connect::refused;
 use self::judge::{Judge, Verdict as Judged};
 pub(crate) use self::{
-    connect::{Client, Endpoint, trusting_tls},
-    http::{Caller, get},
+    connect::{Client, Endpoint, PortError, trusting_tls},
+    http::{Caller, request},
 };
 use crate::exec;
 use crate::{context::Context, handle::Handle, model};
@@ -180,14 +180,22 @@ async fn follow<F>(
 }
 
 /// Why a try was no success, in the words that follow `Readiness probe` in its event.
-#[derive(Debug, thiserror::Error)]
-enum ProbeFailure {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ProbeFailure {
     /// The container does not do what is asked of it.
     #[error("failed: {0}")]
     Failed(String),
     /// It could not be asked.
     #[error("errored and resulted in unknown state: {0}")]
     Errored(String),
+}
+
+impl ProbeFailure {
+    /// Returns the text without the words that classify it, for a hook, which fails whatever the cause.
+    pub fn detail(&self) -> &str {
+        let (Self::Failed(text) | Self::Errored(text)) = self;
+        text
+    }
 }
 
 /// One try.
@@ -203,7 +211,7 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Pr
                 command.join(" "),
                 timeout.as_secs()
             ))),
-            Ok(Err(message)) => Err(ProbeFailure::Errored(message)),
+            Ok(Err(error)) => Err(ProbeFailure::Errored(chain(&error))),
             Ok(Ok((0, _))) => Ok(()),
             Ok(Ok((_, output))) => Err(ProbeFailure::Failed(
                 String::from_utf8_lossy(&output).into_owned(),
@@ -212,11 +220,12 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Pr
     }
     let client = Client::of(&target.context, &target.pod);
     let endpoint = |host: &Option<String>, port: &IntOrString| {
-        Endpoint::of(&target.container, host.as_deref(), port, target.ip).map_err(ProbeFailure::Errored)
+        Endpoint::of(&target.container, host.as_deref(), port, target.ip)
+            .map_err(|error| ProbeFailure::Errored(chain(&error)))
     };
     if let Some(action) = &probe.http_get {
         let endpoint = endpoint(&action.host, &action.port)?;
-        let answer = http::request(&client, &endpoint, action, Caller::Probe, timeout).await;
+        let answer = request(&client, &endpoint, action, Caller::Probe, timeout).await;
         return match answer? {
             200..300 => Ok(()),
             status @ 300..400 => {
@@ -269,7 +278,24 @@ async fn grpc(client: &Client, endpoint: &Endpoint, action: &GRPCAction) -> Resu
         })?;
     check_health(stream, endpoint, action)
         .await
-        .map_err(ProbeFailure::Failed)
+        .map_err(|error| ProbeFailure::Failed(chain(&error)))
+}
+
+/// Why a gRPC health check failed.
+#[derive(Debug, thiserror::Error)]
+enum HealthError {
+    #[error(transparent)]
+    Address(tonic::transport::Error),
+    #[error("timeout: failed to connect service \"{endpoint}\"")]
+    Connect {
+        endpoint: Endpoint,
+        source: tonic::transport::Error,
+    },
+    /// The status is not a `source`, because its text already has its cause.
+    #[error("error: health rpc probe failed: {0}")]
+    Rpc(Box<tonic::Status>),
+    #[error("service unhealthy (responded with {0:?})")]
+    NotServing(&'static str),
 }
 
 /// Calls the gRPC health service over an open connection.
@@ -277,7 +303,7 @@ async fn check_health(
     stream: connect::Stream,
     endpoint: &Endpoint,
     action: &GRPCAction,
-) -> Result<(), String> {
+) -> Result<(), HealthError> {
     use tonic_health::pb::{
         HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
     };
@@ -287,26 +313,21 @@ async fn check_health(
         std::future::ready(stream.take().ok_or("the server closed the connection"))
     });
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{endpoint}"))
-        .map_err(|error| chain(&error))?
+        .map_err(HealthError::Address)?
         .connect_with_connector(connector)
         .await
-        .map_err(|error| {
-            format!(
-                "timeout: failed to connect service \"{endpoint}\": {}",
-                chain(&error)
-            )
+        .map_err(|source| HealthError::Connect {
+            endpoint: endpoint.clone(),
+            source,
         })?;
     let service = action.service.clone().unwrap_or_default();
     let answer = HealthClient::new(channel)
         .check(HealthCheckRequest { service })
         .await
-        .map_err(|status| format!("error: health rpc probe failed: {status}"))?;
+        .map_err(|status| HealthError::Rpc(Box::new(status)))?;
     match answer.into_inner().status() {
         ServingStatus::Serving => Ok(()),
-        other => Err(format!(
-            "service unhealthy (responded with {:?})",
-            other.as_str_name()
-        )),
+        other => Err(HealthError::NotServing(other.as_str_name())),
     }
 }
 

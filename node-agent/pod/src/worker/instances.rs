@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use skiff_error_chain::chain;
 use skiff_image_pull::{Missing, Source};
 use skiff_pod_spec::pod;
 use skiff_runtime::supervisor::ContainerState;
@@ -37,7 +38,7 @@ impl Worker {
                 let text = format!("Back-off pulling image \"{image}\"");
                 let message = format!("{text}: ErrImagePull: {}", error.message);
                 let backoff_s = *backoff_s;
-                let hold = hold("ImagePullBackOff", message, i64::from(backoff_s));
+                let hold = hold(model::IMAGE_PULL_BACK_OFF, message, i64::from(backoff_s));
                 instance.image = Image::Failed {
                     hold,
                     backoff_s,
@@ -208,7 +209,7 @@ impl Worker {
                     _ => 0,
                 };
                 let backoff_s = if before == 0 { 10 } else { (before * 2).min(300) };
-                let pulled = missing.reason == "ErrImagePull";
+                let pulled = missing.reason == model::ERR_IMAGE_PULL;
                 let hold = hold(
                     missing.reason,
                     missing.message,
@@ -279,7 +280,8 @@ impl Worker {
                     self.exited(&state);
                 }
             }
-            Err(container::Failed::Config { reason, message }) => {
+            Err(container::Failed::Create(error)) => {
+                let message = chain(&error);
                 instance.state = match instance.last.take() {
                     Some(last) if attempt > 0 => {
                         instance.attempt -= 1;
@@ -287,7 +289,7 @@ impl Worker {
                     }
                     _ => State::Waiting,
                 };
-                instance.hold = Some(hold(reason, message.clone(), 5));
+                instance.hold = Some(hold(error.reason(), message.clone(), 5));
                 self.event(Some(&container), true, "Failed", format!("Error: {message}"));
             }
             Err(container::Failed::Lost) => {
@@ -299,7 +301,8 @@ impl Worker {
                     self.supervisor_gone();
                 }
             }
-            Err(container::Failed::Start { message }) => {
+            Err(container::Failed::Start(error)) => {
+                let message = chain(&error);
                 instance.state = State::Exited(Ended {
                     code: 128,
                     signal: None,
@@ -317,10 +320,11 @@ impl Worker {
         }
     }
 
-    pub(super) fn hooked(&mut self, name: &str, attempt: u32, result: Result<(), String>) {
+    pub(super) fn hooked(&mut self, name: &str, attempt: u32, result: Result<(), lifecycle::HookError>) {
         match result {
             Ok(()) => self.up(name, attempt),
-            Err(message) => {
+            Err(error) => {
+                let message = chain(&error);
                 let container = self.container(name);
                 // What the hook said may be secret: it is in the agent's log, not in an event.
                 warn!(container = name, message, "postStart hook failed");

@@ -11,6 +11,7 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::RwLock;
+use skiff_error_chain::chain;
 use skiff_image_pull::Source;
 use skiff_pod_spec::{
     PodDirs,
@@ -278,7 +279,8 @@ impl Worker {
             }
             // It was still to be attached when it was taken down.
             Msg::Sandbox(Err(_)) if matches!(self.view.sandbox, Sandbox::Removing | Sandbox::Removed) => {}
-            Msg::Sandbox(Err(message)) => {
+            Msg::Sandbox(Err(error)) => {
+                let message = chain(&error);
                 warn!(message, "sandbox failed");
                 if !self.leaving.is_cancelled() {
                     let text = format!("Failed to create pod sandbox: {message}");

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use skiff_error_chain::chain;
 use tracing::{info, warn};
 
 use super::{Worker, hold};
@@ -94,7 +95,7 @@ impl Worker {
         name: &str,
         attempt: u32,
         given: Option<ResourceRequirements>,
-        result: Result<(), String>,
+        result: Result<(), cgroup_update::ResizeError>,
     ) {
         let container = self.container(name);
         let instance = self.view.containers.get_mut(name);
@@ -109,7 +110,8 @@ impl Worker {
                 instance.resize = Step::Absent;
                 self.event(container.as_ref(), false, "ResizeCompleted", message);
             }
-            Err(message) => {
+            Err(error) => {
+                let message = chain(&error);
                 warn!(container = name, message, "failed to resize a container");
                 instance.resize = Step::Failed(hold("Error", message, RETRY_SECONDS));
                 // The cause names the current usage, which would make every retry a new event.

@@ -1,0 +1,98 @@
+//! Why a container did not start. The texts appear in `Failed` events and in container statuses.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use skiff_volume::{BindError, IdError, MountPointError};
+
+use super::{declared_volumes, objects, rootfs, seccomp, user};
+use crate::env;
+
+/// Why a container did not start.
+#[derive(Debug)]
+pub(crate) enum Failed {
+    /// It was not created. The next try does not count as a restart.
+    Create(CreateError),
+    /// The runtime could not create or start it, which counts as an instance that has exited.
+    Start(io::Error),
+    /// The supervisor exited before it answered, which is not the container's fault.
+    Lost,
+}
+
+/// Why a container's configuration or files could not be prepared.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CreateError {
+    #[error(transparent)]
+    Fetch(#[from] objects::Error),
+    #[error(transparent)]
+    ListContainers(io::Error),
+    #[error("unable to find target container {0:?}")]
+    UnknownTarget(String),
+    #[error(transparent)]
+    Environment(#[from] env::Error),
+    #[error(transparent)]
+    User(user::Error),
+    #[error("{violation} (pod: {pod:?}, container: {container})")]
+    NonRoot {
+        violation: user::NonRootError,
+        pod: String,
+        container: String,
+    },
+    #[error(
+        "container can't run as user {uid} and group {gid}: the user who runs this node has no range in \
+         /etc/subuid and /etc/subgid, so pods can only use user and group 0"
+    )]
+    SingleId { uid: u32, gid: u32 },
+    #[error(transparent)]
+    Id(#[from] IdError),
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    #[error("no command specified")]
+    NoCommand,
+    #[error("create {path:?}")]
+    File { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    RootFs(#[from] rootfs::Error),
+    #[error(transparent)]
+    DeclaredVolumes(#[from] declared_volumes::Error),
+    #[error(transparent)]
+    MountPoint(#[from] MountPointError),
+    #[error(transparent)]
+    Seccomp(#[from] seccomp::Error),
+    #[error("configuration")]
+    Spec(#[source] serde_json::Error),
+}
+
+impl CreateError {
+    /// Returns the reason that the container waits with.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::Fetch(_)
+            | Self::ListContainers(_)
+            | Self::UnknownTarget(_)
+            | Self::Environment(_)
+            | Self::User(_)
+            | Self::NonRoot { .. }
+            | Self::SingleId { .. }
+            | Self::Id(_)
+            | Self::Bind(_) => "CreateContainerConfigError",
+            Self::NoCommand
+            | Self::File { .. }
+            | Self::RootFs(_)
+            | Self::DeclaredVolumes(_)
+            | Self::MountPoint(_)
+            | Self::Seccomp(_)
+            | Self::Spec(_) => "CreateContainerError",
+        }
+    }
+
+    /// Returns a function that wraps the failure to create `path`.
+    pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::File {
+            path: path.to_owned(),
+            source,
+        }
+    }
+}
