@@ -1,6 +1,8 @@
 //! Decides what a pod needs next: pod + view + now → actions. No clock, no I/O; run again after every change, it
 //! asks for nothing twice because what is under way is part of the view.
 
+use std::time::Duration;
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use skiff_pod_spec::pod::{self, Kind};
@@ -314,10 +316,16 @@ fn ran_long(ended: &Ended) -> bool {
 /// The back-off of the instance after the next one: none at first, then 10 s doubling to 5 min; an instance that ran
 /// for 10 minutes starts over. Source: Kubernetes, "Pod Lifecycle", container restart policy.
 pub(crate) fn next_backoff(current_s: u32, ended: &Ended) -> u32 {
-    match current_s {
-        _ if ran_long(ended) => 10,
-        0 => 10,
-        seconds => (seconds * 2).min(300),
+    next_delay_s(if ran_long(ended) { 0 } else { current_s })
+}
+
+/// Returns the delay in seconds that follows `previous_s` (0: none) for restarts and image pulls: 10 s, doubling up to 5 min.
+pub(crate) fn next_delay_s(previous_s: u32) -> u32 {
+    const FIRST_S: u32 = 10;
+    const MAX: Duration = Duration::from_secs(300);
+    match previous_s {
+        0 => FIRST_S,
+        _ => skiff_backoff::doubled(Duration::from_secs(previous_s.into()), MAX).as_secs() as u32,
     }
 }
 

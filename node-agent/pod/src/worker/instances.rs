@@ -208,7 +208,7 @@ impl Worker {
                     Image::Pulling { backoff_s, .. } => backoff_s,
                     _ => 0,
                 };
-                let backoff_s = if before == 0 { 10 } else { (before * 2).min(300) };
+                let backoff_s = plan::next_delay_s(before);
                 let pulled = missing.reason == model::ERR_IMAGE_PULL;
                 let hold = hold(
                     missing.reason,

@@ -117,7 +117,7 @@ struct Worker {
     handle: Option<Arc<Handle>>,
     mounted: Option<Arc<Mounted>>,
     /// The last wait after an image volume could not be pulled.
-    volume_pull_backoff_s: i64,
+    volume_pull_backoff_s: u32,
     /// Images by container.
     sources: HashMap<String, Source>,
     /// Probes and hooks by container; ended with the instance.
@@ -311,8 +311,8 @@ impl Worker {
                 self.view.volumes = Step::Failed(match failed.image_reason {
                     None => hold(status::CREATING, failed.message, 2),
                     Some(reason) => {
-                        self.volume_pull_backoff_s = (self.volume_pull_backoff_s * 2).clamp(10, 300);
-                        hold(reason, failed.message, self.volume_pull_backoff_s)
+                        self.volume_pull_backoff_s = plan::next_delay_s(self.volume_pull_backoff_s);
+                        hold(reason, failed.message, self.volume_pull_backoff_s.into())
                     }
                 });
             }
