@@ -1,5 +1,5 @@
-//! What this node refuses to run: demands that it can't meet and that would otherwise be dropped in silence. Reasons and texts are those
-//! of the kubelet's admission handlers.
+//! Admission: refuses pods with demands that this node cannot meet and would otherwise silently ignore. Reasons and texts are those of
+//! the kubelet's admission handlers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,9 +25,9 @@ const SYSCTL: &str = "SysctlForbidden";
 const APPARMOR: &str = "AppArmor";
 const OS: &str = "PodOSNotSupported";
 
-/// What any pod may set: it has effect in the pod alone, and costs nobody else anything. Source: Kubernetes, "Using sysctls in a
+/// The sysctls that any pod may set: they affect only that pod and cost other pods nothing. Source: Kubernetes, "Using sysctls in a
 /// Kubernetes Cluster", safe sysctls.
-const SAFE: [&str; 12] = [
+const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.ip_local_reserved_ports",
@@ -124,7 +124,7 @@ pub(crate) fn reject(context: &Context, pod: &Pod, (reason, message): Refusal) -
     (reason, format!("{REJECTED}{message}"))
 }
 
-/// Why this node does not run a pod: reason and message. `unsafe_sysctls` are those allowed beside the safe ones.
+/// Returns the reason and message if this node cannot run the pod. `unsafe_sysctls` are allowed in addition to the safe ones.
 pub(crate) fn refusal(pod: &Pod, unsafe_sysctls: &[String]) -> Option<(&'static str, String)> {
     let spec = pod.spec.as_ref()?;
     if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
@@ -134,7 +134,7 @@ pub(crate) fn refusal(pod: &Pod, unsafe_sysctls: &[String]) -> Option<(&'static 
     if let Some(why) = forbidden_sysctl(spec, unsafe_sysctls) {
         return Some((SYSCTL, format!("forbidden sysctl: {why}")));
     }
-    // `RuntimeDefault` asks for what every container has here.
+    // `RuntimeDefault` is what every container gets here.
     if wants_apparmor_profile(pod, spec) {
         let text = "Cannot enforce AppArmor: this node applies no AppArmor profiles";
         return Some((APPARMOR, text.into()));
@@ -142,7 +142,8 @@ pub(crate) fn refusal(pod: &Pod, unsafe_sysctls: &[String]) -> Option<(&'static 
     None
 }
 
-/// Whether the pod was refused: none of its containers has ever been anything.
+/// Returns whether admission refused the pod, in which case none of its containers ever existed. Reads the message, which may come from
+/// `pod.json` or the API.
 pub(crate) fn is_refused(pod: &Pod, view: &View) -> bool {
     let known = view.failure.as_ref().map(|(_, message)| message);
     let message = known.or_else(|| pod::ended(pod)?.message.as_ref());
@@ -157,7 +158,7 @@ fn forbidden_sysctl(spec: &PodSpec, allowed: &[String]) -> Option<String> {
             Some(prefix) => name.starts_with(prefix),
             None => name == *pattern,
         };
-        if !SAFE.contains(&&*name) && !allowed.iter().any(is_allowed) {
+        if !SAFE_SYSCTLS.contains(&&*name) && !allowed.iter().any(is_allowed) {
             return Some(format!("{name:?} not allowlisted"));
         }
         let namespace = namespace(&name);
@@ -171,12 +172,12 @@ fn forbidden_sysctl(spec: &PodSpec, allowed: &[String]) -> Option<String> {
     })
 }
 
-/// Whether the sysctls of a pattern, which may end in `*`, are a pod's own and not the host's.
+/// Returns whether the sysctls that match a pattern, which may end in `*`, belong to a pod's namespaces and not to the host.
 pub fn is_namespaced(pattern: &str) -> bool {
     namespace(pattern.trim_end_matches('*')).is_some()
 }
 
-/// The namespace that a sysctl belongs to.
+/// Returns the namespace that a sysctl belongs to.
 fn namespace(sysctl: &str) -> Option<&'static str> {
     let is_ipc = sysctl == "kernel.sem"
         || ["kernel.shm", "kernel.msg", "fs.mqueue."]
@@ -189,7 +190,7 @@ fn namespace(sysctl: &str) -> Option<&'static str> {
     }
 }
 
-/// Names may have slashes between their parts; then dots are within these (`net/ipv4/conf/eth0.1/forwarding`).
+/// Converts a name to its dotted form. Where slashes are the separators, dots belong to a component (`net/ipv4/conf/eth0.1/forwarding`).
 fn dotted(name: &str) -> String {
     match name.find(['.', '/']) {
         Some(at) if name.as_bytes()[at] == b'/' => name
@@ -204,7 +205,7 @@ fn dotted(name: &str) -> String {
     }
 }
 
-/// Whether a container is to run under a profile of the node.
+/// Returns whether any container requests a `Localhost` AppArmor profile.
 fn wants_apparmor_profile(pod: &Pod, spec: &PodSpec) -> bool {
     let of_pod = spec.security_context.as_ref();
     let of_pod = of_pod.and_then(|context| context.app_armor_profile.as_ref());

@@ -12,7 +12,7 @@ use crate::{cgroup, context::Context, handle::Handle};
 #[error(transparent)]
 pub(crate) struct ResizeError(io::Error);
 
-/// Gives a running container, and the pod's own group, what they ask for now. Where there are no limits, there is nothing to do.
+/// Updates the cgroups of a running container and of its pod to their current resources. Does nothing without cgroups.
 pub(crate) async fn resize(
     context: &Context,
     pod: &Pod,
@@ -23,10 +23,10 @@ pub(crate) async fn resize(
     if !context.config.cgroups.any {
         return Ok(());
     }
-    let whole = cgroup::changed(cgroup::pod_resources(&context.config.cgroups, pod));
-    let own = cgroup::changed(cgroup::container_resources(&context.config.cgroups, container));
+    let whole = cgroup::as_update(cgroup::pod_resources(&context.config.cgroups, pod));
+    let own = cgroup::as_update(cgroup::container_resources(&context.config.cgroups, container));
     let changed = handle.call(move |pod| {
-        // More goes to the pod first, less to the container: the kernel refuses the other order.
+        // Grow the pod first, but shrink the container first: the kernel refuses the other order.
         let first = pod.update_pod(&whole);
         pod.update(&id, &own)?;
         first.or_else(|_| pod.update_pod(&whole))
@@ -39,7 +39,7 @@ pub(crate) async fn resize_sandbox(context: &Context, pod: &Pod, handle: &Arc<Ha
     if !context.config.cgroups.any || pod.metadata.generation <= Some(1) {
         return;
     }
-    let whole = cgroup::changed(cgroup::pod_resources(&context.config.cgroups, pod));
+    let whole = cgroup::as_update(cgroup::pod_resources(&context.config.cgroups, pod));
     // Lower limits are refused while another container has yet to shrink; its resize sets them.
     if let Err(error) = handle.call(move |pod| pod.update_pod(&whole)).await {
         debug!(%error, "update the cgroup of a pod");

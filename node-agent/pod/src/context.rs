@@ -40,7 +40,7 @@ pub struct Config {
     pub allowed_unsafe_sysctls: Vec<String>,
 }
 
-/// The other parts of the agent, which pods are made with.
+/// The other parts of the agent that pods depend on.
 pub struct Dependencies {
     /// The API connection.
     pub node: Arc<NodeContext>,
@@ -82,7 +82,7 @@ impl Context {
         )
     }
 
-    /// What the machine has, with no more pods than the node has addresses for.
+    /// Returns the machine's resources, with no more pods than the node has addresses for.
     pub fn usable_capacity(&self) -> Capacity {
         let addresses = self
             .traffic
@@ -94,12 +94,12 @@ impl Context {
         }
     }
 
-    /// Host name of a pod.
+    /// Returns the hostname of a pod.
     pub fn hostname(&self, pod: &Pod) -> String {
         etc::hostname(pod, &self.node.name, &self.config.cluster_domain)
     }
 
-    /// Writes `/etc/hosts` and its like of a pod.
+    /// Writes a pod's `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`.
     pub fn write_etc(&self, dirs: &PodDirs, pod: &Pod, ip: Option<PodAddress>) -> io::Result<()> {
         let cluster = etc::Cluster {
             domain: &self.config.cluster_domain,

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{self, host_network, namespace};
 
-/// What these files depend on beside the pod.
+/// The cluster and host settings that these files depend on.
 #[derive(Debug)]
 pub(crate) struct Cluster<'a> {
     /// Cluster domain.
@@ -27,7 +27,7 @@ pub(crate) fn read_host_file(path: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
-/// Host name of a pod: its own, with its domain if it wants that, or the node's.
+/// Returns a pod's hostname: its own, fully qualified with `setHostnameAsFQDN`, or the node's with `hostNetwork`.
 pub(crate) fn hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> String {
     if host_network(pod) {
         return node_name.to_owned();
@@ -146,7 +146,8 @@ impl Resolver {
         resolver
     }
 
-    /// A server on the host's loopback or link is another one there, or none: the cluster's asks it. No server means the loopback.
+    /// Replaces loopback and link-local servers, which a pod cannot reach at those addresses, with the cluster DNS, which forwards to
+    /// them. No server means the loopback.
     fn seen_from_a_pod(mut self, cluster_dns: std::net::Ipv4Addr) -> Self {
         let is_local = |ip: IpAddr| {
             ip.to_canonical().is_loopback() || matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())

@@ -30,7 +30,7 @@ pub enum ExecError {
     ContainerExited,
 }
 
-/// The OCI process of an exec: the container's own with another command. Source: the note made at its creation.
+/// Returns the OCI process of an exec: the container's own, from the `process.json` written at its creation, with another command.
 pub async fn process(
     dirs: &PodDirs,
     id: &str,
@@ -72,8 +72,8 @@ pub async fn process(
     serde_json::from_value(process).map_err(malformed)
 }
 
-/// Runs a command in a container to its end: exit code and the first `limit` bytes of output. The command is killed
-/// when the future is dropped.
+/// Runs a command in a container until it exits, and returns the exit code and the first `limit` bytes of output. Dropping the future
+/// kills the command.
 pub(crate) async fn run(
     dirs: &PodDirs,
     handle: &Arc<Handle>,
@@ -117,7 +117,7 @@ pub(crate) async fn run(
         out
     };
     let mut output = std::pin::pin!(output);
-    // A command may leave a child behind that holds the pipes; its own end is what counts.
+    // A child of the command may keep the pipes open, so the command's exit decides.
     let mut exit = std::pin::pin!(exit);
     let (exit, text) = tokio::select! {
         text = &mut output => (exit.await, text),

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, unix::AsyncFd};
 pub struct Fd(AsyncFd<OwnedFd>);
 
 impl Fd {
-    /// Takes a descriptor over; it is made non-blocking.
+    /// Takes ownership of a file descriptor and makes it non-blocking.
     pub fn new(fd: OwnedFd) -> io::Result<Self> {
         let flags = OFlag::from_bits_retain(fcntl(&fd, FcntlArg::F_GETFL)?);
         fcntl(&fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
@@ -37,7 +37,7 @@ impl AsyncRead for Fd {
                     buf.advance(count);
                     return Poll::Ready(Ok(()));
                 }
-                // The other end of a terminal is closed: the end of its output.
+                // A terminal whose other end is closed returns EIO instead of EOF.
                 Ok(Err(error)) if error.raw_os_error() == Some(nix::libc::EIO) => return Poll::Ready(Ok(())),
                 Ok(Err(error)) => return Poll::Ready(Err(error)),
                 Err(_would_block) => {}

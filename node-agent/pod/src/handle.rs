@@ -1,4 +1,4 @@
-//! The agent's handle on a pod's supervisor, for async code: events go to the worker, ends of execs to whoever waits.
+//! The async handle on a pod's supervisor. Events go to the worker, and exits of execs to their callers.
 
 use std::{collections::HashMap, io, os::fd::OwnedFd, sync::Arc};
 
@@ -8,13 +8,13 @@ use skiff_tasks::offload::Lane;
 use tokio::{io::unix::AsyncFd, sync::oneshot};
 use tracing::warn;
 
-/// A supervisor.
+/// A connection to a pod's supervisor.
 #[derive(Debug)]
 pub struct Handle {
     pod: supervisor::Pod,
     /// A supervisor answers one call at a time, and can hang in a mount while probes keep calling.
     calls: Lane,
-    execs: Mutex<HashMap<u64, ExecEnd>>,
+    execs: Mutex<HashMap<u64, ExecExit>>,
 }
 
 /// An event of a supervisor that concerns the pod's worker.
@@ -25,15 +25,15 @@ pub(crate) enum Notice {
     Gone(u32),
 }
 
-/// The end of an exec may come before or after somebody asks for it.
+/// The exit of an exec, which may arrive before or after its caller waits for it.
 #[derive(Debug)]
-enum ExecEnd {
+enum ExecExit {
     Awaited(oneshot::Sender<Exit>),
-    Here(Exit),
+    Exited(Exit),
 }
 
 impl Handle {
-    /// Takes a supervisor over and begins to listen to it. Its notices go to `listener`, until that returns false.
+    /// Wraps a supervisor and starts reading its events. Notices go to `listener` until that returns false.
     pub(crate) fn new(
         pod: supervisor::Pod,
         listener: impl Fn(Notice) -> bool + Send + 'static,
@@ -54,7 +54,7 @@ impl Handle {
                 let Ok(mut ready) = events.readable().await else {
                     return;
                 };
-                // Clear first: what arrives from now on makes it readable again.
+                // Clear first, so that later events make it readable again.
                 ready.clear_ready();
                 let Some(handle) = weak.upgrade() else { return };
                 loop {
@@ -82,10 +82,10 @@ impl Handle {
 
     fn exec_ended(&self, exec: u64, exit: Exit) {
         let mut execs = self.execs.lock();
-        if let Some(ExecEnd::Awaited(sender)) = execs.remove(&exec) {
+        if let Some(ExecExit::Awaited(sender)) = execs.remove(&exec) {
             let _ = sender.send(exit);
         } else {
-            execs.insert(exec, ExecEnd::Here(exit));
+            execs.insert(exec, ExecExit::Exited(exit));
         }
     }
 
@@ -98,25 +98,25 @@ impl Handle {
         self.calls.run(move || work(&this.pod)).await
     }
 
-    /// The supervisor's process id.
+    /// Returns the supervisor's PID.
     pub fn pid(&self) -> u32 {
         self.pod.pid()
     }
 
-    /// The pod's network namespace.
+    /// Returns the pod's network namespace.
     pub fn netns(&self) -> io::Result<OwnedFd> {
         self.pod.netns()
     }
 
-    /// Starts a process in a container; the receiver gets its end.
+    /// Starts a process in a container. The receiver gets its exit status.
     pub async fn exec(self: &Arc<Self>, exec: Exec) -> io::Result<(u64, Streams, oneshot::Receiver<Exit>)> {
         let (id, _pid, streams) = self.call(move |pod| pod.exec(&exec)).await?;
         let (sender, receiver) = oneshot::channel();
         let mut execs = self.execs.lock();
-        if let Some(ExecEnd::Here(exit)) = execs.remove(&id) {
+        if let Some(ExecExit::Exited(exit)) = execs.remove(&id) {
             let _ = sender.send(exit);
         } else {
-            execs.insert(id, ExecEnd::Awaited(sender));
+            execs.insert(id, ExecExit::Awaited(sender));
         }
         Ok((id, streams, receiver))
     }

@@ -8,7 +8,7 @@ use tracing::{debug, warn};
 
 use crate::{container::declared_volumes, handle::Handle, model};
 
-/// Removes an instance that has ended, and the writable layer of the one before: nobody looks at it again.
+/// Removes an exited instance from the supervisor, with its writable layer and image volumes, which are never read again.
 pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, attempt: u32) {
     let id = model::instance_id(name, attempt);
     let (dirs, name) = (dirs.clone(), name.to_owned());
@@ -20,7 +20,7 @@ pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, at
         }
         let lane = dirs.containers().join(&name);
         let remove = move || {
-            // Logs: the last and the one before stay.
+            // The logs of this instance and the previous one stay.
             if let Some(old) = attempt.checked_sub(2) {
                 discard_instance(&dirs, &name, old);
             }
@@ -32,7 +32,7 @@ pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, at
     });
 }
 
-/// Removes the logs and files of an instance that another has followed.
+/// Removes the logs and files of a superseded instance.
 pub fn discard_instance(dirs: &PodDirs, name: &str, attempt: u32) {
     let path = dirs.log(name, attempt);
     let _ = std::fs::remove_file(&path);

@@ -1,6 +1,6 @@
 //! Runs the pods of a node: sandboxes, containers, environment, probes and cgroups.
 //!
-//! The main path starts at [`Pods::start`], and goes on in `worker/mod.rs`.
+//! The main path starts at [`Pods::start`] in `manager.rs`, and continues with `Worker::run` in `worker/mod.rs`.
 //!
 //! ```text
 //! API server ──watch pods of this node──► manager ──► one worker per pod

@@ -25,11 +25,11 @@ pub(crate) enum HookError {
     UnsupportedHandler,
 }
 
-/// How a container is told to end.
+/// A request to stop a container.
 pub(crate) struct Stop {
     /// Container.
     pub container: Container,
-    /// Instance.
+    /// The instance ID.
     pub id: String,
     /// The image's stop signal.
     pub signal: Option<String>,
@@ -37,13 +37,13 @@ pub(crate) struct Stop {
     pub grace_s: i64,
     /// Run the preStop hook.
     pub hook: bool,
-    /// Done when the process has ended.
+    /// Cancelled when the process has exited.
     pub exited: CancellationToken,
     /// Address of the pod, for hooks.
     pub pod_ip: IpAddr,
 }
 
-/// preStop hook, signal, and SIGKILL at the end of the grace period.
+/// Runs the preStop hook, sends the stop signal, and sends SIGKILL at the end of the grace period.
 pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handle>, stop: Stop) {
     if stop.grace_s == 0 {
         return kill(&handle, stop.id).await;
@@ -68,7 +68,7 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
                 let message = chain(&error);
                 warn!(container = stop.container.name, message, "preStop hook failed");
                 let field = pod::field_path(&stop.container, &pod);
-                // What the hook said may be secret: it is in the agent's log, not in an event.
+                // The hook's output may be secret, so it goes to the agent's log and not into an event.
                 let text = "PreStopHook failed".to_owned();
                 context.node.events.pod(&pod, Some(field), true, "FailedPreStopHook", text);
             },
@@ -112,7 +112,7 @@ async fn kill(handle: &Arc<Handle>, id: String) {
     }
 }
 
-/// `SIGTERM`, `TERM`, `15` or `SIGRTMIN+3` as a number.
+/// Parses a signal such as `SIGTERM`, `TERM`, `15` or `SIGRTMIN+3`.
 pub(crate) fn signal_number(name: &str) -> Option<i32> {
     let name = name.trim().to_uppercase();
     if let Ok(number) = name.parse::<i32>() {
@@ -145,7 +145,7 @@ pub(crate) fn signal_number(name: &str) -> Option<i32> {
         .map(|signal| signal as i32)
 }
 
-/// Runs a lifecycle hook to its end.
+/// Runs a lifecycle hook to completion.
 pub(crate) async fn hook(
     context: &Context,
     pod: &Pod,
@@ -168,7 +168,7 @@ pub(crate) async fn hook(
         };
     }
     if let Some(http) = &hook.http_get {
-        // Any answer will do: of a hook the kubelet does not look at the status either.
+        // Like the kubelet, ignore the status code of a hook.
         let caller = probe::Caller::Lifecycle;
         let endpoint = probe::Endpoint::of(container, http.host.as_deref(), &http.port, ip)?;
         let client = probe::Client::of(context, pod);

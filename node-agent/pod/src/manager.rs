@@ -1,4 +1,4 @@
-//! Feeds the workers: a watch of the pods of this node, one worker per uid.
+//! Watches the pods of this node, and runs one worker per UID.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,7 +51,7 @@ pub struct Pods {
 }
 
 impl Pods {
-    /// Starts to run pods: those an earlier agent left at once, without waiting for the API.
+    /// Starts running pods. Saved pods are adopted at once, without waiting for the API.
     ///
     /// # Errors
     /// The TLS provider has no protocol version for probes.
@@ -126,7 +126,7 @@ impl Pods {
         self.context.is_shutting_down.subscribe()
     }
 
-    /// The pod of a name; the youngest, when one of that name is still going.
+    /// Returns the pod with this name; the newest, if an older one is still terminating.
     pub fn find(&self, ns: &str, pod: &str) -> Option<Arc<PodState>> {
         let pods = self.pods.read();
         let mut found: Vec<_> = pods
@@ -143,7 +143,7 @@ impl Pods {
         found.last().map(|running| Arc::clone(&running.state))
     }
 
-    /// All pods as the API has them.
+    /// Returns all pods as the API has them.
     pub fn list(&self) -> Vec<Arc<Pod>> {
         self.pods
             .read()
@@ -171,7 +171,7 @@ impl Pods {
     ) {
         let api: Api<Pod> = Api::all(context.node.client.clone());
         let selector = format!("spec.nodeName={}", context.node.name);
-        // A watch with a list in it: one round trip until the first pod.
+        // The watch includes the initial list: one round trip until the first pod.
         let config = watcher::Config::default().fields(&selector);
         let mut events = skiff_node_client::retry::watch(api, config);
         let mut listing: Vec<Pod> = Vec::new();
@@ -294,7 +294,7 @@ impl Pods {
         );
     }
 
-    /// Pods that a complete list does not have are gone.
+    /// Removes the pods that are missing from a complete list.
     fn sweep(&self, context: &Context, listed: &BTreeSet<String>) {
         for (uid, running) in self.pods.read().iter() {
             if !listed.contains(uid) {

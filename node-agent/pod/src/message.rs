@@ -18,30 +18,30 @@ use crate::{
     sandbox::SandboxError,
 };
 
-/// What can happen to a pod.
+/// An event that a pod's worker handles.
 #[derive(Debug)]
 pub(crate) enum Msg {
-    /// The API has it so.
+    /// The latest version of the Pod object.
     Desired(Arc<Pod>),
-    /// The API has it no more.
+    /// The Pod object has been deleted.
     Gone,
-    /// The sandbox is there, or not.
+    /// The result of creating or attaching the sandbox.
     Sandbox(Result<(Arc<Handle>, Option<PodAddress>), SandboxError>),
-    /// The volumes are there, or not.
+    /// The result of setting up the volumes.
     Volumes(Result<Arc<Mounted>, volume::Failed>),
-    /// The image of this name that a container wanted is there, or not.
+    /// The result of a pull, with the container and image names.
     Image(String, Option<String>, Result<Source, Missing>),
-    /// A container runs, or does not.
-    Started(String, u32, Result<ContainerState, container::Failed>),
-    /// A running container has been given these amounts, or not.
+    /// The result of a start, with the container name and attempt.
+    Started(String, u32, Result<ContainerState, container::StartError>),
+    /// The result of resizing a running container to these resources.
     Resized(String, u32, Option<ResourceRequirements>, Result<(), ResizeError>),
-    /// Its postStart hook is through, or has failed.
+    /// The result of a postStart hook.
     Hooked(String, u32, Result<(), HookError>),
-    /// A container's process has ended.
+    /// A container's process has exited.
     Exited(ContainerState),
-    /// The supervisor with this process id is gone without having been told to go.
+    /// The supervisor with this PID has exited unexpectedly.
     SupervisorGone(u32),
-    /// A probe has a new opinion.
+    /// A probe has a new verdict.
     Probed(String, u32, probe::Verdict),
     /// The pod exceeds a limit of ephemeral storage, or its node is under pressure: the status message.
     Evicted(String),
@@ -49,7 +49,7 @@ pub(crate) enum Msg {
     NodeShutdown,
     /// The worker has changed the view itself.
     Replan,
-    /// Sandbox and volumes are taken down.
+    /// The sandbox and volumes have been torn down.
     TornDown,
 }
 

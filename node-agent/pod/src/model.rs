@@ -1,5 +1,5 @@
-//! What is known of a pod on this node: plain values that [`super::plan`] and [`super::status`] decide on, kept in
-//! `<run dir>/pods/<uid>/pod.json` so that an agent started after a crash goes on where the last one stopped.
+//! The state of a pod on this node: plain values from which the plan and the status are computed. It is saved in `<run
+//! dir>/pods/<uid>/pod.json`, so that an agent started after a crash resumes where the last one stopped.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{Kind, containers};
 
-/// Reason of a pod that took more of its node than it may.
+/// The status reason of an evicted pod.
 pub(crate) const EVICTED: &str = "Evicted";
 
 /// The start of the status message of a pod that was evicted for its node's sake, not for exceeding a limit of its own.
@@ -32,27 +32,27 @@ pub struct View {
     /// Namespaces, supervisor and network.
     #[serde(skip)]
     pub sandbox: Sandbox,
-    /// Addresses of the pod, once it had them.
+    /// The pod's addresses, once assigned.
     #[serde(default)]
     pub ip: Option<PodAddress>,
-    /// Volumes and the files beside them.
+    /// The setup of the volumes and related files.
     #[serde(skip)]
     pub volumes: Step,
-    /// By container name, all kinds.
+    /// Containers of all kinds, by name.
     pub containers: BTreeMap<String, Instance>,
-    /// Removed from the API; nobody reads its status any more.
+    /// Whether the Pod object is deleted, so that its status is no longer read.
     #[serde(skip)]
     pub gone: bool,
     /// When this node first saw the pod.
     pub start_time: Option<Timestamp>,
-    /// When its containers were first told to end.
+    /// When the termination of its containers began.
     pub terminating_since: Option<Timestamp>,
-    /// The node gave up on the pod: reason and message of its status.
+    /// The status reason and message, if the node has failed the pod.
     pub failure: Option<(String, String)>,
-    /// The node does not give what the pod asks for now: the `PodResizePending` condition.
+    /// A resize that the node has not granted: the `PodResizePending` condition.
     #[serde(skip)]
     pub resize_pending: Option<PendingResize>,
-    /// A container of `spec.containers` has begun in this sandbox: init containers are through.
+    /// Whether a container of `spec.containers` has started in this sandbox, so that the init containers are done.
     #[serde(default)]
     pub initialized: bool,
 }
@@ -63,8 +63,7 @@ impl View {
         self.failure.as_ref().is_some_and(|(reason, _)| reason == EVICTED)
     }
 
-    /// Takes note of what the pod asks for now, and asked for before. Another image is looked for at once, whatever came of the
-    /// one before.
+    /// Applies a change of the pod's spec. A changed image is pulled at once, whatever the backoff of the previous one.
     pub fn follow(&mut self, before: &Pod, now: &Pod) {
         let before = containers(before);
         for (_, container) in containers(now) {
@@ -78,8 +77,8 @@ impl View {
         }
     }
 
-    /// Takes note of what was found running: container and instance. Whoever started it may have ended before it noted what
-    /// follows from that; a stop that was under way is asked for again by the plan.
+    /// Adopts the running instances and returns their container names and attempts. The previous agent may have exited before it recorded
+    /// the effects of a start. The plan repeats a stop that was in progress.
     pub fn adopt(&mut self, pod: &Pod) -> Vec<(String, u32)> {
         let mut found = Vec::new();
         for (kind, container) in containers(pod) {
@@ -113,7 +112,7 @@ impl View {
         }
     }
 
-    /// The sandbox is gone, or was never there: in the next one init containers run before the others once more.
+    /// Prepares for a new sandbox, in which the init containers run again before the others.
     pub fn start_over(&mut self, pod: &Pod) {
         self.initialized = false;
         for (_, container) in containers(pod).iter().filter(|(kind, _)| *kind == Kind::Init) {
@@ -125,7 +124,7 @@ impl View {
     }
 }
 
-/// Conditions that are there only while what they say is so.
+/// The type of a condition that is present only while it is true.
 pub(crate) const RESIZE_PENDING: &str = "PodResizePending";
 
 /// A resize that the node has not granted.
@@ -139,31 +138,31 @@ pub struct PendingResize {
     pub allocated: Resources,
 }
 
-/// How far the sandbox is.
+/// The state of the sandbox.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Sandbox {
-    /// Not there.
+    /// Not created.
     #[default]
     Absent,
-    /// Being made.
+    /// Being created.
     Creating,
-    /// There. `None`: the pod uses the host's network.
+    /// Running, with its addresses. `None`: the pod uses the host's network.
     Ready(Option<PodAddress>),
-    /// Could not be made; tried again later.
+    /// Creation failed, and is retried later.
     Failed(Hold),
-    /// Being taken down.
+    /// Being torn down.
     Removing,
-    /// Taken down for good.
+    /// Torn down; terminal.
     Removed,
 }
 
-/// How far a preparation is.
+/// The state of an asynchronous operation.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Step {
-    /// Not begun.
+    /// Not started.
     #[default]
     Absent,
-    /// Under way.
+    /// In progress.
     Doing,
     /// Done.
     Ready,
@@ -176,9 +175,9 @@ pub enum Step {
 pub struct Hold {
     /// `ImagePullBackOff`, `CreateContainerConfigError`, …
     pub reason: String,
-    /// Text for people.
+    /// The human-readable message.
     pub message: String,
-    /// Try again then.
+    /// The time of the next retry.
     pub until: Timestamp,
 }
 
@@ -204,7 +203,7 @@ pub struct Instance {
     pub hold: Option<Hold>,
     /// How the instance before the current one ended.
     pub last: Option<Ended>,
-    /// Seconds the next restart waits after the current instance's end; 0: none.
+    /// Seconds between the current instance's exit and the restart; 0: none.
     pub backoff_s: u32,
     /// Seconds the current instance waited for its start.
     #[serde(skip)]
@@ -213,13 +212,13 @@ pub struct Instance {
     pub ready: bool,
     /// Startup probe has passed and the postStart hook has run.
     pub started: bool,
-    /// The postStart hook runs: to others the container does not run yet.
+    /// Whether the postStart hook is running. The container is not reported as running until it ends.
     #[serde(skip)]
     pub hooking: bool,
-    /// Its liveness or startup probe gave up on it: the message.
+    /// Set when the liveness or startup probe has reached its failure threshold.
     #[serde(default)]
     pub unhealthy: Option<Unhealthy>,
-    /// The current instance was told to end for another one to follow.
+    /// Whether the current instance is being stopped for a restart.
     #[serde(default)]
     pub again: bool,
     /// Image name the current instance was created with.
@@ -228,15 +227,15 @@ pub struct Instance {
     pub image_id: String,
     /// Stop signal of the image.
     pub stop_signal: Option<String>,
-    /// What the current instance has been given of cpu and memory; none of one that an older agent has started.
+    /// The resources applied to the current instance; `None` if an older agent started it.
     #[serde(default)]
     pub given: Option<ResourceRequirements>,
-    /// Its being given something else.
+    /// The state of its in-place resize.
     #[serde(skip)]
     pub resize: Step,
 }
 
-/// A probe that gave up on a container.
+/// A probe failure that stops a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unhealthy {
     /// Event text.
@@ -245,28 +244,28 @@ pub struct Unhealthy {
     pub grace_s: Option<i64>,
 }
 
-/// An image on its way.
+/// The state of a container's image.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Image {
-    /// Not looked for.
+    /// Not looked up yet.
     #[default]
     Unknown,
-    /// Being looked for or pulled.
+    /// Being looked up or pulled.
     Pulling {
-        /// What the status still says, from the failure before.
+        /// The previous failure, which the status still shows.
         hold: Option<Hold>,
-        /// Seconds of the back-off before, 0: none.
+        /// Seconds of the previous backoff; 0: none.
         backoff_s: u32,
     },
     /// In the store.
     Present,
-    /// Not to be had now.
+    /// Currently unavailable.
     Failed {
-        /// What the status says.
+        /// The waiting reason in the status.
         hold: Hold,
         /// Seconds of the back-off.
         backoff_s: u32,
-        /// The back-off runs; before, for a moment, the status shows the error itself: the reason has changed from ErrImagePull to ImagePullBackOff.
+        /// Whether the reason has changed from `ErrImagePull`, which the status shows briefly, to `ImagePullBackOff`.
         backing_off: bool,
     },
 }
@@ -287,22 +286,22 @@ pub enum State {
     Creating,
     /// Its process runs.
     Running {
-        /// Since when.
+        /// The start time.
         started_at: Timestamp,
     },
-    /// It was told to end.
+    /// It is being stopped.
     Stopping {
-        /// Since when it runs.
+        /// The start time.
         started_at: Timestamp,
-        /// Seconds it was given.
+        /// The grace period in seconds.
         grace_s: i64,
     },
-    /// Its process has ended.
+    /// Its process has exited.
     Exited(Ended),
 }
 
 impl State {
-    /// A process may exist.
+    /// Returns whether a process may exist.
     pub fn is_alive(&self) -> bool {
         matches!(
             self,
@@ -310,7 +309,7 @@ impl State {
         )
     }
 
-    /// The process is known to run.
+    /// Returns the start time, if the process is known to be running.
     pub fn started_at(&self) -> Option<Timestamp> {
         match self {
             Self::Running { started_at } | Self::Stopping { started_at, .. } => Some(*started_at),
@@ -318,7 +317,7 @@ impl State {
         }
     }
 
-    /// How it ended, once it has.
+    /// Returns how the instance ended, if it has.
     pub fn ended(&self) -> Option<&Ended> {
         match self {
             Self::Exited(ended) => Some(ended),
@@ -340,7 +339,7 @@ pub struct Ended {
     pub message: Option<String>,
     /// Start of its process; `None`: never ran.
     pub started_at: Option<Timestamp>,
-    /// End.
+    /// The exit time.
     pub finished_at: Timestamp,
     /// `skiff://…`.
     pub container_id: String,
@@ -349,12 +348,12 @@ pub struct Ended {
     pub again: bool,
 }
 
-/// The id the supervisor knows an instance by.
+/// Returns the ID of an instance in the supervisor.
 pub fn instance_id(container: &str, attempt: u32) -> String {
     format!("{container}-{attempt}")
 }
 
-/// The id in container statuses: as other runtimes', 64 hexadecimal digits; the same for the same instance.
+/// Returns the ID in container statuses: 64 hexadecimal digits as with other runtimes, stable for an instance.
 pub fn container_id(pod_uid: &str, container: &str, attempt: u32) -> String {
     use sha2::Digest as _;
     let digest = sha2::Sha256::digest(format!("{pod_uid}/{container}/{attempt}"));

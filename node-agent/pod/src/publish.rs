@@ -1,4 +1,4 @@
-//! Brings a pod's status to the API: the latest one wins, each is sent once, failures are tried again with back-off.
+//! Publishes a pod's status to the API. The latest status wins, each is sent once, and failures are retried with backoff.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,20 +16,19 @@ use tracing::{debug, warn};
 use crate::model::RESIZE_PENDING;
 use crate::{context::Context, status};
 
-/// What the API should show.
+/// The status that the API should show.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct DesiredStatus {
     /// Pod and its status; `None`: nothing yet.
     pub status: Option<(Arc<Pod>, PodStatus)>,
-    /// Delete the object once the status is there.
+    /// Delete the object once the status is published.
     pub finalize: bool,
-    /// Resource version in which somebody else had changed what we sent: it is sent again.
+    /// The resource version in which another client overwrote our status, which is then sent again.
     pub overruled: Option<String>,
 }
 
-/// Whether somebody else has set a pod's `Ready` to another value after us, as the node controller does while the
-/// node is silent. Times have whole seconds on the wire, and are compared as there: an echo of something of ours may look like
-/// that too, and costs a patch that changes nothing.
+/// Returns whether another client has changed a pod's `Ready` after us, as the node controller does while the node is unreachable. Times
+/// are compared in whole seconds, as on the wire, so an echo of our own update may match too; that costs a no-op patch.
 pub(crate) fn is_overruled(observed: &Pod, status: &PodStatus) -> bool {
     let ready = |status: &PodStatus| {
         let conditions = status.conditions.as_deref().unwrap_or_default();
@@ -44,12 +43,12 @@ pub(crate) fn is_overruled(observed: &Pod, status: &PodStatus) -> bool {
         })
 }
 
-/// How long a status of a pod that is just starting is held back for a better one.
-const PASSING: Duration = Duration::from_millis(150);
+/// How long the status of a starting pod is held back in case a newer one follows.
+const STARTUP_DEBOUNCE: Duration = Duration::from_millis(150);
 
-impl Wanted {
-    /// The pod is on its way up and nothing is wrong with it.
-    fn is_passing(&self) -> bool {
+impl DesiredStatus {
+    /// Returns whether the pod is starting without any error.
+    fn is_starting(&self) -> bool {
         let Some((_, status)) = self.status.as_ref().filter(|_| !self.finalize) else {
             return false;
         };
@@ -71,8 +70,8 @@ impl Wanted {
 }
 
 /// Starts the publisher of one pod. It ends with the sender.
-pub(crate) fn start(context: Arc<Context>) -> watch::Sender<Wanted> {
-    let (sender, mut receiver) = watch::channel(Wanted::default());
+pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
+    let (sender, mut receiver) = watch::channel(DesiredStatus::default());
     tokio::spawn(async move {
         // As JSON text, which takes a tenth of the memory of its tree.
         let mut sent: Option<Box<str>> = None;
@@ -80,10 +79,11 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<Wanted> {
         let mut backoff = retry::backoff(Duration::from_secs(10));
         while receiver.changed().await.is_ok() {
             loop {
-                if receiver.borrow_and_update().is_passing() {
-                    // Most containers run a moment later: one patch then says it all.
-                    let _ = tokio::time::timeout(PASSING, async {
-                        while receiver.changed().await.is_ok() && receiver.borrow_and_update().is_passing() {}
+                if receiver.borrow_and_update().is_starting() {
+                    // Most containers are running a moment later, so one patch suffices.
+                    let _ = tokio::time::timeout(STARTUP_DEBOUNCE, async {
+                        while receiver.changed().await.is_ok() && receiver.borrow_and_update().is_starting() {
+                        }
                     })
                     .await;
                 }
@@ -120,7 +120,7 @@ async fn send(
     let api: Api<Pod> = Api::namespaced(context.node.client.clone(), namespace(pod));
     let wanted = serde_json::to_value(status).map_err(kube::Error::SerdeError)?;
     let observed = serde_json::to_value(&pod.status).unwrap_or_default();
-    let is_shown = shows(&observed, &wanted) && over(&observed, &wanted).is_empty();
+    let is_shown = shows(&observed, &wanted) && stale_conditions(&observed, &wanted).is_empty();
     let previous: Option<Value> = sent.as_ref().and_then(|text| serde_json::from_str(text).ok());
     if previous.as_ref() != Some(&wanted) && (previous.is_some() || !is_shown) {
         let before = previous.as_ref().unwrap_or(&observed);
@@ -157,12 +157,12 @@ async fn send(
     Ok(())
 }
 
-/// A pod of the same name has taken its place.
+/// Returns whether a pod of the same name has replaced ours.
 fn is_other_uid(answer: &kube::core::Status) -> bool {
     answer.code == 409 && answer.message.contains("uid")
 }
 
-/// Whether an observed status has everything the wanted one says.
+/// Returns whether the observed status contains all of the wanted one.
 fn shows(observed: &Value, wanted: &Value) -> bool {
     match (observed, wanted) {
         (Value::Object(observed), Value::Object(wanted)) => wanted
@@ -179,8 +179,8 @@ fn shows(observed: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// Conditions of ours that are there and no longer so: others are never taken away.
-fn over(before: &Value, wanted: &Value) -> Vec<&'static str> {
+/// Returns our conditions that are present but no longer true. Those of other controllers are never removed.
+fn stale_conditions(before: &Value, wanted: &Value) -> Vec<&'static str> {
     let has = |status: &Value, kind: &str| {
         let conditions = status["conditions"].as_array();
         conditions
@@ -193,8 +193,8 @@ fn over(before: &Value, wanted: &Value) -> Vec<&'static str> {
     ours
 }
 
-/// The strategic merge patch from one status to another: fields that are gone become null. Lists of conditions and of
-/// addresses are merged by their keys on the other side, so conditions of others stay.
+/// Returns the strategic merge patch from one status to another; removed fields become null. The server merges conditions and addresses
+/// by key, so the conditions of other controllers stay.
 fn patch(before: &Value, wanted: &Value) -> Value {
     let mut patch = wanted.clone();
     let Some(fields) = patch.as_object_mut() else {
@@ -215,7 +215,7 @@ fn patch(before: &Value, wanted: &Value) -> Value {
         }
     }
     if let Some(conditions) = fields.get_mut("conditions").and_then(Value::as_array_mut) {
-        let gone = over(before, wanted).into_iter();
+        let gone = stale_conditions(before, wanted).into_iter();
         conditions.extend(gone.map(|kind| json!({"$patch": "delete", "type": kind})));
     }
     let old_conditions = before["conditions"].as_array().cloned().unwrap_or_default();
@@ -273,7 +273,7 @@ mod tests {
             json!({"conditions": [{"type": "Ready", "status": ready,
                 "lastTransitionTime": format!("2026-01-01T00:00:0{second}Z")}]})
         };
-        // Before it is sent, ours has parts of a second.
+        // Before it is sent, our time has a fraction of a second.
         let mut ours: PodStatus = serde_json::from_value(at("True", 5)).expect("status");
         for condition in ours.conditions.iter_mut().flatten() {
             let time = condition.last_transition_time.as_mut().expect("time");

@@ -1,5 +1,5 @@
-//! Resizing in place: what running containers have been given of cpu and memory, beside what their pod asks for now.
-//! Source: Kubernetes, "Resize CPU and Memory Resources assigned to Containers".
+//! In-place resize: compares the CPU and memory applied to running containers with their pod's current spec. Source: Kubernetes, "Resize
+//! CPU and Memory Resources assigned to Containers".
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use skiff_pod_spec::quantity;
@@ -8,11 +8,11 @@ use crate::model::RESIZE_PENDING;
 use crate::model::Resources;
 use crate::model::{Instance, State, View};
 
-/// What can be changed of a running container.
+/// The resources that can change on a running container.
 const CPU: &str = "cpu";
 const MEMORY: &str = "memory";
 
-/// What differs between what a container asks for and what its instance has been given.
+/// The resources that differ between a container's spec and its running instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Change {
     pub cpu: bool,
@@ -20,7 +20,7 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    /// Of a running instance; of any other there is nothing to change, for the next one begins with what is asked for.
+    /// Compares a running instance. Any other needs no change, because the next one starts with the current spec.
     pub fn of(container: &Container, instance: &Instance) -> Self {
         let (State::Running { .. }, Some(given)) = (&instance.state, &instance.given) else {
             return Self::default();
@@ -40,12 +40,12 @@ impl Change {
         }
     }
 
-    /// Whether there is one.
+    /// Returns whether anything differs.
     pub fn any(self) -> bool {
         self.cpu || self.memory
     }
 
-    /// Whether the container must be started anew for it.
+    /// Returns whether the container's `resizePolicy` requires a restart for this change.
     pub fn restarts(self, container: &Container) -> bool {
         let mut policies = container.resize_policy.iter().flatten();
         policies.any(|policy| {
@@ -166,7 +166,7 @@ mod tests {
             ..instance.clone()
         };
         assert!(!Change::of(&container(json!({}), json!([])), &ended).any());
-        // Of an agent that did not write it down.
+        // Started by an agent that did not record the resources.
         let unknown = Instance {
             given: None,
             ..instance

@@ -1,4 +1,4 @@
-//! What survives the agent: the view in `pod.json`, brought up to date with what the supervisor tells.
+//! Restores a pod after a restart of the agent: the view in `pod.json`, updated with the supervisor's state.
 
 use std::{
     fs,
@@ -24,11 +24,11 @@ use crate::{
     model::{self, Ended, State, View},
 };
 
-/// What was found.
+/// The restored state of a pod.
 pub(crate) struct Restored {
     pub view: View,
     pub handle: Option<Arc<Handle>>,
-    /// Ends that nobody saw.
+    /// The exits that happened while no agent ran.
     pub messages: Vec<Msg>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) async fn restore(dirs: &PodDirs, mut view: View, sender: &mpsc::Unbou
     for state in &listed {
         take_over(&mut view, state, &mut messages);
     }
-    // An instance before the one that counts must not go on beside it: it would hold its ports.
+    // A superseded instance must not keep running beside the current one: it would hold its ports.
     for state in listed.iter().filter(|state| is_superseded(&view, state)) {
         let id = state.id.clone();
         if let Some(handle) = &handle
@@ -65,7 +65,7 @@ pub(crate) async fn restore(dirs: &PodDirs, mut view: View, sender: &mpsc::Unbou
         let status_id = model::container_id(&uid, name, instance.attempt);
         instance.state = match instance.state.started_at() {
             Some(started_at) => State::Exited(lost(Some(started_at), status_id)),
-            // Never came to life: the same instance is created again.
+            // It never started, so the same instance is created again.
             None => State::Waiting,
         };
     }
@@ -76,8 +76,8 @@ pub(crate) async fn restore(dirs: &PodDirs, mut view: View, sender: &mpsc::Unbou
     }
 }
 
-/// The supervisor of a pod and its containers; `None` when there is none. One that lives is never given up: taken for dead, its
-/// containers would be started a second time beside the first.
+/// Returns a pod's supervisor and its containers, or `None` if there is none. Retries for as long as the supervisor is alive: if it were
+/// taken for dead, its containers would be started a second time.
 async fn adopt(
     dirs: &PodDirs,
     sender: &mpsc::UnboundedSender<Msg>,
@@ -104,7 +104,7 @@ async fn adopt(
     }
 }
 
-/// Whether an instance was followed by another.
+/// Returns whether a later attempt has replaced an instance.
 fn is_superseded(view: &View, state: &ContainerState) -> bool {
     let (Some(name), Some(attempt)) = (
         state.labels.get("name"),
@@ -120,7 +120,7 @@ fn is_superseded(view: &View, state: &ContainerState) -> bool {
         .is_some_and(|instance| attempt < instance.attempt)
 }
 
-/// What a supervisor knows counts more than a note that may be older.
+/// Applies the supervisor's state of a container, which overrides the saved view because that may be older.
 fn take_over(view: &mut View, state: &ContainerState, messages: &mut Vec<Msg>) {
     let (Some(name), Some(attempt)) = (
         state.labels.get("name"),
@@ -142,7 +142,7 @@ fn take_over(view: &mut View, state: &ContainerState, messages: &mut Vec<Msg>) {
         instance.state = State::Waiting;
         return;
     }
-    // What runs, runs, even if an earlier agent had lost sight of it.
+    // A running container counts as running, even if an earlier agent recorded it as lost.
     if state.exit.is_none() || instance.state.ended().is_none() {
         instance.state = State::Running {
             started_at: timestamp(state.started_at),
@@ -153,8 +153,8 @@ fn take_over(view: &mut View, state: &ContainerState, messages: &mut Vec<Msg>) {
     }
 }
 
-/// Without anything of the pod on this node (a reboot): what the API knows about its containers counts.
-pub(crate) fn recall(view: &mut View, pod: &Pod) {
+/// Recovers container states from the API status, when nothing of the pod is left on this node (after a reboot).
+pub(crate) fn recover_from_status(view: &mut View, pod: &Pod) {
     let Some(status) = &pod.status else { return };
     let all = status
         .container_statuses
@@ -204,15 +204,15 @@ pub(crate) fn recall(view: &mut View, pod: &Pod) {
     }
 }
 
-/// Nanoseconds since the epoch as a time.
+/// Converts nanoseconds since the epoch.
 pub(crate) fn timestamp(nanoseconds: i64) -> Timestamp {
     Timestamp::from_nanosecond(i128::from(nanoseconds)).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-/// Reason of an end nobody saw.
+/// The reason of an exit that was not observed.
 pub(crate) const LOST: &str = "ContainerStatusUnknown";
 
-/// The end of an instance nobody saw.
+/// Returns the terminated state of an instance whose exit was not observed.
 pub(crate) fn lost(started_at: Option<Timestamp>, container_id: String) -> Ended {
     Ended {
         code: 137,
@@ -226,7 +226,7 @@ pub(crate) fn lost(started_at: Option<Timestamp>, container_id: String) -> Ended
     }
 }
 
-/// `Completed`, `Error` or `OOMKilled`.
+/// Returns `Completed`, `Error` or `OOMKilled`.
 pub(crate) fn reason(exit: &Exit) -> &'static str {
     if exit.oom_killed {
         "OOMKilled"
@@ -243,7 +243,7 @@ const MESSAGE_BYTES: u64 = 4096;
 const LOG_BYTES: u64 = 2048;
 const LOG_LINES: usize = 80;
 
-/// What a container left in its termination message file, or at the end of its log.
+/// Returns the content of a container's termination message file, or the end of its log.
 pub(crate) fn termination_message(
     dirs: &PodDirs,
     container: &Container,
@@ -289,7 +289,7 @@ pub(crate) fn termination_message(
     Some(message.split_off(start)).filter(|message| !message.is_empty())
 }
 
-/// Equal but for the times of transitions, which are taken from the clock until the API has them.
+/// Compares two statuses without their transition times, which come from the clock until the API has them.
 pub(crate) fn same_status(old: &PodStatus, new: &PodStatus) -> bool {
     let timeless = |status: &PodStatus| {
         let mut status = status.clone();
@@ -376,7 +376,7 @@ mod tests {
         .expect("pod");
         let mut view = View::default();
         view.follow(&pod, &pod);
-        recall(&mut view, &pod);
+        recover_from_status(&mut view, &pod);
         let code = |name: &str| view.containers[name].state.ended().map(|ended| ended.code);
         assert_eq!((code("a"), code("debug")), (Some(137), Some(3)));
         assert_eq!(view.containers["a"].attempt, 2);

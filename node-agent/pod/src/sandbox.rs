@@ -85,15 +85,15 @@ pub(crate) async fn create(
             .then(|| cgroup::pod_resources(&context.config.cgroups, pod)),
     };
     let owner = Arc::clone(context);
-    // Without root no pod has the host's users.
+    // On a rootless node no pod has the host's users anyway.
     let own_users = pod::own_users(pod) && !context.config.rootless;
     let supervisor = blocking(move || {
-        let _chosen = match own_users {
-            true => Some(users::choose(&owner.config.dirs.run, &mut sandbox)?),
+        let _guard = match own_users {
+            true => Some(users::allocate(&owner.config.dirs.run, &mut sandbox)?),
             false => None,
         };
         match owner.spawner.create_pod(&sandbox) {
-            // An agent that ended just now had it made, and nobody knew of it yet.
+            // The previous agent requested this sandbox just before it exited, so adoption missed it.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 let found = supervisor::Pod::adopt(&sandbox.dir)?;
                 for container in found.list()? {
@@ -162,7 +162,7 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
     if let Some(handle) = handle {
         while let Err(error) = handle.call(supervisor::Pod::stop).await {
-            // Gone is what was wanted.
+            // A supervisor that is already gone counts as stopped.
             if dirs.run.join("state.json").exists() && may_be_running(&error) {
                 warn!(%error, "failed to stop a supervisor");
                 let text = format!("Cannot stop the pod sandbox, will retry: {error}");

@@ -42,7 +42,7 @@ struct Header {
 }
 
 #[derive(Serialize)]
-struct Saving<'a> {
+struct SavedRef<'a> {
     version: u32,
     pod: &'a Pod,
     view: &'a View,
@@ -124,7 +124,7 @@ fn load(dir: &Path) -> Result<Option<Saved>, Error> {
 /// processes that it describes do not survive the machine either.
 pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Option<u64> {
     let version = VERSION;
-    let bytes = serde_json::to_vec(&Saving { version, pod, view }).ok()?;
+    let bytes = serde_json::to_vec(&SavedRef { version, pod, view }).ok()?;
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&bytes);
     if last == Some(hash) {
         return None;

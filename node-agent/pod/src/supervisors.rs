@@ -8,7 +8,7 @@ use std::{
 use skiff_runtime::supervisor;
 use tracing::warn;
 
-/// The pid of a supervisor that is alive (same start time as it noted), if any pod of this node runs.
+/// Returns the PID of a live supervisor (one whose start time matches its state file), if any pod of this node is running.
 pub fn any_running(run_dir: &Path) -> Option<u32> {
     all(run_dir)
         .into_iter()
@@ -16,7 +16,7 @@ pub fn any_running(run_dir: &Path) -> Option<u32> {
         .and_then(|(_, pid)| pid)
 }
 
-/// All pod directories, with the pid of their supervisor while it lives.
+/// Returns all pod directories, each with the PID of its supervisor if that is alive.
 pub fn all(run_dir: &Path) -> Vec<(PathBuf, Option<u32>)> {
     let Ok(entries) = fs::read_dir(run_dir.join("pods")) else {
         return Vec::new();
@@ -27,21 +27,21 @@ pub fn all(run_dir: &Path) -> Vec<(PathBuf, Option<u32>)> {
         .collect()
 }
 
-/// Only what identifies the process; the rest of the file is the supervisor's business.
+/// The fields of the supervisor's state file that identify its process. The rest is private to the supervisor.
 #[derive(serde::Deserialize)]
 struct SupervisorState {
     pid: u32,
     start_time: u64,
 }
 
-/// The pid of the supervisor of the pod with this run directory, while it lives.
+/// Returns the PID of the supervisor with this run directory, if it is alive.
 pub fn pid(pod_dir: &Path) -> Option<u32> {
     let text = fs::read(pod_dir.join("state.json")).ok()?;
     let state: SupervisorState = serde_json::from_slice(&text).ok()?;
     (skiff_sys::process::alive_since(state.pid)? == state.start_time).then_some(state.pid)
 }
 
-/// Ends a supervisor by its socket, by its pid when nobody answers there, and removes what it left.
+/// Stops a supervisor through its socket, or by PID if the socket does not answer, and removes what it left.
 pub fn stop(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     if let Ok(pod) = supervisor::Pod::adopt(dir) {
         pod.stop()?;
@@ -61,7 +61,7 @@ pub fn stop(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     }
     match supervisor::clean(dir) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            // It has answered and is on its way out.
+            // It has answered and is still exiting.
             std::thread::sleep(std::time::Duration::from_millis(50));
             supervisor::clean(dir)
         }

@@ -1,4 +1,4 @@
-//! Which ids of the host the users of a pod are that are not to be the host's own (`hostUsers: false`).
+//! Allocates host ID ranges to pods with their own user namespace (`hostUsers: false`).
 
 use std::{collections::BTreeSet, io, ops::Range, path::Path};
 
@@ -7,22 +7,21 @@ use skiff_runtime::supervisor::{self, Sandbox, USERS};
 
 use crate::supervisors;
 
-/// Ids that no user of the host has and that nobody else gives to containers. Source: systemd, "Users, Groups, UIDs and GIDs on systemd
-/// Systems".
+/// IDs that neither host users nor other container managers use. Source: systemd, "Users, Groups, UIDs and GIDs on systemd Systems".
 const IDS: Range<u32> = 0x7000_0000..0x7ffe_0000;
 
-/// Held until the pod's supervisor has written down what was chosen, which is what counts.
-static CHOOSING: Mutex<()> = Mutex::new(());
+/// Held until the pod's supervisor has saved the range; its state file is the authoritative record.
+static ALLOCATION_LOCK: Mutex<()> = Mutex::new(());
 
-/// Gives a sandbox ids that no other pod of this node has. The pod is to be made before what is returned is dropped.
-pub(super) fn choose(run_dir: &Path, sandbox: &mut Sandbox) -> io::Result<MutexGuard<'static, ()>> {
-    let choosing = CHOOSING.lock();
+/// Gives a sandbox a range that no other pod of this node has. Create the pod before dropping the returned guard.
+pub(super) fn allocate(run_dir: &Path, sandbox: &mut Sandbox) -> io::Result<MutexGuard<'static, ()>> {
+    let guard = ALLOCATION_LOCK.lock();
     let pods = supervisors::all(run_dir).into_iter();
     let taken = pods.map(|(dir, _)| supervisor::users(&dir));
     let first = free(&taken.collect::<io::Result<_>>()?);
     sandbox.users =
         Some(first.ok_or_else(|| io::Error::other("no free ID range is left for pod user namespaces"))?);
-    Ok(choosing)
+    Ok(guard)
 }
 
 fn free(taken: &BTreeSet<Option<u32>>) -> Option<u32> {

@@ -1,5 +1,5 @@
-//! Quality of service and the tree of cgroups: `<node>/kubepods/{burstable,besteffort}/pod<uid>/<container>`, guaranteed
-//! pods directly below `kubepods`. Pure, apart from asking the runtime what there is.
+//! QoS classes and the cgroup tree: `<node>/kubepods/{burstable,besteffort}/pod<uid>/<container>`, with Guaranteed pods directly below
+//! `kubepods`. No I/O, except in [`Support::find`].
 
 use std::path::Path;
 
@@ -7,21 +7,21 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde_json::{Value, json};
 use skiff_pod_spec::resources::{amount, qos, request, sum};
 
-/// Whether limits can be enforced here.
+/// The cgroup features that are available on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Support {
-    /// Cgroups can be made.
+    /// Whether cgroups can be created.
     pub any: bool,
-    /// `cpu`, `memory`, `pids`: those of them that are enforced.
+    /// The controllers that are enforced, out of `cpu`, `memory` and `pids`.
     pub controllers: Vec<String>,
     /// The host has cgroup v2.
     pub v2: bool,
-    /// Why something is missing.
+    /// Why cgroups or a controller are unavailable.
     pub reason: Option<String>,
 }
 
 impl Support {
-    /// Asks the runtime.
+    /// Detects the support through the runtime.
     pub fn find() -> Self {
         let available = skiff_runtime::cgroups_available();
         Self {
@@ -32,7 +32,7 @@ impl Support {
         }
     }
 
-    /// Limits on CPU, memory and processes that are not enforced here.
+    /// Returns the controllers out of `cpu`, `memory` and `pids` that are not enforced here.
     pub fn missing(&self) -> Vec<&'static str> {
         ["cpu", "memory", "pids"]
             .into_iter()
@@ -41,7 +41,7 @@ impl Support {
     }
 }
 
-/// Cgroup of a pod, relative to where ours start. Nodes on one machine have a tree each, named after the run directory.
+/// Returns a pod's cgroup, relative to skiff's root cgroup. Each node on a machine has its own tree, named after its run directory.
 pub fn pod_path(run_dir: &Path, pod: &Pod) -> String {
     let node = run_dir.to_string_lossy().trim_matches('/').replace('/', "-");
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -72,8 +72,8 @@ pub(crate) fn initial_resources(support: &Support, container: &Container) -> Val
     resources
 }
 
-/// OCI `linux.resources` of the pod's cgroup: what it has as a whole, or the sum over its containers; then a limit only when all
-/// have one.
+/// OCI `linux.resources` of the pod's cgroup: the pod-level resources, or else the sum over its containers. The sum has a limit only if
+/// every container has one.
 pub fn pod_resources(support: &Support, pod: &Pod) -> Value {
     resources(
         support,
@@ -83,8 +83,8 @@ pub fn pod_resources(support: &Support, pod: &Pod) -> Value {
     )
 }
 
-/// As a change of what is in force: limits that are not there are lifted, and one of memory that is used already is refused.
-pub(crate) fn changed(mut resources: Value) -> Value {
+/// Turns resources into an update: absent limits are lifted, and a memory limit below the current usage is refused.
+pub(crate) fn as_update(mut resources: Value) -> Value {
     if resources["cpu"]["quota"].is_null() {
         resources["cpu"]["quota"] = json!(-1);
     }
@@ -95,8 +95,8 @@ pub(crate) fn changed(mut resources: Value) -> Value {
     resources
 }
 
-/// CPU in millicores, memory in bytes. Source: Kubernetes' conversion to shares (1024 per core, at least 2) and quota
-/// (period 100 ms, at least 1 ms). Who has a limit of memory gets no swap: it would be used before anybody hears of the limit.
+/// Converts CPU in millicores and memory in bytes. Source: Kubernetes' conversion to shares (1024 per core, at least 2) and quota (period
+/// 100 ms, at least 1 ms). A cgroup with a memory limit gets no swap, which would be used up before the limit is noticed.
 fn resources(
     support: &Support,
     cpu_request: Option<i64>,
@@ -156,8 +156,7 @@ fn unenforced(pod: &Pod, support: &Support) -> Vec<&'static str> {
         .collect()
 }
 
-/// How readily the kernel kills the container when memory runs out.
-/// Source: Kubernetes, "Node-pressure Eviction", node out of memory behavior.
+/// Returns the `oom_score_adj` of a container. Source: Kubernetes, "Node-pressure Eviction", node out of memory behavior.
 pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
     match qos(pod) {
         "Guaranteed" => -997,
@@ -237,7 +236,7 @@ mod tests {
         let limit = |pod: &Pod| pod_resources(&Support::default(), pod)["memory"]["limit"].clone();
         assert_eq!(limit(&pod), 60);
         assert_eq!(requested(&pod, "memory"), 60);
-        // What the pod is given as a whole goes before.
+        // Pod-level resources take precedence.
         pod.spec.as_mut().expect("spec").resources =
             serde_json::from_value(json!({"limits": {"memory": "40", "cpu": "1"}})).expect("resources");
         assert_eq!(limit(&pod), 40);

@@ -44,7 +44,7 @@ fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, Error>
     let declared = image.process.volumes.iter().filter_map(|path| resolve(path));
     let mounted = binds.iter().map(|bind| bind.target.as_str()).chain(SYSTEM);
     let mounted: Vec<_> = mounted.filter_map(resolve).collect();
-    // What is there belongs to an instance that never ran.
+    // Existing files belong to an instance that never ran.
     skiff_sys::tree::remove(dir).map_err(Error::RemoveStale)?;
     fs::create_dir(dir).map_err(|source| Error::Create {
         path: dir.to_owned(),

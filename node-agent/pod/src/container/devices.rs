@@ -1,4 +1,4 @@
-//! The devices of privileged containers: all that the host has, as with other engines.
+//! The devices of privileged containers: all of the host's, as with other engines.
 
 use std::{
     fs,
@@ -8,8 +8,8 @@ use std::{
 
 use serde_json::{Value, json};
 
-/// Every container has these from the runtime, or its own in their place.
-const OWN: &[&str] = &[
+/// The runtime gives every container these entries of `/dev`, or private replacements.
+const RUNTIME_DEVICES: &[&str] = &[
     "console", "fd", "full", "mqueue", "null", "ptmx", "pts", "random", "shm", "tty", "urandom", "zero",
 ];
 
@@ -21,9 +21,9 @@ pub(super) fn of_host() -> Vec<Value> {
 }
 
 fn collect(dir: &Path, found: &mut Vec<Value>) {
-    // Nodes come and go, and some can't be looked at: the others are still there.
+    // Device nodes can disappear or be inaccessible; skip those and list the rest.
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let is_own = dir == Path::new("/dev") && OWN.iter().any(|own| entry.file_name() == *own);
+        let is_own = dir == Path::new("/dev") && RUNTIME_DEVICES.iter().any(|own| entry.file_name() == *own);
         let (false, Ok(meta)) = (is_own, entry.metadata()) else {
             continue;
         };

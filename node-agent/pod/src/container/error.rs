@@ -12,7 +12,7 @@ use crate::env;
 
 /// Why a container did not start.
 #[derive(Debug)]
-pub(crate) enum Failed {
+pub(crate) enum StartError {
     /// It was not created. The next try does not count as a restart.
     Create(CreateError),
     /// The runtime could not create or start it, which counts as an instance that has exited.

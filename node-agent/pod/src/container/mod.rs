@@ -1,4 +1,4 @@
-//! Makes and starts a container: image, environment, volumes → OCI configuration → supervisor.
+//! Creates and starts a container: image, environment, volumes → OCI configuration → supervisor.
 
 pub(crate) mod declared_volumes;
 mod devices;
@@ -31,7 +31,7 @@ use skiff_volume::Mounted;
 use skiff_volume::{Access, Bind, IdRanges};
 
 use self::error::CreateError;
-pub(crate) use self::{error::Failed, objects::Seen};
+pub(crate) use self::{error::StartError, objects::ObjectCache};
 use crate::{cgroup, context::Context, env, handle::Handle, model};
 
 /// Default size at which a log is rotated, and files kept. Source: Kubernetes, "Log rotation".
@@ -42,9 +42,9 @@ const LOG_FILES: u32 = 5;
 /// File in the instance's directory with its OCI process.
 pub(crate) const PROCESS: &str = "process.json";
 
-/// What a container is made from.
+/// The inputs for starting one container instance.
 #[derive(Clone)]
-pub(crate) struct Plan {
+pub(crate) struct StartRequest {
     /// Pod.
     pub pod: Arc<Pod>,
     /// Container.
@@ -59,23 +59,26 @@ pub(crate) struct Plan {
     pub pod_ips: Vec<std::net::IpAddr>,
     /// Volumes and files of the pod.
     pub mounted: Arc<Mounted>,
-    /// What its containers were made from before.
-    pub seen: Arc<Seen>,
+    /// The objects that earlier containers of the pod were created with.
+    pub object_cache: Arc<ObjectCache>,
 }
 
 /// Creates and starts an instance.
-pub(crate) async fn start(context: &Arc<Context>, plan: Plan) -> Result<ContainerState, Failed> {
-    let handle = Arc::clone(&plan.handle);
-    let container = prepare(context, plan).await.map_err(Failed::Create)?;
+pub(crate) async fn start(
+    context: &Arc<Context>,
+    request: StartRequest,
+) -> Result<ContainerState, StartError> {
+    let handle = Arc::clone(&request.handle);
+    let container = prepare(context, request).await.map_err(StartError::Create)?;
     let id = container.id.clone();
     let failed = |error: std::io::Error| match error.kind() {
-        ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => Failed::Lost,
-        _ => Failed::Start(error),
+        ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => StartError::Lost,
+        _ => StartError::Start(error),
     };
     handle
         .call(move |supervisor| {
             match supervisor.run(&container) {
-                // Left by an agent that ended before it heard of it.
+                // Left by an agent that exited before it got the reply.
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
                     supervisor.remove(&id)?;
                     supervisor.run(&container)
@@ -88,50 +91,53 @@ pub(crate) async fn start(context: &Arc<Context>, plan: Plan) -> Result<Containe
 }
 
 /// Resolves everything that a container refers to, and creates its files and configuration.
-async fn prepare(context: &Arc<Context>, plan: Plan) -> Result<supervisor::Container, CreateError> {
-    let pod = &*plan.pod;
-    let (maps, secrets) = env::references(&plan.container);
+async fn prepare(
+    context: &Arc<Context>,
+    request: StartRequest,
+) -> Result<supervisor::Container, CreateError> {
+    let pod = &*request.pod;
+    let (maps, secrets) = env::references(&request.container);
     let namespace = pod::namespace(pod);
     let api = Api::namespaced(context.node.client.clone(), namespace);
-    let config_maps = objects::fetch(api, maps, &plan.seen.config_maps).await?;
+    let config_maps = objects::fetch(api, maps, &request.object_cache.config_maps).await?;
     let api = Api::namespaced(context.node.client.clone(), namespace);
-    let secrets = objects::fetch(api, secrets, &plan.seen.secrets).await?;
+    let secrets = objects::fetch(api, secrets, &request.object_cache.secrets).await?;
     let links = context.traffic.service_links(pod).await;
-    let facts = context.facts(plan.pod_ips.clone());
-    let process = match &plan.source {
+    let facts = context.facts(request.pod_ips.clone());
+    let process = match &request.source {
         Source::Image(image) => image.process.clone(),
         Source::Bundle { spec, .. } => bundle_process(spec),
     };
-    let pid_of = target(&plan).await?;
+    let pid_of = target(&request).await?;
     let dir = context.config.dirs.pod(pod).containers();
     let context = Arc::clone(context);
     // Both read volumes, which may be on any filesystem.
     let work = move || {
         let given = env::environment(&env::Input {
-            pod: &plan.pod,
-            container: &plan.container,
+            pod: &request.pod,
+            container: &request.container,
             services: &links,
             config_maps: &config_maps,
             secrets: &secrets,
             facts: &facts,
-            volumes: &plan.mounted,
+            volumes: &request.mounted,
         })?;
-        build(&context, &plan, &process, &given, pid_of)
+        build(&context, &request, &process, &given, pid_of)
     };
     on_path(&dir, work).await
 }
 
-/// The process of the container an ephemeral container targets (`kubectl debug --target`).
-async fn target(plan: &Plan) -> Result<Option<u32>, CreateError> {
-    let spec = plan.pod.spec.iter();
+/// Returns the PID of the container that an ephemeral container targets (`kubectl debug --target`).
+async fn target(request: &StartRequest) -> Result<Option<u32>, CreateError> {
+    let spec = request.pod.spec.iter();
     let mut ephemeral = spec.flat_map(|spec| spec.ephemeral_containers.iter().flatten());
     let name = ephemeral
-        .find(|ephemeral| ephemeral.name == plan.container.name)
+        .find(|ephemeral| ephemeral.name == request.container.name)
         .and_then(|ephemeral| ephemeral.target_container_name.clone());
     let Some(name) = name.filter(|name| !name.is_empty()) else {
         return Ok(None);
     };
-    let all = plan.handle.call(supervisor::Pod::list).await;
+    let all = request.handle.call(supervisor::Pod::list).await;
     let all = all.map_err(CreateError::ListContainers)?;
     let running = all
         .iter()
@@ -154,16 +160,16 @@ fn bundle_process(spec: &oci_spec::runtime::Spec) -> skiff_image::ImageProcess {
     }
 }
 
-/// Directories, files and the OCI configuration of an instance. Blocks.
+/// Creates the directories, files and OCI configuration of an instance. Blocks.
 fn build(
     context: &Context,
-    plan: &Plan,
+    request: &StartRequest,
     process: &skiff_image::ImageProcess,
     given: &[(String, String)],
     pid_of: Option<u32>,
 ) -> Result<supervisor::Container, CreateError> {
-    let pod = &*plan.pod;
-    let container = &plan.container;
+    let pod = &*request.pod;
+    let container = &request.container;
     let dirs = context.config.dirs.pod(pod);
     let pod_security = pod
         .spec
@@ -176,12 +182,12 @@ fn build(
     if args.is_empty() {
         return Err(CreateError::NoCommand);
     }
-    let layers = match &plan.source {
+    let layers = match &request.source {
         Source::Image(image) => image.layers.clone(),
         Source::Bundle { rootfs, .. } => vec![rootfs.clone()],
     };
     let mut user = user::resolve(
-        &wanted_user(&pod_security, &security),
+        &run_as(&pod_security, &security),
         &process.user,
         &user::read(&layers, "etc/passwd").unwrap_or_default(),
         &user::read(&layers, "etc/group").unwrap_or_default(),
@@ -225,14 +231,14 @@ fn build(
         environment.push(format!("HOME={}", user.home.as_deref().unwrap_or("/")));
     }
 
-    let instance = dirs.instance(&container.name, plan.attempt);
+    let instance = dirs.instance(&container.name, request.attempt);
     fs::create_dir_all(&instance).map_err(CreateError::file(&instance))?;
-    let rootfs = rootfs::create(context, &plan.source, &instance)?;
-    let mut binds = volume::binds(&plan.mounted, container, given)?;
+    let rootfs = rootfs::create(context, &request.source, &instance)?;
+    let mut binds = volume::binds(&request.mounted, container, given)?;
     binds.extend(files(&dirs, container));
     let host_ipc = pod.spec.as_ref().is_some_and(|spec| spec.host_ipc == Some(true));
     let shm = if host_ipc {
-        // Message queues are seen through a mount of their namespace: here the host's own.
+        // Message queues are visible through a mount of their IPC namespace, so bind the host's.
         let queues = PathBuf::from("/dev/mqueue");
         if queues.is_dir() {
             binds.push(Bind {
@@ -249,7 +255,7 @@ fn build(
     };
     let target = container.termination_message_path.as_deref();
     let target = path::absolute(target.unwrap_or("/dev/termination-log"));
-    let source = dirs.termination(&container.name, plan.attempt);
+    let source = dirs.termination(&container.name, request.attempt);
     fs::write(&source, "").map_err(CreateError::file(&source))?;
     let _ = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666));
     binds.push(Bind {
@@ -260,9 +266,9 @@ fn build(
         propagation: None,
     });
 
-    declared_volumes::add(&plan.source, &instance, &mut binds)?;
+    declared_volumes::add(&request.source, &instance, &mut binds)?;
 
-    let log = dirs.log(&container.name, plan.attempt);
+    let log = dirs.log(&container.name, request.attempt);
     if let Some(dir) = log.parent() {
         fs::create_dir_all(dir).map_err(CreateError::file(dir))?;
     }
@@ -284,7 +290,7 @@ fn build(
         binds,
         shm: &shm,
         resources: cgroup::initial_resources(&context.config.cgroups, container),
-        // In a user namespace they would have to be bound one by one, and its users may open few of them.
+        // In a user namespace each device would need a bind mount, and its users may open few of them.
         devices: if security.privileged == Some(true) && !context.config.rootless && !pod::own_users(pod) {
             devices::of_host()
         } else {
@@ -299,12 +305,12 @@ fn build(
         filter: &filter,
         root: &root,
     });
-    // What exec runs with, also after a restart of the agent.
+    // The process template for exec, which must survive a restart of the agent.
     let process = instance.join(PROCESS);
     write_private(&process, value["process"].to_string().as_bytes()).map_err(CreateError::file(&process))?;
     let spec = serde_json::from_value(value).map_err(CreateError::Spec)?;
     Ok(supervisor::Container {
-        id: model::instance_id(&container.name, plan.attempt),
+        id: model::instance_id(&container.name, request.attempt),
         spec,
         rootfs,
         log: Some(log),
@@ -314,16 +320,16 @@ fn build(
         stdin_once: container.stdin_once.unwrap_or(false),
         cgroup: context.config.cgroups.any.then(|| {
             let pod = cgroup::pod_path(&context.config.dirs.run, pod);
-            format!("{pod}/{}-{}", container.name, plan.attempt)
+            format!("{pod}/{}-{}", container.name, request.attempt)
         }),
         labels: BTreeMap::from([
             ("name".to_owned(), container.name.clone()),
-            ("attempt".to_owned(), plan.attempt.to_string()),
+            ("attempt".to_owned(), request.attempt.to_string()),
         ]),
     })
 }
 
-/// The most that a container gets. Hosts may allow 2^30, and some programs size tables by the limit or close every descriptor below it.
+/// The cap on `RLIMIT_NOFILE`. Hosts may allow 2^30, and some programs size tables by the limit or close every descriptor below it.
 const MAX_OPEN_FILES: u64 = 1 << 20;
 
 /// Returns the limit of open files in containers. No field of a pod sets it, and the usual soft limit of 1024 is too low for servers.
@@ -342,8 +348,8 @@ fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
         .write_all(bytes)
 }
 
-fn wanted_user(pod: &PodSecurityContext, container: &SecurityContext) -> user::Wanted {
-    user::Wanted {
+fn run_as(pod: &PodSecurityContext, container: &SecurityContext) -> user::RunAs {
+    user::RunAs {
         uid: container.run_as_user.or(pod.run_as_user),
         gid: container.run_as_group.or(pod.run_as_group),
         groups: pod
@@ -358,7 +364,7 @@ fn wanted_user(pod: &PodSecurityContext, container: &SecurityContext) -> user::W
     }
 }
 
-/// `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, unless the container mounts its own.
+/// Returns the binds of `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, except those that the container mounts itself.
 fn files(dirs: &PodDirs, container: &Container) -> Vec<Bind> {
     let own = |path: &str| {
         container

@@ -15,23 +15,23 @@ pub(crate) struct Error {
     source: Box<kube::Error>,
 }
 
-/// Config maps and secrets as containers of a pod last had them: they are started again also while the API does not answer.
+/// The ConfigMaps and Secrets that a pod's containers last used, so that they can restart while the API is unavailable.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ObjectCache {
     pub(super) config_maps: Mutex<BTreeMap<String, ConfigMap>>,
     pub(super) secrets: Mutex<BTreeMap<String, Secret>>,
 }
 
-/// How long the API is given to answer for an object that was seen before.
+/// The timeout for reading an object that is cached.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Reads at a time for one container, so that its names do not queue ahead of the requests of other pods.
+/// Concurrent reads for one container, limited so that they do not queue ahead of the requests of other pods.
 const CONCURRENT_READS: usize = 6;
 
-/// Objects by name; those that are missing are left out. Of one that can't be asked for now, what was seen last counts.
+/// Fetches objects by name and omits the missing ones. If a read fails, the cached object is used.
 pub(super) async fn fetch<K>(
     api: Api<K>,
     names: Vec<String>,
-    seen: &Mutex<BTreeMap<String, K>>,
+    cache: &Mutex<BTreeMap<String, K>>,
 ) -> Result<BTreeMap<String, K>, Error>
 where
     K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
@@ -39,7 +39,7 @@ where
     let started = tokio::time::Instant::now();
     let reads = futures::stream::iter(names).map(|name| {
         let api = api.clone();
-        let timeout = match seen.lock().contains_key(&name) {
+        let timeout = match cache.lock().contains_key(&name) {
             true => REFRESH_TIMEOUT.saturating_sub(started.elapsed()),
             false => Duration::MAX,
         };
@@ -51,11 +51,11 @@ where
     });
     let found: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;
     let mut map = BTreeMap::new();
-    let mut seen = seen.lock();
+    let mut cache = cache.lock();
     for (answer, name) in found {
         let object = match answer {
             Ok(None) => {
-                seen.remove(&name);
+                cache.remove(&name);
                 continue;
             }
             Ok(Some(object)) => object,
@@ -64,10 +64,10 @@ where
                     name: name.clone(),
                     source: Box::new(error),
                 };
-                seen.get(&name).cloned().ok_or_else(failed)?
+                cache.get(&name).cloned().ok_or_else(failed)?
             }
         };
-        seen.insert(name.clone(), object.clone());
+        cache.insert(name.clone(), object.clone());
         map.insert(name, object);
     }
     Ok(map)
@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    /// Instead of a status: the API is there and does not answer.
+    /// A pseudo status code: the API accepts the request and never answers.
     const SILENT: u16 = 0;
 
     #[tokio::test(start_paused = true)]
@@ -110,11 +110,11 @@ mod tests {
             }
         };
         let client = kube::Client::new(tower::service_fn(answer), "default");
-        let seen = Mutex::default();
+        let cache = Mutex::default();
         let get = async |now: u16| {
             code.store(now, Ordering::Relaxed);
             let api: Api<ConfigMap> = Api::namespaced(client.clone(), "n");
-            let found = fetch(api, vec!["m".to_owned()], &seen).await;
+            let found = fetch(api, vec!["m".to_owned()], &cache).await;
             found.map(|map| map.contains_key("m"))
         };
         assert!(get(503).await.is_err());

@@ -26,7 +26,7 @@ pub(super) fn create(context: &Context, source: &Source, instance: &Path) -> Res
         Source::Image(image) => {
             let (upper, work) = (instance.join("upper"), instance.join("work"));
             for dir in [&upper, &work] {
-                // A writable layer belongs to one instance; what is there is of one that never ran.
+                // A writable layer belongs to one instance; existing files are from one that never ran.
                 skiff_sys::tree::remove(dir).map_err(Error::RemoveStale)?;
                 fs::create_dir_all(dir).map_err(|source| Error::Create {
                     path: dir.clone(),

@@ -28,7 +28,7 @@ enum LoadError {
     Parse(#[from] serde_json::Error),
 }
 
-/// The system calls a container may make. Profiles of the node are files below `<data>/seccomp`.
+/// Returns the seccomp filter of a container. `Localhost` profiles are files below `<data>/seccomp`.
 pub(super) fn filter(
     context: &Context,
     pod: &PodSecurityContext,
@@ -46,7 +46,7 @@ pub(super) fn filter(
         "Localhost" => {
             let name = profile.localhost_profile.as_deref().unwrap_or_default();
             let dir = context.config.dirs.data.join("seccomp");
-            seccomp_file(&dir, Path::new(name))
+            load(&dir, Path::new(name))
                 .map(spec::Filter::Profile)
                 .map_err(|source| Error {
                     path: dir.join(name),
@@ -57,8 +57,8 @@ pub(super) fn filter(
     }
 }
 
-/// A profile in the form of the OCI configuration, as Kubernetes' own examples are.
-fn seccomp_file(dir: &Path, name: &Path) -> Result<serde_json::Value, LoadError> {
+/// Loads a profile in the OCI format, which Kubernetes' own examples use.
+fn load(dir: &Path, name: &Path) -> Result<serde_json::Value, LoadError> {
     use std::path::Component::{CurDir, Normal};
     if !name.components().all(|part| matches!(part, Normal(_) | CurDir)) {
         return Err(LoadError::OutsideDirectory);

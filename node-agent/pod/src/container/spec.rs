@@ -1,4 +1,4 @@
-//! The OCI runtime configuration of a container, from what is known about it. Pure.
+//! Builds the OCI runtime configuration of a container. No I/O.
 
 use std::path::Path;
 
@@ -9,9 +9,9 @@ use skiff_volume::{Access, Bind};
 
 use super::user::User;
 
-/// Capabilities of a container that asks for nothing. Source: the default set of container engines, as Kubernetes
-/// documents it by reference ("Set capabilities for a Container").
-const CAPABILITIES: &[&str] = &[
+/// The default capabilities. Source: the default set of container engines, as Kubernetes documents it by reference ("Set capabilities for
+/// a Container").
+const DEFAULT_CAPABILITIES: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
     "CAP_FSETID",
@@ -29,7 +29,7 @@ const CAPABILITIES: &[&str] = &[
 ];
 
 /// Every capability. Source: capabilities(7).
-const ALL: &[&str] = &[
+const ALL_CAPABILITIES: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
     "CAP_DAC_READ_SEARCH",
@@ -73,8 +73,8 @@ const ALL: &[&str] = &[
     "CAP_CHECKPOINT_RESTORE",
 ];
 
-/// Paths of /proc and /sys no container sees. Source: the defaults of container engines.
-const MASKED: &[&str] = &[
+/// Masked paths in /proc and /sys. Source: the defaults of container engines.
+const MASKED_PATHS: &[&str] = &[
     "/proc/asound",
     "/proc/acpi",
     "/proc/interrupts",
@@ -89,8 +89,8 @@ const MASKED: &[&str] = &[
     "/sys/devices/virtual/powercap",
 ];
 
-/// Paths no container writes to.
-const READ_ONLY: &[&str] = &[
+/// Read-only paths in /proc.
+const READ_ONLY_PATHS: &[&str] = &[
     "/proc/bus",
     "/proc/fs",
     "/proc/irq",
@@ -98,15 +98,15 @@ const READ_ONLY: &[&str] = &[
     "/proc/sysrq-trigger",
 ];
 
-/// Which system calls a container may make.
+/// The seccomp filter of a container.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Filter {
     /// The default profile of container engines, for the container's capabilities.
     #[default]
     Default,
-    /// All.
+    /// No filter.
     Unconfined,
-    /// A profile of the node, as OCI `linux.seccomp`.
+    /// A `Localhost` profile, as OCI `linux.seccomp`.
     Profile(Value),
 }
 
@@ -133,9 +133,9 @@ pub(crate) struct Input<'a> {
     pub resources: Value,
     /// OCI `linux.devices`, besides those that every container has.
     pub devices: Vec<Value>,
-    /// Cgroups can be made.
+    /// Whether cgroups can be created.
     pub cgroups: bool,
-    /// Inside a user namespace without rights on the host.
+    /// Whether the agent runs in a user namespace, without privileges on the host.
     pub rootless: bool,
     /// Only user and group 0 exist.
     pub single_id: bool,
@@ -145,24 +145,24 @@ pub(crate) struct Input<'a> {
     pub oom_score_adj: i64,
     /// Soft and hard limit of open files.
     pub open_files: u64,
-    /// System calls that are let through.
+    /// The seccomp filter.
     pub filter: &'a Filter,
     /// Root file system directory (ignored by the runtime in favour of the layers).
     pub root: &'a Path,
 }
 
-/// The configuration.
+/// Returns the OCI configuration.
 pub(crate) fn spec(input: &Input<'_>) -> Value {
     let security = input.container.security_context.clone().unwrap_or_default();
     let privileged = security.privileged.unwrap_or(false);
     let mut resources = input.resources.clone();
-    // The devices that every container may use are the runtime's; node files of others can be made by whoever has CAP_MKNOD.
+    // The runtime allows the standard devices. All others need this rule, because CAP_MKNOD can create their nodes.
     resources["devices"] = json!([{"allow": privileged, "access": "rwm"}]);
     let linux = json!({
         "namespaces": namespaces(input),
         "resources": resources,
-        "maskedPaths": if privileged || unmasked(&security) { json!([]) } else { json!(MASKED) },
-        "readonlyPaths": if privileged || unmasked(&security) { json!([]) } else { json!(READ_ONLY) },
+        "maskedPaths": if privileged || unmasked(&security) { json!([]) } else { json!(MASKED_PATHS) },
+        "readonlyPaths": if privileged || unmasked(&security) { json!([]) } else { json!(READ_ONLY_PATHS) },
         "seccomp": match input.filter {
             _ if privileged => None,
             Filter::Unconfined => None,
@@ -202,7 +202,7 @@ trait Pruned {
 }
 
 impl Pruned for Value {
-    /// Without an empty host name: the pod has one already.
+    /// Removes the empty hostname: the sandbox already has one.
     fn pruned(mut self) -> Self {
         if let Some(object) = self.as_object_mut() {
             object.retain(|_, value| value != "");
@@ -211,7 +211,7 @@ impl Pruned for Value {
     }
 }
 
-/// The default filter for the capabilities the container may get.
+/// Returns the default filter for the capabilities that the container may get.
 fn seccomp(security: &SecurityContext) -> Value {
     let names = capabilities(security, false);
     let set = serde_json::from_value(json!(names)).unwrap_or_default();
@@ -247,12 +247,15 @@ fn process(input: &Input<'_>, security: &SecurityContext, privileged: bool) -> V
     })
 }
 
-/// The bounding set: the default, plus `add`, minus `drop`.
+/// Returns the bounding set: the default, plus `add`, minus `drop`.
 fn capabilities(security: &SecurityContext, privileged: bool) -> Vec<String> {
     if privileged {
-        return ALL.iter().map(|name| (*name).to_owned()).collect();
+        return ALL_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
     }
-    let mut set: Vec<String> = CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
+    let mut set: Vec<String> = DEFAULT_CAPABILITIES
+        .iter()
+        .map(|name| (*name).to_owned())
+        .collect();
     let Some(wanted) = &security.capabilities else {
         return set;
     };
@@ -267,13 +270,13 @@ fn capabilities(security: &SecurityContext, privileged: bool) -> Vec<String> {
     let add: Vec<String> = wanted.add.iter().flatten().map(full).collect();
     let drop: Vec<String> = wanted.drop.iter().flatten().map(full).collect();
     if add.iter().any(|name| name == "ALL") {
-        set = ALL.iter().map(|name| (*name).to_owned()).collect();
+        set = ALL_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
     }
     if drop.iter().any(|name| name == "ALL") {
         set.clear();
     }
     for name in add {
-        if name != "ALL" && ALL.contains(&name.as_str()) && !set.contains(&name) {
+        if name != "ALL" && ALL_CAPABILITIES.contains(&name.as_str()) && !set.contains(&name) {
             set.push(name);
         }
     }
@@ -313,7 +316,7 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
     let spec = input.pod.spec.as_ref();
     let host_pid = spec.is_some_and(|spec| spec.host_pid == Some(true));
     let host_ipc = spec.is_some_and(|spec| spec.host_ipc == Some(true));
-    // These show a namespace, and only who owns it may mount them: the host's are bound instead.
+    // Mounting these takes ownership of the namespace that they show, so the host's mounts are bound instead.
     let processes = if input.rootless && host_pid {
         json!({"destination": "/proc", "type": "none", "source": "/proc",
                "options": ["rbind", "nosuid", "noexec", "nodev"]})
@@ -353,7 +356,7 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
         json!({"destination": "/dev/shm", "type": "bind", "source": input.shm,
                      "options": ["rbind", "nosuid", "nodev", "noexec", "rw"]}),
     );
-    // A volume over one of the standard places replaces it.
+    // A volume at the path of a standard mount replaces it.
     list.retain(|mount| {
         input
             .binds
@@ -493,7 +496,7 @@ mod tests {
                 let bounding = spec["process"]["capabilities"]["bounding"]
                     .as_array()
                     .expect("set");
-                assert_eq!(bounding.len(), ALL.len());
+                assert_eq!(bounding.len(), ALL_CAPABILITIES.len());
             },
         );
     }

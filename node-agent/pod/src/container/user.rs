@@ -28,32 +28,32 @@ pub(crate) struct User {
     pub home: Option<String>,
 }
 
-/// Links on the way to a file, as many as the kernel follows.
-const MOST_LINKS: usize = 40;
+/// The most symlinks in one lookup, as in the kernel.
+const MAX_SYMLINKS: usize = 40;
 
-/// Reads a file of an image as a container will see it: a directory has what all layers have in it, up to the one that hides those below, and
-/// of anything else the topmost counts. Links lead to places in the image.
+/// Reads a file of an image as overlayfs would show it: directories merge down to the first opaque one, and otherwise the topmost entry
+/// wins. Symlinks resolve inside the image.
 pub(crate) fn read(layers: &[PathBuf], path: &str) -> Option<String> {
     // The directory of a bundle may be a link itself.
     let open = |layer: &PathBuf| nix::fcntl::open(layer, DIRECTORY, Mode::empty()).ok();
     let root: Vec<OwnedFd> = layers.iter().rev().map(open).collect::<Option<_>>()?;
-    // The directories from the root to where we are.
-    let mut way: Vec<Vec<OwnedFd>> = Vec::new();
-    let mut ahead = PathBuf::from(path);
+    // The directories from the root to the current one.
+    let mut ancestors: Vec<Vec<OwnedFd>> = Vec::new();
+    let mut remaining = PathBuf::from(path);
     let mut links = 0;
     loop {
-        let mut components = ahead.components();
+        let mut components = remaining.components();
         let component = components.next()?;
         let rest = components.as_path().to_owned();
         match component {
-            Component::Normal(name) => match look(way.last().unwrap_or(&root), name)? {
-                Entry::Directory(layers) => way.push(layers),
+            Component::Normal(name) => match lookup(ancestors.last().unwrap_or(&root), name)? {
+                Entry::Directory(layers) => ancestors.push(layers),
                 Entry::Link(target) => {
                     links += 1;
-                    if links > MOST_LINKS {
+                    if links > MAX_SYMLINKS {
                         return None;
                     }
-                    ahead = target.join(rest);
+                    remaining = target.join(rest);
                     continue;
                 }
                 Entry::File(file) if rest.as_os_str().is_empty() => {
@@ -64,26 +64,25 @@ pub(crate) fn read(layers: &[PathBuf], path: &str) -> Option<String> {
                 }
                 Entry::File(_) => return None,
             },
-            Component::RootDir => way.clear(),
-            Component::ParentDir => drop(way.pop()),
+            Component::RootDir => ancestors.clear(),
+            Component::ParentDir => drop(ancestors.pop()),
             Component::CurDir | Component::Prefix(_) => {}
         }
-        ahead = rest;
+        remaining = rest;
     }
 }
 
 const DIRECTORY: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
 
 enum Entry {
-    /// That of each layer which is seen, the topmost first.
+    /// The directory in each visible layer, topmost first.
     Directory(Vec<OwnedFd>),
     Link(PathBuf),
     File(File),
 }
 
-/// What a directory of the image has under this name. Source: Linux, Documentation/filesystems/overlayfs.rst, "whiteouts and opaque
-/// directories".
-fn look(layers: &[OwnedFd], name: &OsStr) -> Option<Entry> {
+/// Looks up a name in a merged directory. Source: Linux, Documentation/filesystems/overlayfs.rst, "whiteouts and opaque directories".
+fn lookup(layers: &[OwnedFd], name: &OsStr) -> Option<Entry> {
     let mut directories = Vec::new();
     for layer in layers {
         let Ok(stat) = fstatat(layer, name, AtFlags::AT_SYMLINK_NOFOLLOW) else {
@@ -108,16 +107,16 @@ fn look(layers: &[OwnedFd], name: &OsStr) -> Option<Entry> {
                     openat(layer, name, flags, Mode::empty()).ok()?.into(),
                 ));
             }
-            // A whiteout says that there is nothing.
+            // A whiteout hides the lower layers.
             _ => return None,
         }
     }
     (!directories.is_empty()).then_some(Entry::Directory(directories))
 }
 
-/// What the pod says about ids.
+/// The user and group settings of the security contexts.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct RunAs {
     /// `runAsUser`.
     pub uid: Option<i64>,
     /// `runAsGroup`.
@@ -158,8 +157,8 @@ pub(crate) enum NonRootError {
     RootImage,
 }
 
-/// The user a process runs as. `image_user` is the image's `USER`.
-pub(crate) fn resolve(wanted: &Wanted, image_user: &str, passwd: &str, group: &str) -> Result<User, Error> {
+/// Resolves the user that a process runs as. `image_user` is the image's `USER`.
+pub(crate) fn resolve(run_as: &RunAs, image_user: &str, passwd: &str, group: &str) -> Result<User, Error> {
     let (user_part, group_part) = match image_user.split_once(':') {
         Some((user, group)) => (user, Some(group)),
         None => (image_user, None),
@@ -173,12 +172,12 @@ pub(crate) fn resolve(wanted: &Wanted, image_user: &str, passwd: &str, group: &s
             })
     };
     let by_name = user_part.parse::<u32>().is_err() && !user_part.is_empty();
-    let user_name = match wanted.uid {
+    let user_name = match run_as.uid {
         Some(uid) => uid.to_string(),
         None if user_part.is_empty() => "0".into(),
         None => user_part.to_owned(),
     };
-    if wanted.non_root && wanted.uid.is_none() && by_name {
+    if run_as.non_root && run_as.uid.is_none() && by_name {
         return Err(Error::NonRoot(NonRootError::NonNumericUser(user_part.to_owned())));
     }
     let known = entry(&user_name);
@@ -189,25 +188,25 @@ pub(crate) fn resolve(wanted: &Wanted, image_user: &str, passwd: &str, group: &s
             .map_err(|_| Error::BadUserId(user_name.clone()))?,
         (None, Err(_)) => return Err(Error::UnknownUser(user_name)),
     };
-    if wanted.non_root && uid == 0 {
-        return Err(Error::NonRoot(match wanted.uid {
+    if run_as.non_root && uid == 0 {
+        return Err(Error::NonRoot(match run_as.uid {
             Some(_) => NonRootError::RunAsRoot,
             None => NonRootError::RootImage,
         }));
     }
     let account_gid = known.as_ref().and_then(|fields| fields[3].parse::<u32>().ok());
-    let gid = match (wanted.gid, group_part) {
+    let gid = match (run_as.gid, group_part) {
         (Some(gid), _) => u32::try_from(gid).map_err(|_| Error::BadGroupId(gid))?,
-        (None, Some(name)) if wanted.uid.is_none() => group_id(group, name)?,
+        (None, Some(name)) if run_as.uid.is_none() => group_id(group, name)?,
         _ => account_gid.unwrap_or(0),
     };
     let mut groups: BTreeSet<u32> = BTreeSet::new();
-    if !wanted.strict
+    if !run_as.strict
         && let Some(fields) = &known
     {
         groups.extend(member_of(group, fields[0]));
     }
-    groups.extend(wanted.groups.iter().filter_map(|gid| u32::try_from(*gid).ok()));
+    groups.extend(run_as.groups.iter().filter_map(|gid| u32::try_from(*gid).ok()));
     groups.remove(&gid);
     Ok(User {
         uid,
@@ -281,7 +280,7 @@ mod tests {
         for nothing in ["out", "loop", "etc", "etc/motd/x", "absent"] {
             assert_eq!(read(nothing), None, "{nothing}");
         }
-        // Deleted in the layer above; and a directory that was made anew.
+        // A file deleted in a higher layer, and an opaque directory.
         std::fs::remove_file(layers[1].join("etc/passwd")).unwrap();
         assert_eq!(read("etc/passwd").as_deref(), Some("0"));
         let whiteout = layers[1].join("etc/passwd");
@@ -296,55 +295,55 @@ mod tests {
 
     #[test]
     fn a_name_is_looked_up_in_the_image() {
-        let user = resolve(&Wanted::default(), "web", PASSWD, GROUP).expect("user");
+        let user = resolve(&RunAs::default(), "web", PASSWD, GROUP).expect("user");
         assert_eq!((user.uid, user.gid, user.groups), (33, 34, vec![34, 77]));
         assert_eq!(user.home.as_deref(), Some("/srv"));
     }
 
     #[test]
     fn the_pod_decides_over_the_image() {
-        let wanted = Wanted {
+        let run_as = RunAs {
             uid: Some(1000),
             gid: Some(5),
             groups: vec![9],
-            ..Wanted::default()
+            ..RunAs::default()
         };
-        let user = resolve(&wanted, "web:extra", PASSWD, GROUP).expect("user");
+        let user = resolve(&run_as, "web:extra", PASSWD, GROUP).expect("user");
         assert_eq!((user.uid, user.gid, user.groups), (1000, 5, vec![5, 9]));
     }
 
     #[test]
     fn a_group_after_the_colon_is_the_primary_one() {
-        let user = resolve(&Wanted::default(), "33:extra", PASSWD, GROUP).expect("user");
+        let user = resolve(&RunAs::default(), "33:extra", PASSWD, GROUP).expect("user");
         assert_eq!((user.uid, user.gid), (33, 77));
     }
 
     #[test]
     fn run_as_non_root_refuses_root_and_names() {
-        let wanted = Wanted {
+        let run_as = RunAs {
             non_root: true,
-            ..Wanted::default()
+            ..RunAs::default()
         };
         assert!(
-            resolve(&wanted, "", PASSWD, GROUP)
+            resolve(&run_as, "", PASSWD, GROUP)
                 .expect_err("root")
                 .to_string()
                 .contains("will run as root")
         );
         assert!(
-            resolve(&wanted, "web", PASSWD, GROUP)
+            resolve(&run_as, "web", PASSWD, GROUP)
                 .expect_err("name")
                 .to_string()
                 .contains("non-numeric")
         );
-        assert!(resolve(&wanted, "33", PASSWD, GROUP).is_ok());
+        assert!(resolve(&run_as, "33", PASSWD, GROUP).is_ok());
     }
 
     #[test]
     fn an_unknown_name_is_an_error_and_an_unknown_number_is_not() {
-        assert!(resolve(&Wanted::default(), "nobody", PASSWD, GROUP).is_err());
+        assert!(resolve(&RunAs::default(), "nobody", PASSWD, GROUP).is_err());
         assert_eq!(
-            resolve(&Wanted::default(), "4242", PASSWD, GROUP)
+            resolve(&RunAs::default(), "4242", PASSWD, GROUP)
                 .expect("user")
                 .gid,
             0

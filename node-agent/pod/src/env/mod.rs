@@ -36,7 +36,7 @@ pub(crate) enum Error {
     File(#[from] file::Error),
 }
 
-/// What the environment depends on.
+/// The inputs of a container's environment.
 #[derive(Debug)]
 pub(crate) struct Input<'a> {
     /// Pod.
@@ -45,17 +45,17 @@ pub(crate) struct Input<'a> {
     pub container: &'a Container,
     /// Service links.
     pub services: &'a BTreeMap<String, String>,
-    /// Config maps referred to, by name; absent: not there.
+    /// The referenced ConfigMaps that exist, by name.
     pub config_maps: &'a BTreeMap<String, ConfigMap>,
-    /// Secrets referred to.
+    /// The referenced Secrets that exist, by name.
     pub secrets: &'a BTreeMap<String, Secret>,
-    /// Facts of the node for fields.
+    /// The node's facts for the downward API.
     pub facts: &'a downward::Facts,
     /// Volumes, for variables from files.
     pub volumes: &'a Mounted,
 }
 
-/// Names of the config maps and secrets an environment refers to.
+/// Returns the names of the ConfigMaps and Secrets that a container's environment refers to.
 pub(crate) fn references(container: &Container) -> (Vec<String>, Vec<String>) {
     let (mut maps, mut secrets) = (Vec::new(), Vec::new());
     for from in container.env_from.iter().flatten() {
@@ -100,13 +100,12 @@ impl Variables {
     }
 }
 
-/// The environment as ordered pairs, and what `$(NAME)` in the command line sees.
+/// Returns the variables that the pod defines, in order. `$(NAME)` in the command line expands to these.
 ///
 /// # Errors
-/// The kubelet's words for a config map, secret or key that is missing: the container waits with
-/// `CreateContainerConfigError`.
+/// A ConfigMap, Secret or key is missing, for example. The container then waits with `CreateContainerConfigError`.
 pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Error> {
-    // What the pod gives; the image's variables are no part of expansion.
+    // Only the pod's variables take part in expansion, not the image's.
     let mut given = Variables::default();
     let mut bytes = 0;
     let mut add = |given: &mut Variables, name: &str, value: String| {
@@ -160,7 +159,7 @@ pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Er
     Ok(given.list)
 }
 
-/// The environment of the process: the image's first, then what the pod gives.
+/// Returns the environment of the process: the image's variables, overridden by the pod's.
 pub(crate) fn merged(image: &[String], given: &[(String, String)]) -> Vec<String> {
     let mut all = Variables::default();
     for variable in image {
@@ -264,7 +263,7 @@ fn value_of(
     Ok(Some(String::new()))
 }
 
-/// argv: `command` replaces the image's entrypoint and its arguments, `args` only the arguments.
+/// Returns argv: `command` replaces the image's entrypoint and its arguments, `args` only the arguments.
 pub(crate) fn arguments(
     container: &Container,
     entrypoint: &[String],

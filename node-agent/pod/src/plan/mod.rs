@@ -1,5 +1,5 @@
-//! Decides what a pod needs next: pod + view + now → actions. No clock, no I/O; run again after every change, it
-//! asks for nothing twice because what is under way is part of the view.
+//! Decides what a pod needs next: pod + view + now → actions. No clock or I/O. It runs after every change, and repeats no action because
+//! operations in progress are part of the view.
 
 use std::time::Duration;
 
@@ -15,18 +15,18 @@ use crate::{
 /// The action of a restart rule that restarts the whole pod in place.
 pub(crate) const RESTART_ALL: &str = "RestartAllContainers";
 
-/// Something to do. Each ends in a change of the view.
+/// An operation for the worker. Each ends in a change of the view.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
-    /// Make namespaces, supervisor and network.
+    /// Create the namespaces, supervisor and network.
     Sandbox,
-    /// Make volumes.
+    /// Set up the volumes.
     Volumes,
     /// Look for a container's image and pull it if its policy says so.
     Pull(String),
     /// Create and start the next instance of a container.
     Start(String),
-    /// Tell a container to end.
+    /// Stop a container.
     Stop {
         /// Container.
         name: String,
@@ -37,24 +37,24 @@ pub(crate) enum Action {
         /// Another instance follows, whatever the exit code.
         again: bool,
     },
-    /// Give a running container what it asks for now.
+    /// Apply a running container's new resources.
     Resize(String),
     /// Run the init containers and all others again in the same sandbox. None is running.
     StartOver,
-    /// Take down sandbox and volumes; keep logs.
+    /// Tear down the sandbox and volumes; keep the logs.
     Teardown,
-    /// Remove the pod object, which others may hold back.
+    /// Delete the Pod object, which finalizers may delay.
     Finalize,
-    /// Remove what is left of the pod here.
+    /// Remove the pod's remaining files from this node.
     Forget,
 }
 
-/// What to do and when to look again.
+/// The actions to perform, and when to plan again.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     /// In order; independent of each other.
     pub actions: Vec<Action>,
-    /// Look again at this time even if nothing happens.
+    /// Plan again at this time even if nothing happens.
     pub wake: Option<Timestamp>,
     /// Containers whose restart waits for their back-off.
     pub backing_off: Vec<String>,
@@ -68,13 +68,13 @@ impl Plan {
     }
 }
 
-/// The plan for a pod.
+/// Computes the plan for a pod.
 pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let containers = pod::containers(pod);
     let deleting = pod.metadata.deletion_timestamp.is_some() || view.gone;
     if deleting || is_over(pod, view, &containers) {
-        wind_down(pod, view, &containers, deleting, now, &mut plan);
+        terminate(pod, view, &containers, deleting, now, &mut plan);
         return plan;
     }
     if let Some(deadline) = deadline(pod, view) {
@@ -96,7 +96,7 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
         restart_all(view, &containers, &mut plan);
         return plan;
     }
-    for container in turn(pod, view, &containers) {
+    for container in due_containers(pod, view, &containers) {
         advance(pod, view, container, now, &mut plan);
     }
     for (_, container) in &containers {
@@ -169,7 +169,7 @@ fn rule_action<'a>(container: &'a Container, ended: &Ended) -> Option<&'a str> {
     })
 }
 
-/// Brings a running container to what it asks for now, once the node has granted that.
+/// Plans the resize of a running container, once the node has granted it.
 fn resize(
     pod: &Pod,
     view: &View,
@@ -196,7 +196,7 @@ fn resize(
     }
 }
 
-/// When `activeDeadlineSeconds` ends the pod, if nothing else has.
+/// Returns when `activeDeadlineSeconds` expires, unless the pod is already over.
 pub(crate) fn deadline(pod: &Pod, view: &View) -> Option<Timestamp> {
     let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
     if is_over(pod, view, &pod::containers(pod)) {
@@ -207,9 +207,9 @@ pub(crate) fn deadline(pod: &Pod, view: &View) -> Option<Timestamp> {
         .ok()
 }
 
-/// The containers whose turn it is to run: an unfinished init container alone, or everything else. Ephemeral ones always: they are
-/// there to look at a pod that gets no further.
-fn turn<'a>(pod: &Pod, view: &View, containers: &'a [(Kind, Container)]) -> Vec<&'a Container> {
+/// Returns the containers that are due to run: an unfinished init container alone, or all others. Ephemeral containers are always due,
+/// because they serve to debug a pod that is stuck.
+fn due_containers<'a>(pod: &Pod, view: &View, containers: &'a [(Kind, Container)]) -> Vec<&'a Container> {
     let state = |name: &str| view.containers.get(name);
     let waits = |name: &str| state(name).is_none_or(|i| i.state.ended().is_none());
     let mut due: Vec<&Container> = containers
@@ -249,7 +249,7 @@ fn turn<'a>(pod: &Pod, view: &View, containers: &'a [(Kind, Container)]) -> Vec<
     due
 }
 
-/// Moves one container whose turn it is towards running.
+/// Plans the next step towards running a container that is due.
 fn advance(pod: &Pod, view: &View, container: &Container, now: Timestamp, plan: &mut Plan) {
     let fresh = Instance::default();
     let instance = view.containers.get(&container.name).unwrap_or(&fresh);
@@ -290,19 +290,19 @@ fn advance(pod: &Pod, view: &View, container: &Container, now: Timestamp, plan: 
     }
 }
 
-/// When the next instance may start.
+/// Returns when the next instance may start.
 pub(crate) fn backoff_end(instance: &Instance, ended: &Ended) -> Timestamp {
     let wait = SignedDuration::from_secs(i64::from(backoff(instance, ended)));
     ended.finished_at.checked_add(wait).unwrap_or(ended.finished_at)
 }
 
-/// How long the status shows an end before it says that the next instance waits: so that who watches sees it.
+/// Returns until when the status shows an exit instead of the backoff, so that watchers see it.
 pub(crate) fn shown_until(ended: &Ended) -> Timestamp {
     let moment = SignedDuration::from_secs(1);
     ended.finished_at.checked_add(moment).unwrap_or(ended.finished_at)
 }
 
-/// Seconds the next instance waits.
+/// Returns the seconds that the next instance waits.
 pub(crate) fn backoff(instance: &Instance, ended: &Ended) -> u32 {
     if ran_long(ended) { 0 } else { instance.backoff_s }
 }
@@ -338,7 +338,7 @@ fn restart_policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
         .unwrap_or("Always")
 }
 
-/// Whether an instance that ended so is followed by another.
+/// Returns whether a container restarts after this exit.
 pub(crate) fn restarts(pod: &Pod, container: &Container, ended: &Ended) -> bool {
     let Some(spec) = &pod.spec else { return false };
     if ended.again || rule_action(container, ended).is_some() {
@@ -361,12 +361,12 @@ pub(crate) fn restarts(pod: &Pod, container: &Container, ended: &Ended) -> bool 
     }
 }
 
-/// Nothing is started any more, deleted or not.
+/// Returns whether the pod starts no more containers, regardless of deletion.
 fn is_over(pod: &Pod, view: &View, containers: &[(Kind, Container)]) -> bool {
     view.failure.is_some() || pod::ended(pod).is_some() || completed(pod, view, containers)
 }
 
-/// Every container has ended for good (a sidecar doesn't keep a pod alive), or an init container has failed for good.
+/// Returns whether every container has ended for good (a sidecar does not keep a pod alive), or an init container has failed for good.
 fn completed(pod: &Pod, view: &View, containers: &[(Kind, Container)]) -> bool {
     let done = |container: &Container| {
         let ended = view.containers.get(&container.name).and_then(|i| i.state.ended());
@@ -388,7 +388,7 @@ fn completed(pod: &Pod, view: &View, containers: &[(Kind, Container)]) -> bool {
     init_failed || (main.peek().is_some() && main.all(|(_, container)| done(container)))
 }
 
-/// Seconds a container gets to end.
+/// Returns the termination grace period in seconds.
 fn grace(pod: &Pod) -> i64 {
     let spec = pod
         .spec
@@ -399,8 +399,8 @@ fn grace(pod: &Pod) -> i64 {
     pod.metadata.deletion_grace_period_seconds.unwrap_or(spec).max(1)
 }
 
-/// Ends everything: other containers first, then sidecars from the last to the first, then the sandbox.
-fn wind_down(
+/// Stops the other containers first, then the sidecars from the last to the first, then the sandbox.
+fn terminate(
     pod: &Pod,
     view: &View,
     containers: &[(Kind, Container)],
@@ -433,7 +433,7 @@ fn wind_down(
         let spent = view
             .terminating_since
             .map_or(0, |since| now.duration_since(since).as_secs());
-        // A pod that is a burden to its node goes at once, and so does one whose object is gone: it was removed by force.
+        // An evicted pod is killed at once, and so is one whose object is gone: it was force-deleted.
         let grace = if view.is_evicted() || view.gone {
             1
         } else {
@@ -443,7 +443,7 @@ fn wind_down(
         for container in to_stop {
             match view.containers.get(&container.name).map(|i| &i.state) {
                 Some(State::Running { .. }) => {}
-                // A later, shorter grace period counts.
+                // A later, shorter grace period takes precedence.
                 Some(State::Stopping { grace_s: given, .. }) if grace < *given => {}
                 _ => continue,
             }
@@ -458,7 +458,7 @@ fn wind_down(
     }
     plan.finished = true;
     match view.sandbox {
-        // A sandbox under way is taken down when it is there, or has failed.
+        // A sandbox that is being created is torn down once that has succeeded or failed.
         Sandbox::Creating | Sandbox::Removing => {}
         Sandbox::Removed if view.gone => plan.actions.push(Action::Forget),
         Sandbox::Removed if deleting => plan.actions.push(Action::Finalize),

@@ -177,7 +177,7 @@ fn the_first_restart_is_immediate_and_the_next_waits() {
     let mut view = view(&[("a", exited(1, 10)), ("b", running())]);
     assert_eq!(plan(&pod, &view, at(10)).actions, [start("a")]);
     view.containers.get_mut("a").expect("a").backoff_s = 10;
-    // For a moment the end itself is shown.
+    // The exit itself is shown briefly.
     let ended = plan(&pod, &view, at(10));
     assert_eq!(ended.actions, []);
     assert_eq!(ended.wake, Some(at(11)));
@@ -263,7 +263,7 @@ fn deletion_stops_containers_then_sidecars_then_everything() {
     let mut ended = states(exited(0, 3), exited(0, 4));
     assert_eq!(stops(&ended), ["Teardown"]);
     ended.sandbox = Sandbox::Removed;
-    // The object may be held back by others: what is here of the pod stays as long as it.
+    // Finalizers may delay the deletion; the pod's files stay as long as its object.
     assert_eq!(stops(&ended), ["Finalize"]);
     ended.gone = true;
     assert_eq!(stops(&ended), ["Forget"]);
@@ -314,7 +314,7 @@ fn an_unhealthy_container_is_stopped_with_the_probes_grace() {
         plan(&pod(two()), &view, at(1)).actions,
         std::slice::from_ref(&stop)
     );
-    // Nor does it go on when the agent ends meanwhile.
+    // It does not resume after a restart of the agent either.
     view.containers.get_mut("a").expect("a").state = State::Stopping {
         started_at: at(0),
         grace_s: 3,
@@ -411,7 +411,7 @@ fn a_deadline_wakes_and_a_failure_winds_down() {
 }
 
 proptest::proptest! {
-    /// Whatever the states are: at most one action per container, and nothing is started in a pod that goes away.
+    /// In any state there is at most one action per container, and nothing starts in a terminating pod.
     #[test]
     fn no_container_is_asked_for_two_things_at_once(codes in proptest::collection::vec(0u8..6, 4), gone in proptest::bool::ANY) {
         let states: Vec<State> = codes.iter().map(|code| match code {

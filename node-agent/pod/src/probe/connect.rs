@@ -118,11 +118,11 @@ impl Client {
             };
             match connected {
                 Ok(stream) => return Ok(stream),
-                // An error without a number is not the kernel's: the namespace's thread did not make the socket.
+                // An error without an errno is not the kernel's: the namespace's thread did not create the socket.
                 Err(error) if is_exhaustion(&error) || error.raw_os_error().is_none() => {
                     return Err(ProbeFailure::Errored(refused(address, &error)));
                 }
-                // No source address or port. Another address of the name may still be asked.
+                // No source address or port is available. Another address of the name may still work.
                 Err(error) if is_local_failure(&error) => {
                     errored.get_or_insert(ProbeFailure::Errored(refused(address, &error)));
                 }
@@ -161,7 +161,7 @@ fn no_such_host(host: &str) -> ProbeFailure {
     ProbeFailure::Failed(format!("dial tcp: lookup {host}: no such host"))
 }
 
-/// Probes take any certificate, as the kubelet's do: they ask whether something answers, not who.
+/// Returns a TLS configuration that accepts any certificate, as the kubelet's probes do: they check for an answer, not for an identity.
 pub(crate) fn trusting_tls() -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     Ok(ClientConfig::builder_with_provider(Arc::clone(&provider))

@@ -18,7 +18,7 @@ use skiff_error_chain::chain;
 use tokio_util::task::AbortOnDropHandle;
 use url::{Position, Url};
 
-use super::{Client, Endpoint, OUTPUT, ProbeFailure};
+use super::{Client, Endpoint, MAX_OUTPUT_BYTES, ProbeFailure};
 
 /// The most requests for one probe, as with the kubelet.
 const MAX_REQUESTS: usize = 10;
@@ -68,7 +68,7 @@ pub(crate) async fn request(
             if next.host() != url.host() {
                 return Ok(status);
             }
-            // A `Host` header of the probe's own holds only for relative redirects.
+            // The probe's own `Host` header applies only to relative redirects.
             if Url::parse(&location).is_ok() {
                 headers.remove(HOST);
             }
@@ -178,7 +178,7 @@ async fn exchange(
 /// Reads the body, so that the server does not log a broken connection.
 async fn drain(answer: Response<Incoming>) -> Response<()> {
     let (head, body) = answer.into_parts();
-    let _ = Limited::new(body, OUTPUT).collect().await;
+    let _ = Limited::new(body, MAX_OUTPUT_BYTES).collect().await;
     Response::from_parts(head, ())
 }
 

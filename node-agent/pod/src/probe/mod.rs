@@ -1,9 +1,9 @@
-//! Probes of a running container: startup first, then liveness and readiness, each a task that tells the worker what it
-//! makes of the results. Source: Kubernetes, "Configure Liveness, Readiness and Startup Probes".
+//! Probes of a running container: startup first, then liveness and readiness. A task runs them and reports verdicts to the worker.
+//! Source: Kubernetes, "Configure Liveness, Readiness and Startup Probes".
 
 mod connect;
 mod http;
-mod judge;
+mod threshold;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 use tracing::Instrument as _;
 
 pub use self::connect::refused;
-use self::judge::{Judge, Verdict as Judged};
+use self::threshold::{Outcome, ThresholdCounter};
 pub(crate) use self::{
     connect::{Client, Endpoint, PortError, trusting_tls},
     http::{Caller, request},
@@ -26,21 +26,21 @@ pub(crate) use self::{
 use crate::exec;
 use crate::{context::Context, handle::Handle, model};
 
-/// What a probe came to.
+/// A probe's report to the worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Readiness has changed.
     Ready(bool),
     /// The startup probe has succeeded.
     Started,
-    /// Liveness or startup has failed for good.
+    /// The liveness or startup probe has reached its failure threshold.
     Failing {
         /// `liveness` or `startup`.
         kind: &'static str,
         /// The probe's own grace period.
         grace_s: Option<i64>,
     },
-    /// One try has failed: event text.
+    /// One attempt has failed, with the event text.
     Unhealthy(String),
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Target {
 }
 
 /// Longest output of a probe in an event. Source: Kubernetes' limit of 10 KiB for probe output.
-const OUTPUT: usize = 10 << 10;
+const MAX_OUTPUT_BYTES: usize = 10 << 10;
 
 /// Starts the probes of a container; they end when aborted.
 pub(crate) fn start(target: Target) -> Vec<AbortHandle> {
@@ -104,25 +104,25 @@ async fn watch(target: &Target, probe: &Probe, kind: &'static str) {
     follow(probe, kind, ran, || run(target, probe, timeout), &*target.report).await;
 }
 
-/// Seconds of a setting that is there and not zero.
+/// Returns a setting in seconds, or `default` if it is absent or zero.
 fn seconds(value: Option<i32>, default: u64) -> Duration {
     let value = value.and_then(|value| u64::try_from(value).ok());
     Duration::from_secs(value.filter(|value| *value > 0).unwrap_or(default))
 }
 
-/// Pauses before the first tries, in milliseconds.
-const EARLY: &[u64] = &[0, 50, 100, 200, 400, 800];
+/// Delays before the early attempts, in milliseconds.
+const EARLY_DELAYS_MS: &[u64] = &[0, 50, 100, 200, 400, 800];
 
-/// Tries again and again on a container that has run for a while. Ends with the startup probe's success, or when nobody listens.
+/// Probes periodically a container that has been running for `ran`. Ends when the startup probe succeeds or the worker is gone.
 ///
-/// What counts begins a period after the initial delay, which is as much time as the kubelet gives a container at most. But a server is
-/// often a few milliseconds away from listening: before that it is looked for in quick succession, and only a success counts.
+/// Failures count from one period after the initial delay, which is the most time that the kubelet gives a container. A server is often
+/// only milliseconds from listening, so early attempts run in quick succession before that, and only their successes count.
 async fn follow<F>(
     probe: &Probe,
     kind: &'static str,
     ran: Duration,
     attempt: impl Fn() -> F,
-    tell: impl Fn(Verdict) -> bool,
+    report: impl Fn(Verdict) -> bool,
 ) where
     F: Future<Output = Result<(), ProbeFailure>>,
 {
@@ -131,8 +131,8 @@ async fn follow<F>(
     let first = tokio::time::Instant::now() + delay + period;
     let mut ticks = tokio::time::interval_at(first, period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut judge = Judge::new(probe.success_threshold, probe.failure_threshold);
-    let mut early = if kind == "liveness" { &[] } else { EARLY };
+    let mut counter = ThresholdCounter::new(probe.success_threshold, probe.failure_threshold);
+    let mut early = if kind == "liveness" { &[] } else { EARLY_DELAYS_MS };
     tokio::time::sleep(delay).await;
     loop {
         let pause = early.first().map(|ms| Duration::from_millis(*ms));
@@ -146,46 +146,46 @@ async fn follow<F>(
             [_, left @ ..] if is_early && result.is_err() => left,
             _ => &[],
         };
-        let is_fit = match result {
+        let is_success = match result {
             Ok(()) => true,
             Err(_) if !early.is_empty() => continue,
-            Err(unfit) => {
+            Err(failure) => {
                 let title = format!("{}{}", kind[..1].to_uppercase(), &kind[1..]);
-                if !tell(Verdict::Unhealthy(format!("{title} probe {unfit}"))) {
+                if !report(Verdict::Unhealthy(format!("{title} probe {failure}"))) {
                     return;
                 }
-                // What could not be asked says nothing about the container.
-                if is_early || matches!(unfit, ProbeFailure::Errored(_)) {
+                // A probe that could not run says nothing about the container.
+                if is_early || matches!(failure, ProbeFailure::Errored(_)) {
                     continue;
                 }
                 false
             }
         };
-        let verdict = match (judge.judge(is_fit), kind) {
-            (Some(Judged::Up), "startup") => {
-                tell(Verdict::Started);
+        let verdict = match (counter.record(is_success), kind) {
+            (Some(Outcome::Up), "startup") => {
+                report(Verdict::Started);
                 return;
             }
-            (Some(judged), "readiness") => Verdict::Ready(judged == Judged::Up),
-            (Some(Judged::Down), _) => Verdict::Failing {
+            (Some(outcome), "readiness") => Verdict::Ready(outcome == Outcome::Up),
+            (Some(Outcome::Down), _) => Verdict::Failing {
                 kind,
                 grace_s: probe.termination_grace_period_seconds,
             },
             _ => continue,
         };
-        if !tell(verdict) {
+        if !report(verdict) {
             return;
         }
     }
 }
 
-/// Why a try was no success, in the words that follow `Readiness probe` in its event.
+/// Why an attempt did not succeed, in the words that follow `Readiness probe` in its event.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProbeFailure {
-    /// The container does not do what is asked of it.
+    /// The container failed the check.
     #[error("failed: {0}")]
     Failed(String),
-    /// It could not be asked.
+    /// The probe could not run.
     #[error("errored and resulted in unknown state: {0}")]
     Errored(String),
 }
@@ -198,13 +198,13 @@ impl ProbeFailure {
     }
 }
 
-/// One try.
+/// Runs one attempt.
 async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), ProbeFailure> {
     if let Some(exec) = &probe.exec {
         let id = model::instance_id(&target.container.name, target.attempt);
         let command = exec.command.clone().unwrap_or_default();
         let dirs = target.context.config.dirs.pod(&target.pod);
-        let run = exec::run(&dirs, &target.handle, &id, command.clone(), OUTPUT);
+        let run = exec::run(&dirs, &target.handle, &id, command.clone(), MAX_OUTPUT_BYTES);
         return match tokio::time::timeout(timeout, run).await {
             Err(_) => Err(ProbeFailure::Failed(format!(
                 "command timed out: {:?} timed out after {}s",
@@ -270,7 +270,7 @@ async fn grpc(client: &Client, endpoint: &Endpoint, action: &GRPCAction) -> Resu
     let stream = client
         .open(endpoint, secure, true)
         .await
-        .map_err(|unfit| match unfit {
+        .map_err(|failure| match failure {
             ProbeFailure::Failed(text) => ProbeFailure::Failed(format!(
                 "timeout: failed to connect service \"{endpoint}\": {text}"
             )),
@@ -337,7 +337,8 @@ mod tests {
 
     use super::*;
 
-    /// What is told in the first minute, with milliseconds since the start, when each try has the result for its time.
+    /// Returns the verdicts of the first minute, with their milliseconds since the start. `at` gives the result of an attempt at each
+    /// time.
     async fn told(
         kind: &'static str,
         probe: Value,
@@ -346,7 +347,7 @@ mod tests {
         told_later(kind, probe, Duration::ZERO, at).await
     }
 
-    /// The same of a container that has run for a while before.
+    /// Like [`told`], for a container that has already been running for `ran`.
     async fn told_later(
         kind: &'static str,
         probe: Value,
@@ -357,11 +358,11 @@ mod tests {
         let start = tokio::time::Instant::now();
         let told = parking_lot::Mutex::new(Vec::new());
         let attempt = || std::future::ready(at(start.elapsed().as_millis()));
-        let tell = |verdict| {
+        let report = |verdict| {
             told.lock().push((start.elapsed().as_millis(), verdict));
             true
         };
-        let probing = follow(&probe, kind, ran, attempt, tell);
+        let probing = follow(&probe, kind, ran, attempt, report);
         let _ = tokio::time::timeout(Duration::from_secs(60), probing).await;
         told.into_inner()
     }
@@ -396,7 +397,7 @@ mod tests {
             let probe = json!({"initialDelaySeconds": 1});
             let told = told(kind, probe.clone(), up_from(1_200)).await;
             assert_eq!(told, [(1_350, verdict.clone())]);
-            // Its startup probe took long, or another agent has looked after it before.
+            // Its startup probe took long, or it was adopted from an earlier agent.
             let told = told_later(kind, probe, Duration::from_secs(3600), up_from(200)).await;
             assert_eq!(told, [(350, verdict)]);
         }

@@ -1,4 +1,4 @@
-//! The PodStatus of a pod: pod + view + now → status, in the kubelet's words. Pure.
+//! Computes the PodStatus: pod + view + now → status, in the kubelet's words. No I/O.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -23,7 +23,7 @@ use crate::{
     resize,
 };
 
-/// Reason of an end before the start: what was to be run can't be.
+/// The reason of an instance whose command could not be executed.
 pub(crate) const START_ERROR: &str = "StartError";
 
 /// The reason of a container that waits for its sandbox or volumes.
@@ -31,8 +31,8 @@ pub(crate) const CREATING: &str = "ContainerCreating";
 
 pub(crate) const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 
-/// The status to publish. Conditions of others in `pod.status` are kept as they are.
-/// `sent` is the status published last: it may be newer than the one in `pod`.
+/// Returns the status to publish. Conditions of other controllers in `pod.status` are left unchanged. `sent` is the last published
+/// status, which may be newer than the one in `pod`.
 pub(crate) fn status(
     pod: &Pod,
     sent: Option<&PodStatus>,
@@ -41,7 +41,7 @@ pub(crate) fn status(
     host_ips: &[IpAddr],
     now: Timestamp,
 ) -> PodStatus {
-    // Of a pod that was refused there is nothing to tell but why.
+    // A refused pod reports only the reason, and no containers.
     let containers = if admit::is_refused(pod, view) {
         Vec::new()
     } else {
@@ -64,14 +64,13 @@ pub(crate) fn status(
     let ips: Vec<IpAddr> = match view.sandbox {
         Sandbox::Ready(Some(address)) => own(Some(address)),
         Sandbox::Ready(None) => host_ips.into(),
-        // It stays in the status of a pod that has ended: people ask which one it had. Who selects pods by address
-        // leaves those out.
+        // A terminated pod keeps its address in the status, because users look it up. Lookups by address skip such pods.
         Sandbox::Removing | Sandbox::Removed if pod::host_network(pod) => host_ips.into(),
         Sandbox::Removing | Sandbox::Removed => own(view.ip),
         _ => Vec::new(),
     };
     let some = |list: Vec<ContainerStatus>| (!list.is_empty()).then_some(list);
-    // Init containers are listed as they run, all others by name.
+    // Init containers are listed in their order of execution, all others by name.
     let sorted = |mut list: Vec<ContainerStatus>| {
         list.sort_by(|a, b| a.name.cmp(&b.name));
         some(list)
@@ -138,7 +137,7 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
     let mut last = instance.last.clone();
     let mut restarts = instance.attempt;
     let (state, container_id) = match &instance.state {
-        // Source: Kubernetes, "Container Lifecycle Hooks": it does not reach the running state before the hook is through.
+        // Source: Kubernetes, "Container Lifecycle Hooks": a container is not running until its hook has finished.
         State::Running { .. } if instance.hooking => (waiting(begin, None), id(instance.attempt)),
         State::Running { started_at } | State::Stopping { started_at, .. } => (
             ContainerState {
@@ -172,7 +171,7 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
                 None => (terminated(ended), id(instance.attempt)),
             }
         }
-        // Until the next instance runs the status is that of the one before.
+        // Until the next instance runs, the status is that of the previous one.
         State::Creating if instance.attempt > 0 && instance.last.is_some() => {
             restarts = instance.attempt - 1;
             let state = match (&last, instance.waited_s) {
@@ -195,7 +194,7 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
         }
     };
     let running = instance.state.started_at().is_some();
-    // What it has, and what it may have; of one that asks for nothing there is nothing to say.
+    // The applied and the allocated resources. Both are omitted for a container that requests none.
     let granted = match &view.resize_pending {
         Some(pending) => pending.allocated.get(&container.name),
         None => container.resources.as_ref().filter(|_| running),
@@ -206,7 +205,7 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
     ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
-        // That of a container: there is none before its first instance.
+        // The image ID belongs to an instance, so it is empty before the first one.
         image_id: container_id
             .as_ref()
             .map(|_| instance.image_id.clone())
@@ -224,7 +223,7 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
     }
 }
 
-/// Its volumes as they are mounted.
+/// Returns the status of a container's volume mounts.
 fn mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
     let mounts = container.volume_mounts.as_ref()?;
     let mounted = mounts.iter().map(|mount| {
@@ -272,7 +271,7 @@ fn terminated(ended: &Ended) -> ContainerState {
     }
 }
 
-/// As Go prints a duration: `10s`, `1m20s`, `5m0s`.
+/// Formats a duration as Go does: `10s`, `1m20s`, `5m0s`.
 fn duration(seconds: u32) -> String {
     match (seconds / 60, seconds % 60) {
         (0, seconds) => format!("{seconds}s"),
@@ -322,7 +321,7 @@ fn phase(pod: &Pod, view: &View, containers: &[(Kind, Container)], terminal: boo
         return "Failed";
     }
     if terminal && deleting {
-        // Nothing runs any more and nothing will: an end, whatever the policy.
+        // Nothing is running and nothing will start, so the phase is terminal whatever the restart policy.
         return if waiting == 0 && stopped == succeeded && !pending_init {
             "Succeeded"
         } else {
@@ -500,7 +499,7 @@ fn conditions(
     conditions
 }
 
-/// What becomes of a change of amounts, while that is not done.
+/// Returns the condition of a resize that is pending or in progress.
 fn resize_condition(
     pod: &Pod,
     view: &View,

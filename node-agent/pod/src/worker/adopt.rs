@@ -1,4 +1,4 @@
-//! How a worker takes over what is left of its pod: after the agent, after a reboot, after the supervisor.
+//! Recovers a pod after a restart of the agent, a reboot, or the exit of its supervisor.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl Worker {
             self.view.containers.entry(container.name).or_default();
         }
         if restored.handle.is_none() {
-            restore::recall(&mut self.view, &self.pod);
+            restore::recover_from_status(&mut self.view, &self.pod);
             self.view.start_over(&self.pod);
             self.refuse();
         }
@@ -60,7 +60,7 @@ impl Worker {
         }
     }
 
-    /// Gives up on a pod that this node can't run as it asks.
+    /// Fails a pod whose demands this node cannot meet.
     fn refuse(&mut self) {
         if self.view.failure.is_some() || pod::ended(&self.pod).is_some() {
             return;
@@ -81,8 +81,8 @@ impl Worker {
     pub(super) fn supervisor_gone(&mut self) {
         let sandbox = match &self.view.sandbox {
             Sandbox::Ready(_) | Sandbox::Creating => Sandbox::Absent,
-            // It died while it was taken over: that failed first, and is tried again when its time has come. Its
-            // containers are gone all the same.
+            // The supervisor died during adoption, which failed first and is retried when its delay ends. Its containers are gone either
+            // way.
             Sandbox::Failed(hold) => Sandbox::Failed(hold.clone()),
             Sandbox::Absent | Sandbox::Removing | Sandbox::Removed => return,
         };

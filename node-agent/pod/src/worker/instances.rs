@@ -1,4 +1,4 @@
-//! What a worker does with one container: image, start, hooks, probes, stop, end.
+//! The worker's operations on one container: pull, start, hooks, probes, stop and exit.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl Worker {
                 backoff_s,
                 backing_off: false,
             } => {
-                // The error has been shown; now the wait begins.
+                // The status has shown the error, so the backoff begins.
                 let image = container.image.clone().unwrap_or_default();
                 let text = format!("Back-off pulling image \"{image}\"");
                 let message = format!("{text}: ErrImagePull: {}", error.message);
@@ -68,7 +68,7 @@ impl Worker {
         });
     }
 
-    pub(super) fn begin(&mut self, name: String) {
+    pub(super) fn start_container(&mut self, name: String) {
         let (Some(mut container), Some(handle), Some(mounted)) =
             (self.container(&name), self.handle.clone(), self.mounted.clone())
         else {
@@ -98,7 +98,7 @@ impl Worker {
         }
         instance.state = State::Creating;
         if let Some(pending) = &self.view.resize_pending {
-            // What it asks for now has not been granted: it goes on with what it had.
+            // The resize has not been granted, so the container keeps its allocated resources.
             container.resources = pending.allocated.get(&name).cloned().or(container.resources);
         }
         instance.given = Some(container.resources.clone().unwrap_or_default());
@@ -119,9 +119,9 @@ impl Worker {
         };
         let attempt = instance.attempt;
         self.exits.insert(name.clone(), CancellationToken::new());
-        // A crash from here on finds the instance in the supervisor.
+        // After a crash from here on, the next agent finds the instance in the supervisor.
         self.save();
-        let plan = container::Plan {
+        let request = container::StartRequest {
             pod: self.allocated_pod(),
             container,
             attempt,
@@ -129,12 +129,12 @@ impl Worker {
             handle,
             pod_ips,
             mounted,
-            seen: Arc::clone(&self.seen),
+            object_cache: Arc::clone(&self.object_cache),
         };
         let (context, sender) = (self.context.clone(), self.sender.clone());
         tokio::spawn(async move {
-            cgroup_update::resize_sandbox(&context, &plan.pod, &plan.handle).await;
-            let result = container::start(&context, plan).await;
+            cgroup_update::resize_sandbox(&context, &request.pod, &request.handle).await;
+            let result = container::start(&context, request).await;
             let _ = sender.send(Msg::Started(name, attempt, result));
         });
     }
@@ -153,8 +153,8 @@ impl Worker {
         };
         instance.state = State::Stopping { started_at, grace_s };
         instance.again = again;
-        // Of a pod that is deleted the endpoints say so, and the kubelet leaves it ready to its end: it goes on serving
-        // those who have nobody else.
+        // As with the kubelet, a deleted pod stays ready until it exits. Its endpoints are marked as terminating, and it keeps serving
+        // clients that have no other backend.
         instance.ready &= self.pod.metadata.deletion_timestamp.is_some();
         let id = model::instance_id(&name, instance.attempt);
         let signal = instance.stop_signal.clone();
@@ -190,7 +190,7 @@ impl Worker {
     }
 
     pub(super) fn image(&mut self, name: String, image: Option<String>, result: Result<Source, Missing>) {
-        // It may want another one by now, which is looked for already.
+        // The container's image may have changed meanwhile; the new one is already being pulled.
         let wanted = self
             .container(&name)
             .is_some_and(|container| container.image == image);
@@ -228,14 +228,14 @@ impl Worker {
         &mut self,
         name: &str,
         attempt: u32,
-        result: Result<ContainerState, container::Failed>,
+        result: Result<ContainerState, container::StartError>,
     ) {
         let Some(container) = self.container(name) else {
             return;
         };
         let uid = pod::uid(&self.pod).to_owned();
         if result.is_ok() {
-            // Also of one that has ended meanwhile.
+            // Even if the instance has exited meanwhile.
             self.event(Some(&container), false, "Created", "Container created".into());
             self.event(Some(&container), false, "Started", "Container started".into());
         }
@@ -273,14 +273,14 @@ impl Worker {
                             .or_default()
                             .push(task.abort_handle());
                     }
-                    _ => self.up(name, attempt),
+                    _ => self.mark_running(name, attempt),
                 }
                 // The exit may have come before the answer to start.
                 if state.exit.is_some() {
                     self.exited(&state);
                 }
             }
-            Err(container::Failed::Create(error)) => {
+            Err(container::StartError::Create(error)) => {
                 let message = chain(&error);
                 instance.state = match instance.last.take() {
                     Some(last) if attempt > 0 => {
@@ -292,16 +292,16 @@ impl Worker {
                 instance.hold = Some(hold(error.reason(), message.clone(), 5));
                 self.event(Some(&container), true, "Failed", format!("Error: {message}"));
             }
-            Err(container::Failed::Lost) => {
+            Err(container::StartError::Lost) => {
                 let id = model::container_id(&uid, name, attempt);
                 instance.state = State::Exited(restore::lost(None, id));
                 instance.image = Image::Unknown;
-                // The news of its end may still be under way.
+                // The notice of the supervisor's exit may still be in flight.
                 if self.handle.as_ref().is_some_and(|handle| handle.netns().is_err()) {
                     self.supervisor_gone();
                 }
             }
-            Err(container::Failed::Start(error)) => {
+            Err(container::StartError::Start(error)) => {
                 let message = chain(&error);
                 instance.state = State::Exited(Ended {
                     code: 128,
@@ -322,11 +322,11 @@ impl Worker {
 
     pub(super) fn hooked(&mut self, name: &str, attempt: u32, result: Result<(), lifecycle::HookError>) {
         match result {
-            Ok(()) => self.up(name, attempt),
+            Ok(()) => self.mark_running(name, attempt),
             Err(error) => {
                 let message = chain(&error);
                 let container = self.container(name);
-                // What the hook said may be secret: it is in the agent's log, not in an event.
+                // The hook's output may be secret, so it goes to the agent's log and not into an event.
                 warn!(container = name, message, "postStart hook failed");
                 let text = "PostStartHook failed".to_owned();
                 self.event(container.as_ref(), true, "FailedPostStartHook", text);
@@ -346,8 +346,8 @@ impl Worker {
         }
     }
 
-    /// The container is up: from now on it is probed.
-    pub(super) fn up(&mut self, name: &str, attempt: u32) {
+    /// Marks a container as running and starts its probes.
+    pub(super) fn mark_running(&mut self, name: &str, attempt: u32) {
         let startup = self
             .container(name)
             .is_some_and(|container| container.startup_probe.is_some());
@@ -424,7 +424,7 @@ impl Worker {
         if state.id != model::instance_id(&name, instance.attempt) || instance.state.ended().is_some() {
             return;
         }
-        // It could not be executed: how that counts is in the answer to its start, which may come after this.
+        // The command could not be executed. The reply to its start handles that, and may arrive after this.
         if state.started_at == 0 {
             return;
         }

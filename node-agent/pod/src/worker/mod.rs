@@ -1,5 +1,5 @@
-//! One pod's task. Everything that happens to the pod comes in as a [`Msg`], changes the view, and leads to a new plan;
-//! what the plan asks for runs in tasks of its own and reports back as a message.
+//! The worker: one task per pod. Each event arrives as a [`Msg`], changes the view, and leads to a new plan. The plan's actions run in
+//! tasks of their own and report back with messages.
 
 mod adopt;
 mod instances;
@@ -33,7 +33,7 @@ use crate::{
     handle::Handle,
     model::{self, Hold, Sandbox, Step, View},
     plan::{self, Action, Plan},
-    publish::{self, Wanted},
+    publish::{self, DesiredStatus},
     resize, restore, saved, status,
 };
 use crate::{
@@ -75,7 +75,7 @@ pub(crate) fn start(
         host_ports: None,
         announced: HashMap::new(),
         unprobed: Vec::new(),
-        seen: Arc::default(),
+        object_cache: Arc::default(),
         leaving: CancellationToken::new(),
         saved: None,
         sender: sender.clone(),
@@ -96,7 +96,7 @@ pub(crate) fn start(
     }
 }
 
-/// Waits for a time; for ever if there is none.
+/// Sleeps until `wake`, or forever if there is none.
 async fn due(wake: Option<Timestamp>) {
     match wake {
         None => std::future::pending().await,
@@ -127,7 +127,7 @@ struct Worker {
     /// Stops under way by container.
     stops: HashMap<String, AbortHandle>,
     refresh: Option<volume::Refresher>,
-    /// Looks at what the pod takes of the disk.
+    /// The task that watches the pod's disk usage.
     usage: Option<AbortHandle>,
     /// Opens the pod's host ports.
     host_ports: Option<AbortHandle>,
@@ -135,13 +135,13 @@ struct Worker {
     announced: HashMap<String, u32>,
     /// Adopted instances whose probes have not begun.
     unprobed: Vec<(String, u32)>,
-    seen: Arc<container::Seen>,
-    /// Cancelled when no sandbox is wanted any more.
+    object_cache: Arc<container::ObjectCache>,
+    /// Cancelled when the sandbox is no longer needed.
     leaving: CancellationToken,
     /// The hash of the state file.
     saved: Option<u64>,
     sender: mpsc::UnboundedSender<Msg>,
-    publisher: watch::Sender<Wanted>,
+    publisher: watch::Sender<DesiredStatus>,
     shared: Arc<PodState>,
 }
 
@@ -153,7 +153,7 @@ impl Worker {
         let mut freed = self.context.allocations.freed();
         loop {
             let now = Timestamp::now();
-            self.give_up_when_due(now);
+            self.enforce_deadline(now);
             self.allocate_resize();
             let plan = plan::plan(&self.pod, &self.view, now);
             if plan.actions.contains(&Action::Forget) {
@@ -171,21 +171,21 @@ impl Worker {
             self.save();
             let message = tokio::select! {
                 message = messages.recv() => message,
-                // The time has come, or the host has another address, which the status names: look again.
+                // Plan again when the timer fires, or when the host's addresses change, which the status reports.
                 () = due(plan.wake) => Some(Msg::Desired(Arc::clone(&self.pod))),
                 Ok(()) = addresses.changed() => Some(Msg::Desired(Arc::clone(&self.pod))),
                 Ok(()) = freed.changed(), if self.before_resize.is_some() => continue,
             };
             let Some(message) = message else { return };
             self.take(message);
-            // What else has arrived goes into the same round.
+            // Handle all queued messages in the same round.
             while let Ok(message) = messages.try_recv() {
                 self.take(message);
             }
         }
     }
 
-    fn give_up_when_due(&mut self, now: Timestamp) {
+    fn enforce_deadline(&mut self, now: Timestamp) {
         if plan::deadline(&self.pod, &self.view).is_some_and(|deadline| deadline <= now) {
             let message = "Pod was active on the node longer than the specified deadline".to_owned();
             self.event(None, false, "DeadlineExceeded", message.clone());
@@ -193,7 +193,7 @@ impl Worker {
         }
     }
 
-    /// Begins an action; the view says so at once.
+    /// Starts an action, and marks it as in progress in the view.
     fn perform(&mut self, action: Action, now: Timestamp) {
         debug!(?action, "perform");
         match action {
@@ -215,7 +215,7 @@ impl Worker {
                 });
             }
             Action::Pull(name) => self.pull(name),
-            Action::Start(name) => self.begin(name),
+            Action::Start(name) => self.start_container(name),
             Action::Resize(name) => self.resize(name),
             Action::Stop {
                 name,
@@ -237,12 +237,12 @@ impl Worker {
                 self.mounted = None;
                 self.tear_down_sandbox();
             }
-            // Asked for by `publish`, after the last status; and by `run`.
+            // `publish` handles Finalize after the last status, and `run` handles Forget.
             Action::Finalize | Action::Forget => {}
         }
     }
 
-    /// Changes the view by what has happened.
+    /// Applies a message to the view.
     fn take(&mut self, message: Msg) {
         match message {
             Msg::Desired(pod) => {
@@ -277,7 +277,7 @@ impl Worker {
                 }
                 self.probe_adopted();
             }
-            // It was still to be attached when it was taken down.
+            // The sandbox was torn down before it was attached.
             Msg::Sandbox(Err(_)) if matches!(self.view.sandbox, Sandbox::Removing | Sandbox::Removed) => {}
             Msg::Sandbox(Err(error)) => {
                 let message = chain(&error);
@@ -287,7 +287,7 @@ impl Worker {
                     self.event(None, true, "FailedCreatePodSandBox", text);
                 }
                 self.view.sandbox = Sandbox::Failed(hold("ContainerCreating", message, 5));
-                // The news of its supervisor's end may have come before the supervisor did.
+                // The notice of the supervisor's exit may have arrived before its handle.
                 if self.handle.as_ref().is_some_and(|handle| handle.netns().is_err()) {
                     self.supervisor_gone();
                 }
@@ -321,7 +321,7 @@ impl Worker {
             Msg::Resized(name, attempt, given, result) => self.resized(&name, attempt, given, result),
             Msg::Hooked(name, attempt, result) => self.hooked(&name, attempt, result),
             Msg::Exited(state) => self.exited(&state),
-            // Of the one before nobody wants to know any more.
+            // Ignore the exit of an earlier supervisor.
             Msg::SupervisorGone(pid) if self.handle.as_ref().is_some_and(|handle| handle.pid() != pid) => {}
             Msg::SupervisorGone(_) => self.supervisor_gone(),
             Msg::Probed(name, attempt, verdict) => self.probed(&name, attempt, verdict),
@@ -411,7 +411,7 @@ impl Worker {
         }
     }
 
-    /// Removes what the pod leaves on this node.
+    /// Removes the pod's remaining files and state from this node.
     async fn forget(self) {
         self.context.allocations.release(pod::uid(&self.pod));
         for task in self

@@ -71,7 +71,7 @@ impl Worker {
         }
     }
 
-    /// Gives a running container what it asks for.
+    /// Starts applying a running container's new resources.
     pub(super) fn resize(&mut self, name: String) {
         let (Some(container), Some(handle)) = (self.container(&name), self.handle.clone()) else {
             return;
