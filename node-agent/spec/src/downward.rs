@@ -22,16 +22,16 @@ pub enum Error {
     UnsupportedResource(String),
 }
 
-/// What the node adds to the pod object.
+/// The values of the downward API that come from the node and not from the Pod object.
 #[derive(Clone, Debug)]
 pub struct Facts {
     /// Node name.
     pub node_name: String,
     /// Addresses of the node.
     pub host_ips: Vec<IpAddr>,
-    /// Addresses of the pod; none known yet: empty.
+    /// Addresses of the pod; empty until they are known.
     pub pod_ips: Vec<IpAddr>,
-    /// The node's CPUs in millicores: what a container without a limit may use.
+    /// The node's CPUs in millicores, the default for a container without a limit.
     pub cpu_milli: i64,
     /// The node's memory in bytes.
     pub memory: i64,
@@ -53,7 +53,7 @@ impl Facts {
     }
 }
 
-/// The value of a `fieldPath`. Source: Kubernetes, "Downward API".
+/// Returns the value of a `fieldPath`. Source: Kubernetes, "Downward API".
 pub fn pod(pod: &Pod, path: &str, facts: &Facts) -> Result<String, Error> {
     let meta = &pod.metadata;
     let spec = pod.spec.as_ref();
@@ -100,7 +100,7 @@ fn joined(addresses: &[IpAddr]) -> String {
     words.join(",")
 }
 
-/// `key="value"` lines, sorted.
+/// Formats a map as sorted `key="value"` lines.
 fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     let lines: Vec<String> = map
         .into_iter()
@@ -110,7 +110,8 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     lines.join("\n")
 }
 
-/// The value of a `resourceFieldRef` in its divisor's unit, rounded up; a limit that is not set is the pod's, or what the node has.
+/// Returns the value of a `resourceFieldRef` in its divisor's unit, rounded up. An unset limit defaults to the pod's limit, or else to
+/// the node's capacity.
 pub fn resource(
     pod: &Pod,
     own: &Container,

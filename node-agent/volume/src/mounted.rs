@@ -53,7 +53,7 @@ impl Mounted {
     }
 }
 
-/// The bind mounts a container asks for. `env` is what `subPathExpr` sees. Blocks.
+/// Returns the bind mounts of a container's `volumeMounts`. `subPathExpr` expands variables from `env`. Blocks.
 pub fn binds(
     mounted: &Mounted,
     container: &Container,

@@ -25,7 +25,7 @@ use crate::{
     objects::{Data, Freshness, Objects, Source},
 };
 
-/// Whether a volume is made from objects.
+/// Returns whether a volume's files come from API objects.
 pub(super) fn is_payload(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
@@ -33,12 +33,12 @@ pub(super) fn is_payload(volume: &Volume) -> bool {
         || volume.projected.is_some()
 }
 
-/// Whether it may hold secrets.
+/// Returns whether a volume may hold secrets.
 pub(super) fn is_secret(volume: &Volume) -> bool {
     volume.secret.is_some() || volume.projected.is_some()
 }
 
-/// The files of a volume.
+/// Returns the files of a volume.
 pub(super) async fn collect(
     context: &Context,
     pod: &Pod,
@@ -231,7 +231,7 @@ impl Reader<'_> {
     }
 }
 
-/// All keys under their names, or the chosen ones under theirs.
+/// Returns a file for every key, or only for the keys in `items`, at their paths.
 fn select(
     data: &Data,
     items: Option<&[KeyToPath]>,
@@ -291,7 +291,7 @@ fn downward(
     Ok(files)
 }
 
-/// A token for the pod's service account, bound to the pod; kept until four fifths of its life are over.
+/// Returns a ServiceAccount token that is bound to the pod. It is cached for four fifths of its lifetime.
 async fn token(
     context: &Context,
     pod: &Pod,
