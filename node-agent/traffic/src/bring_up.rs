@@ -17,10 +17,10 @@ use crate::{
     context::Context, ingress, peers, pod_network, relay::ClusterDialer, services, status::NetworkStatus,
 };
 
-/// How long services wait for the ways to other nodes.
+/// How long Services wait for the paths to other nodes.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The network, the proxy and DNS; the node is ready after them. Services come last. Then it reports changes of egress.
+/// Starts the network, the proxy and DNS, after which the node is ready. Starts Services last, then reports changes of egress.
 pub(crate) async fn run(
     context: Arc<Context>,
     state: watch::Sender<NetworkStatus>,
@@ -39,7 +39,7 @@ pub(crate) async fn run(
                     state.egress = Some(egress.borrow_and_update().clone());
                 });
                 info!("pod network is up");
-                // Clients that have waited for the next listener may want backends of other nodes.
+                // Clients queued on an inherited listener may need backends on other nodes.
                 let _ = tokio::time::timeout(PEERS_TIMEOUT, peers).await;
                 let _ = proxy_up.send(Some(outputs));
                 ingress::start(Arc::clone(&context), dialer, services, ingress);
@@ -68,8 +68,8 @@ async fn try_bring_up(
         Some(network) => network,
         None => {
             let network = PodNetwork::start(wanted).await.context("pod network")?;
-            // Addresses of pods that left nothing else are free. Before the network is shown to anybody, so that no
-            // new pod has one yet.
+            // Frees the addresses of pods that have no directory left. This precedes publishing the network, so that no
+            // new pod has an address yet.
             let pods = std::fs::read_dir(context.config.run_dir.join("pods"))
                 .into_iter()
                 .flatten()

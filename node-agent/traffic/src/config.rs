@@ -59,6 +59,6 @@ pub struct IngressConfig {
     pub http_port: Option<u16>,
     /// The HTTPS port; `None`: 443 if permitted, else 8443.
     pub https_port: Option<u16>,
-    /// The clients whose forwarded headers are believed.
+    /// The clients whose forwarded headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
 }

@@ -22,7 +22,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// The pod network, once it is up.
+    /// Waits until the pod network is up, and returns it.
     pub async fn network(&self) -> Arc<PodNetwork> {
         let mut receiver = self.network.subscribe();
         match receiver
@@ -31,17 +31,17 @@ impl Context {
             .map(|network| network.clone())
         {
             Ok(Some(network)) => network,
-            // The sender lives as long as we do.
+            // Unreachable: `self` owns the sender.
             _ => std::future::pending().await,
         }
     }
 
-    /// The pod network if it is up.
+    /// Returns the pod network if it is up.
     pub fn network_now(&self) -> Option<Arc<PodNetwork>> {
         self.network.borrow().clone()
     }
 
-    /// The proxy if it is up.
+    /// Returns the proxy if it is up.
     pub fn proxy(&self) -> Option<&Arc<Proxy>> {
         self.proxy.get()
     }

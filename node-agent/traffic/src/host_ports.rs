@@ -36,7 +36,7 @@ pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Op
     Some(task.abort_handle())
 }
 
-/// Has the proxy listen for services; a port that somebody else has is tried again until it is free.
+/// Adds the services to the proxy. Retries a port that is in use until it is free.
 async fn listen(proxy: &Proxy, mut services: Vec<Service>, failed: impl Fn(String)) {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
     loop {
@@ -55,8 +55,8 @@ async fn listen(proxy: &Proxy, mut services: Vec<Service>, failed: impl Fn(Strin
     }
 }
 
-/// The host ports of a pod as services without a cluster address, with one backend each. `skiff services` shows of their names the pod and
-/// the port; the rest tells them from those of a pod of this name that still ends.
+/// Converts a pod's host ports to services with one backend and no cluster IP. `skiff services` shows the pod and port of each name;
+/// the rest of the name distinguishes them from those of a terminating pod of the same name.
 fn host_ports(pod: &Pod, ip: Ipv4Addr) -> Vec<Service> {
     let containers = pod::containers(pod);
     let ports = containers

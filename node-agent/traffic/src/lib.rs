@@ -73,7 +73,7 @@ pub struct Traffic {
     context: Arc<Context>,
     services: Arc<services::Table>,
     ingress: Arc<ingress::State>,
-    policies: mpsc::UnboundedSender<policy::News>,
+    policies: mpsc::UnboundedSender<policy::PodEvent>,
     status: watch::Sender<NetworkStatus>,
 }
 
@@ -81,7 +81,7 @@ pub struct Traffic {
 #[must_use]
 pub struct Starter {
     traffic: Traffic,
-    news: mpsc::UnboundedReceiver<policy::News>,
+    pod_events: mpsc::UnboundedReceiver<policy::PodEvent>,
 }
 
 /// A [`Traffic`] that has been started.
@@ -106,7 +106,7 @@ impl Starter {
             status,
             ..
         } = self.traffic;
-        policy::start(Arc::clone(&context), local_pods, self.news);
+        policy::start(Arc::clone(&context), local_pods, self.pod_events);
         let (outputs, outputs_up) = watch::channel(None);
         let released = services::start(Arc::clone(&context), Arc::clone(&services), outputs_up);
         let bring_up = bring_up::run(Arc::clone(&context), status, outputs, handover, services, ingress);
@@ -129,7 +129,7 @@ impl Running {
 impl Traffic {
     /// Creates the traffic of a node, which does nothing until it is started. `kubelet_port` is the port that the kubelet endpoint has bound.
     pub fn new(config: Config, node: Arc<NodeContext>, kubelet_port: u16, tasks: &Tasks) -> (Self, Starter) {
-        let (policies, news) = mpsc::unbounded_channel();
+        let (policies, pod_events) = mpsc::unbounded_channel();
         let traffic = Self {
             context: Arc::new(Context {
                 config,
@@ -144,7 +144,7 @@ impl Traffic {
             policies,
             status: watch::Sender::default(),
         };
-        (traffic.clone(), Starter { traffic, news })
+        (traffic.clone(), Starter { traffic, pod_events })
     }
 
     /// Follows the state of the network.
@@ -203,7 +203,7 @@ impl Traffic {
 
     /// Evaluates the NetworkPolicies again, because the labels of a local pod may have changed.
     pub fn note_relabelled(&self) {
-        let _ = self.policies.send(policy::News::Relabelled);
+        let _ = self.policies.send(policy::PodEvent::Relabelled);
     }
 
     /// Returns the service link variables of a pod. Waits for the first list of Services.
@@ -232,7 +232,7 @@ impl Traffic {
         {
             warn!(%error, "failed to remove the pod network");
         } else {
-            let _ = std::fs::remove_file(pod_network::note_of_ranges(&self.context.config.run_dir));
+            let _ = std::fs::remove_file(pod_network::ranges_file(&self.context.config.run_dir));
         }
     }
 

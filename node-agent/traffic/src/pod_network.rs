@@ -11,9 +11,9 @@ use skiff_pod_network::{DualRange, PodNetwork};
 
 use crate::{config::Config, context::Context};
 
-/// This node's ranges of pod addresses: given by the node controller, and kept for a start without the API.
+/// Returns this node's podCIDRs. The node controller assigns them, and a file caches them for a start without the API.
 async fn pod_ranges(context: &Context) -> anyhow::Result<DualRange> {
-    if let Some(ranges) = noted_ranges(&context.config.run_dir) {
+    if let Some(ranges) = saved_ranges(&context.config.run_dir) {
         return Ok(ranges);
     }
     let cidrs = |node: &Option<Arc<Node>>| {
@@ -24,21 +24,21 @@ async fn pod_ranges(context: &Context) -> anyhow::Result<DualRange> {
     let node = nodes.wait_for(|node| cidrs(node).is_some()).await?.clone();
     let text = cidrs(&node).unwrap_or_default();
     let ranges = text.parse().with_context(|| format!("podCIDRs {text:?}"))?;
-    let _ = std::fs::write(note_of_ranges(&context.config.run_dir), text);
+    let _ = std::fs::write(ranges_file(&context.config.run_dir), text);
     Ok(ranges)
 }
 
-/// File that keeps them as long as the machine is up.
-pub(crate) fn note_of_ranges(run_dir: &Path) -> PathBuf {
+/// Returns the file that caches the podCIDRs until the next reboot.
+pub(crate) fn ranges_file(run_dir: &Path) -> PathBuf {
     run_dir.join("pod-cidr")
 }
 
-fn noted_ranges(run_dir: &Path) -> Option<DualRange> {
-    let text = std::fs::read_to_string(note_of_ranges(run_dir)).ok()?;
+fn saved_ranges(run_dir: &Path) -> Option<DualRange> {
+    let text = std::fs::read_to_string(ranges_file(run_dir)).ok()?;
     text.trim().parse().ok()
 }
 
-/// How the pod network of this node is to be, as soon as the node has its ranges.
+/// Returns the settings of the pod network. Waits until the node has podCIDRs.
 pub(crate) async fn settings(context: &Context) -> anyhow::Result<skiff_pod_network::Config> {
     let ranges = pod_ranges(context).await?;
     anyhow::ensure!(
@@ -49,9 +49,9 @@ pub(crate) async fn settings(context: &Context) -> anyhow::Result<skiff_pod_netw
     Ok(network_with(&context.config, ranges))
 }
 
-/// How the pod network of this node was, if it ever came up.
+/// Returns the settings that the pod network last had; `None` if it never came up.
 fn earlier_network(config: &Config) -> Option<skiff_pod_network::Config> {
-    Some(network_with(config, noted_ranges(&config.run_dir)?))
+    Some(network_with(config, saved_ranges(&config.run_dir)?))
 }
 
 fn network_with(config: &Config, pod_cidr: DualRange) -> skiff_pod_network::Config {
@@ -84,6 +84,6 @@ mod tests {
     #[test]
     fn the_pod_range_file_of_version_1_is_read() {
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/v1");
-        assert_eq!(noted_ranges(&golden).unwrap().to_string(), "10.244.0.0/24");
+        assert_eq!(saved_ranges(&golden).unwrap().to_string(), "10.244.0.0/24");
     }
 }

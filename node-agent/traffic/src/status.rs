@@ -9,9 +9,9 @@ use skiff_pod_network::EgressStatus;
 pub struct NetworkStatus {
     /// The network, or why there is none.
     pub network: Result<(), String>,
-    /// How pods reach the world; none before the network is up.
+    /// How pods reach external networks; `None` before the network is up.
     pub egress: Option<EgressStatus>,
-    /// The ways to other nodes, in words; none while there is no other node.
+    /// A description of the paths to other nodes; `None` while there is no other node.
     pub tunnel: Option<Result<String, String>>,
     /// The host's address, when it has changed.
     pub address: Option<IpAddr>,

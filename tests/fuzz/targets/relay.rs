@@ -11,30 +11,33 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, join, sink},
     sync::mpsc,
 };
-use wire::{Purpose, Question, Stream, Wire};
+use wire::{Purpose, Request, Stream, Wire};
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         let mut dialler = join(data, sink());
-        if let Ok(question) = wire::asked(&mut dialler).await {
+        if let Ok(request) = wire::read_request(&mut dialler).await {
             let mut sent = Vec::new();
             let accepted = &b"A\0\0\0"[..];
-            wire::ask(&mut join(accepted, &mut sent), question)
+            wire::ask(&mut join(accepted, &mut sent), request)
                 .await
                 .unwrap()
                 .unwrap();
-            assert_eq!(wire::asked(&mut join(&sent[..], sink())).await.unwrap(), question);
+            assert_eq!(
+                wire::read_request(&mut join(&sent[..], sink())).await.unwrap(),
+                request
+            );
             let _ = stream(dialler).read_to_end(&mut Vec::new()).await;
         }
         let address = ([192, 0, 2, 1], 80).into();
-        let question = Question {
+        let request = Request {
             purpose: Purpose::Stream,
             backend: address,
             client: address,
         };
         let mut server = join(data, sink());
-        match wire::ask(&mut server, question).await {
+        match wire::ask(&mut server, request).await {
             Ok(Ok(())) => drop(stream(server).read_to_end(&mut Vec::new()).await),
             Ok(Err(refusal)) => drop(refusal.to_string()),
             Err(_) => {}

@@ -35,7 +35,7 @@ pub(super) struct Status {
     pub errors: Vec<String>,
 }
 
-/// The node's listeners. Dropping this leaves the sockets to whoever keeps them for the next agent.
+/// The node's listeners. Dropping this leaves the sockets open in the process that holds them for the next agent.
 #[derive(Default)]
 pub(super) struct Listeners {
     servers: Vec<Server>,

@@ -30,7 +30,10 @@ where
 {
     pub fn new(client: Client, summarize: fn(K) -> V) -> Self {
         Self {
-            events: skiff_node_client::retry::watch(Api::all(patient(client)), watcher::Config::default()),
+            events: skiff_node_client::retry::watch(
+                Api::all(waiting_client(client)),
+                watcher::Config::default(),
+            ),
             summarize,
             listing: BTreeMap::new(),
             objects: None,
@@ -77,7 +80,7 @@ where
 }
 
 /// Returns a client for lists and watches that waits out 403 and 404, the answers of a 0.1.0 server, instead of failing.
-fn patient(client: Client) -> Client {
+fn waiting_client(client: Client) -> Client {
     let service = tower::service_fn(move |request: Request<Body>| {
         let (client, (head, _)) = (client.clone(), request.into_parts());
         async move {

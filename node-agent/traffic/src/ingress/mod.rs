@@ -230,7 +230,7 @@ impl Controller {
     }
 }
 
-/// Gives the proxy the differences between two plans. Backends are there before their routes, and go after them.
+/// Applies the differences between two plans to the proxy. Backends are added before their routes, and removed after them.
 fn apply(proxy: &Proxy, dialer: &ClusterDialer, old: &Plan, new: &Plan) {
     if old.groups != new.groups {
         let backends = new.groups.values().flat_map(|group| &group.backends);

@@ -1,4 +1,4 @@
-//! Peers that UDP does not reach: their packets go over a stream through the API server.
+//! Carries packets over a stream through the API server, for peers that UDP does not reach.
 
 use std::{
     collections::HashMap,
@@ -13,41 +13,43 @@ use tracing::{debug, info};
 
 use crate::context::Context;
 
-/// Pauses between two tries to reach the same peer.
-const SHORTEST_PAUSE: Duration = Duration::from_secs(2);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// Bounds of the backoff between attempts to reach one peer.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// A try to reach one peer.
-struct Try {
-    begun: Instant,
-    /// Before the next one.
-    pause: Duration,
+/// An attempt to reach one peer.
+struct Attempt {
+    started: Instant,
+    /// The delay before the next attempt.
+    delay: Duration,
     task: AbortOnDropHandle<()>,
 }
 
-/// The streams this node has asked for.
+/// The streams that this node has requested, by peer.
 #[derive(Default)]
-pub(super) struct Streams(HashMap<String, Try>);
+pub(super) struct Streams(HashMap<String, Attempt>);
 
 impl Streams {
-    /// Asks for streams to the peers that need one.
-    pub fn look(&mut self, context: &Arc<Context>, network: &Arc<PodNetwork>) {
+    /// Requests a stream to each peer that needs one.
+    pub fn reconcile(&mut self, context: &Arc<Context>, network: &Arc<PodNetwork>) {
         let unreached = network.unreached_peers();
         self.0
-            .retain(|name, tried| !tried.task.is_finished() || unreached.contains(name));
+            .retain(|name, attempt| !attempt.task.is_finished() || unreached.contains(name));
         for name in unreached {
-            let pause = match self.0.get(&name) {
-                Some(tried) if !tried.task.is_finished() || tried.begun.elapsed() < tried.pause => continue,
-                Some(tried) => skiff_backoff::doubled(tried.pause, LONGEST_PAUSE),
-                None => SHORTEST_PAUSE,
+            let delay = match self.0.get(&name) {
+                Some(attempt) if !attempt.task.is_finished() || attempt.started.elapsed() < attempt.delay => {
+                    continue;
+                }
+                Some(attempt) => skiff_backoff::doubled(attempt.delay, MAX_RETRY_DELAY),
+                None => MIN_RETRY_DELAY,
             };
             let task = tokio::spawn(carry(Arc::clone(context), Arc::clone(network), name.clone()));
-            let tried = Try {
-                begun: Instant::now(),
-                pause,
+            let attempt = Attempt {
+                started: Instant::now(),
+                delay,
                 task: AbortOnDropHandle::new(task),
             };
-            self.0.insert(name, tried);
+            self.0.insert(name, attempt);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The tunnel's key and port, which stay the same for as long as the node does.
+//! The tunnel's key and port, which persist for the lifetime of the node.
 
 use std::{io, path::Path};
 
@@ -7,36 +7,36 @@ use serde::{Deserialize, Serialize};
 use skiff_atomic_file::AtomicFile;
 use skiff_pod_network::versioned;
 
-/// Tried first, so that firewalls can be told; what other WireGuards listen on, too.
-const USUAL_PORT: u16 = 51820;
+/// The conventional WireGuard port. It is tried first, so that firewall rules can name it.
+const DEFAULT_PORT: u16 = 51820;
 
 /// The format of the file. 0.1.0 writes no version and ignores it.
 const VERSION: u64 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Saved {
+struct KeyFile {
     version: Option<u64>,
     private_key: String,
     port: u16,
 }
 
-/// What others know this node by.
+/// This node's tunnel identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Key {
-    /// Private half.
+    /// The private key.
     pub secret: [u8; 32],
     /// Port of the tunnel (UDP) and of the relay (TCP).
     pub port: u16,
 }
 
 impl Key {
-    /// Reads the key, or makes one, and keeps it in `file`, which nobody else may read. A corrupt or newer file is an error.
-    pub fn load_or_make(file: &Path) -> io::Result<Self> {
+    /// Reads the key from `file`, or generates one and saves it with mode 0600. A corrupt or newer file is an error.
+    pub fn load_or_generate(file: &Path) -> io::Result<Self> {
         let refuse = |problem: String| {
             let remedy = "run the skiff version that wrote it, restore it, or delete it to have a new tunnel key generated";
             io::Error::new(io::ErrorKind::InvalidData, format!("{problem}; {remedy}"))
         };
-        let saved = versioned::read::<Saved>(file, VERSION).map_err(|error| refuse(error.to_string()))?;
+        let saved = versioned::read::<KeyFile>(file, VERSION).map_err(|error| refuse(error.to_string()))?;
         if let Some(saved) = saved {
             let secret = parse(&saved.private_key)
                 .ok_or_else(|| refuse(format!("{file:?} holds no valid private key")))?;
@@ -45,23 +45,23 @@ impl Key {
                 port: saved.port,
             });
         }
-        let made = Self {
+        let generated = Self {
             secret: rand::random(),
-            port: USUAL_PORT,
+            port: DEFAULT_PORT,
         };
-        made.save(file)?;
-        Ok(made)
+        generated.save(file)?;
+        Ok(generated)
     }
 
     /// Returns the port in `file`, or the one that a new key gets.
     pub fn port_in(file: &Path) -> u16 {
-        let saved = versioned::read::<Saved>(file, VERSION).ok().flatten();
-        saved.map_or(USUAL_PORT, |saved| saved.port)
+        let saved = versioned::read::<KeyFile>(file, VERSION).ok().flatten();
+        saved.map_or(DEFAULT_PORT, |saved| saved.port)
     }
 
-    /// Keeps it in `file`.
+    /// Replaces `file` atomically.
     pub fn save(&self, file: &Path) -> io::Result<()> {
-        let saved = Saved {
+        let saved = KeyFile {
             version: Some(VERSION),
             private_key: BASE64_STANDARD.encode(self.secret),
             port: self.port,
@@ -69,7 +69,7 @@ impl Key {
         AtomicFile::new(file).private().write(serde_json::to_vec(&saved)?)
     }
 
-    /// The public half, as it is written in annotations.
+    /// Returns the public key in base64, as annotations hold it.
     pub fn public_text(&self) -> String {
         BASE64_STANDARD.encode(skiff_pod_network::public_key(self.secret))
     }
@@ -90,12 +90,12 @@ mod tests {
     fn a_key_is_made_once_and_nobody_else_reads_it() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("tunnel.json");
-        let made = Key::load_or_make(&file).unwrap();
-        assert_eq!(Key::load_or_make(&file).unwrap(), made);
+        let generated = Key::load_or_generate(&file).unwrap();
+        assert_eq!(Key::load_or_generate(&file).unwrap(), generated);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(
-            parse(&made.public_text()),
-            Some(skiff_pod_network::public_key(made.secret))
+            parse(&generated.public_text()),
+            Some(skiff_pod_network::public_key(generated.secret))
         );
         assert_eq!(parse("short"), None);
     }
@@ -106,7 +106,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("tunnel.json");
         fs::write(&file, GOLDEN).unwrap();
-        let key = Key::load_or_make(&file).unwrap();
+        let key = Key::load_or_generate(&file).unwrap();
         assert!(include_str!("../../../tests/golden/v1/node.json").contains(&key.public_text()));
         key.save(&file).unwrap();
         let mut expected: serde_json::Value = serde_json::from_str(GOLDEN).unwrap();
@@ -125,7 +125,7 @@ mod tests {
             (r#"{"version":2}"#, "format version 2"),
         ] {
             fs::write(&file, text).unwrap();
-            let error = Key::load_or_make(&file).unwrap_err().to_string();
+            let error = Key::load_or_generate(&file).unwrap_err().to_string();
             assert!(
                 ["tunnel.json", problem, "delete it"]
                     .iter()

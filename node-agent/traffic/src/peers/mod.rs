@@ -1,6 +1,6 @@
-//! The other nodes: who they are is read from their Node objects, where this node says the same of itself.
+//! Configures the tunnel and the relay from the other nodes' Node objects, and publishes this node's endpoints in its own.
 //!
-//! Nothing listens and no device is made while this node is the only one.
+//! A single-node cluster opens no listener and creates no device.
 
 mod carry;
 mod key;
@@ -40,8 +40,8 @@ use crate::{context::Context, relay::ClusterDialer};
 /// The file of the tunnel's key and port, in the data directory.
 const KEY_FILE: &str = "tunnel.json";
 
-/// Pause between two looks at the host's address. Nothing is sent for it.
-const LOOK: Duration = Duration::from_secs(2);
+/// The interval between checks of the host's address. A check sends no packet.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between two checks of the path MTUs. A peer with a smaller MTU drops large packets until the next one.
 const MTU_CHECK: Duration = Duration::from_secs(10);
 /// Each check visits every node, so large clusters pause this long per node, up to [`MAX_MTU_CHECK`].
@@ -49,18 +49,18 @@ const MTU_CHECK_PER_NODE: Duration = Duration::from_millis(500);
 const MAX_MTU_CHECK: Duration = Duration::from_secs(60);
 const RANGES_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause after a failure.
-const MAX_RETRY: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A reconfiguration visits every node, so the next one waits this long per node, and changes meanwhile are applied together.
-const REST_PER_NODE: Duration = Duration::from_micros(500);
+const COOLDOWN_PER_NODE: Duration = Duration::from_micros(500);
 
-/// What is open for other nodes.
-struct Open {
+/// The tunnel and the relay, once they listen for other nodes.
+struct Listeners {
     key: Key,
     relay_port: u16,
     _relay: AbortOnDropHandle<()>,
 }
 
-/// Follows the other nodes for ever. `tried` is dropped when those there are can be reached, or could not.
+/// Follows the other nodes forever. `tried` is dropped after the first attempt to configure the peers, whether or not it succeeds.
 pub(crate) async fn follow(
     context: Arc<Context>,
     network: Arc<PodNetwork>,
@@ -72,22 +72,22 @@ pub(crate) async fn follow(
     let api: Api<Node> = Api::all(context.node.client.clone());
     let mut nodes = retry::watch(api, watcher::Config::default());
     let mut roster = Roster::new(&context.node.name);
-    let mut open: Option<Open> = None;
+    let mut open: Option<Listeners> = None;
     let mut renewals = context.node.renewals.clone();
     let mut streams = carry::Streams::default();
-    let mut looks = tokio::time::interval(LOOK);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut address_checks = tokio::time::interval(ADDRESS_CHECK_INTERVAL);
+    address_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut mtu_checks = tokio::time::interval(MTU_CHECK);
     mtu_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    // What could not be carried out, or has changed, is due.
+    // The time of the next reconfiguration, after a change or a failure.
     let mut due = None;
-    let mut rested_at = tokio::time::Instant::now();
-    let mut backoff = retry::backoff(MAX_RETRY);
+    let mut cooldown_end = tokio::time::Instant::now();
+    let mut backoff = retry::backoff(MAX_RETRY_DELAY);
     loop {
         tokio::select! {
             Some(event) = nodes.next() => {
-                if roster.take(event) {
-                    due.get_or_insert(rested_at);
+                if roster.apply(event) {
+                    due.get_or_insert(cooldown_end);
                 }
             },
             Ok(()) = renewals.changed() => {
@@ -95,10 +95,10 @@ pub(crate) async fn follow(
                     warn!(error = format!("{error:#}"), "failed to update the tunnel and relay to peer nodes");
                 }
             },
-            _ = looks.tick() => {
-                streams.look(&context, &network);
+            _ = address_checks.tick() => {
+                streams.reconcile(&context, &network);
                 if open.is_some() {
-                    say(&state, &network, &dialer);
+                    publish_status(&state, &network, &dialer);
                 }
                 if !context.node.look_at_address() {
                     continue;
@@ -122,10 +122,10 @@ pub(crate) async fn follow(
                     Ok(Err(error)) | Err(error) => Err(error),
                 };
                 if !roster.is_alone() || open.is_some() {
-                    outcome = outcome.and(carry_over(&context, &network, &dialer, &roster, &mut open).await);
+                    outcome = outcome.and(configure_peers(&context, &network, &dialer, &roster, &mut open).await);
                 }
                 context.node.node_count.send_replace(roster.size());
-                rested_at = tokio::time::Instant::now() + REST_PER_NODE * roster.size();
+                cooldown_end = tokio::time::Instant::now() + COOLDOWN_PER_NODE * roster.size();
                 if let Err(error) = outcome {
                     let message = format!("{error:#}");
                     warn!(error = message, "failed to configure the tunnel and relay to peer nodes");
@@ -135,7 +135,7 @@ pub(crate) async fn follow(
                     backoff.reset();
                     state.send_if_modified(|state| state.tunnel.take_if(|tunnel| tunnel.is_err()).is_some());
                     if open.is_some() {
-                        say(&state, &network, &dialer);
+                        publish_status(&state, &network, &dialer);
                     }
                 }
             }
@@ -143,15 +143,19 @@ pub(crate) async fn follow(
     }
 }
 
-/// Has the Node say how its ways to others are, unless they are in trouble.
-fn say(state: &watch::Sender<NetworkStatus>, network: &PodNetwork, dialer: &ClusterDialer) {
+/// Publishes the state of the paths to other nodes for the Node's condition, unless that holds an error.
+fn publish_status(state: &watch::Sender<NetworkStatus>, network: &PodNetwork, dialer: &ClusterDialer) {
     let mut text = describe(network);
-    text.push_str(&besides(
+    text.push_str(&describe_fallback(
         "UDP",
         "a server relays the packets",
         network.carried_peers(),
     ));
-    text.push_str(&besides("TCP", "connections take the tunnel", dialer.unreached()));
+    text.push_str(&describe_fallback(
+        "TCP",
+        "connections take the tunnel",
+        dialer.unreached(),
+    ));
     let incompatible = dialer.incompatible().join(", ");
     if !incompatible.is_empty() {
         text.push_str(&format!(
@@ -168,7 +172,7 @@ fn say(state: &watch::Sender<NetworkStatus>, network: &PodNetwork, dialer: &Clus
     });
 }
 
-/// What the Node says of its ways to others. It has no count of peers: each join would make every node write its status.
+/// Describes the tunnel for the Node's condition. It has no count of peers: each join would make every node write its status.
 fn describe(network: &PodNetwork) -> String {
     let device = match network.tunnel_kind() {
         Some(TunnelKind::Tun) => "a TUN device".to_owned(),
@@ -178,14 +182,14 @@ fn describe(network: &PodNetwork) -> String {
     format!("WireGuard tunnel to other nodes by {device}")
 }
 
-/// What is said if a protocol does not get through to some nodes.
-fn besides(protocol: &str, instead: &str, mut nodes: Vec<String>) -> String {
+/// Describes the fallback for the nodes that a protocol does not reach; empty if there are none.
+fn describe_fallback(protocol: &str, fallback: &str, mut nodes: Vec<String>) -> String {
     if nodes.is_empty() {
         return String::new();
     }
     nodes.sort();
     let nodes = nodes.join(", ");
-    format!("; {protocol} does not get through to {nodes}: {instead}")
+    format!("; {protocol} does not get through to {nodes}: {fallback}")
 }
 
 fn renew_dialer(context: &Context, dialer: &ClusterDialer) -> anyhow::Result<()> {
@@ -194,12 +198,12 @@ fn renew_dialer(context: &Context, dialer: &ClusterDialer) -> anyhow::Result<()>
     dialer.renew(&kubeconfig)
 }
 
-async fn carry_over(
+async fn configure_peers(
     context: &Context,
     network: &Arc<PodNetwork>,
     dialer: &Arc<ClusterDialer>,
     roster: &Roster,
-    open: &mut Option<Open>,
+    open: &mut Option<Listeners>,
 ) -> anyhow::Result<()> {
     // Before the relay listens.
     dialer.keys.set(roster.node_keys());
@@ -244,14 +248,14 @@ pub(crate) fn port(data_dir: &Path) -> u16 {
     Key::port_in(&data_dir.join(KEY_FILE))
 }
 
-/// Opens tunnel and relay. The ports are the same as before if they are free.
+/// Opens the tunnel and the relay, on their previous ports if those are free.
 async fn open_listeners(
     context: &Context,
     network: &Arc<PodNetwork>,
     dialer: &Arc<ClusterDialer>,
-) -> anyhow::Result<Open> {
+) -> anyhow::Result<Listeners> {
     let file: PathBuf = context.config.data_dir.join(KEY_FILE);
-    let mut key = Key::load_or_make(&file).with_context(|| format!("the tunnel's key {file:?}"))?;
+    let mut key = Key::load_or_generate(&file).with_context(|| format!("the tunnel's key {file:?}"))?;
     let port = key.port;
     let host = network.host();
     let bound = host.run(move || {
@@ -275,7 +279,7 @@ async fn open_listeners(
         .context("the tunnel")?;
     let (relay_port, relay) = dialer.serve(key.port).await.context("the relay's port")?;
     info!(port = key.port, relay_port, kind = ?network.tunnel_kind(), "listening for peer nodes");
-    Ok(Open {
+    Ok(Listeners {
         key,
         relay_port,
         _relay: relay,

@@ -1,4 +1,4 @@
-//! What Node objects say of other nodes. Pure.
+//! The peer information in Node objects. No I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use skiff_pod_network::{DualRange, Peer};
 use super::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY, key};
 use crate::relay::{RelayPeer, keys::ByNode};
 
-/// What one Node says.
+/// The peer information of one Node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
     range: Option<DualRange>,
@@ -59,8 +59,8 @@ impl Roster {
         }
     }
 
-    /// Takes an event of the watch; true when anything is different now.
-    pub fn take(&mut self, event: Event<Node>) -> bool {
+    /// Applies a watch event, and returns whether anything changed.
+    pub fn apply(&mut self, event: Event<Node>) -> bool {
         match event {
             Event::Init => {
                 self.listing.clear();
@@ -130,7 +130,7 @@ impl Roster {
             .collect()
     }
 
-    /// The others' tunnels, of those that are open.
+    /// Returns the tunnel peers: the other nodes that have published a tunnel endpoint.
     pub fn peers(&self) -> Vec<Peer> {
         let peers = self.others().filter_map(|(name, entry)| {
             Some(Peer {
@@ -143,14 +143,14 @@ impl Roster {
         peers.collect()
     }
 
-    /// The keys of the others' certificates.
+    /// Returns the keys of the other nodes' certificates.
     pub fn node_keys(&self) -> ByNode {
         self.others()
             .map(|(name, entry)| (name.clone(), entry.node_key.clone()))
             .collect()
     }
 
-    /// The others' relays, of those that are open.
+    /// Returns the relay peers: the other nodes that have published a relay endpoint.
     pub fn relay_peers(&self) -> Vec<RelayPeer> {
         let peers = self.others().filter_map(|(name, entry)| {
             let address: SocketAddr = entry.relay.as_ref()?.parse().ok()?;
@@ -181,17 +181,17 @@ mod tests {
     #[test]
     fn others_are_peers_once_they_have_said_all_and_this_node_never_is() {
         let mut roster = Roster::new("a");
-        roster.take(Event::Init);
-        roster.take(Event::InitApply(node("a", "10.0.0.0/24", "1.1.1.1:1")));
-        assert!(roster.take(Event::InitDone));
+        roster.apply(Event::Init);
+        roster.apply(Event::InitApply(node("a", "10.0.0.0/24", "1.1.1.1:1")));
+        assert!(roster.apply(Event::InitDone));
         assert!(roster.is_alone() && roster.peers().is_empty());
         let mut new: Node = node("b", "10.0.1.0/24", "2.2.2.2:2");
         let annotations = new.metadata.annotations.take();
-        assert!(roster.take(Event::Apply(new.clone())));
+        assert!(roster.apply(Event::Apply(new.clone())));
         assert!(!roster.is_alone() && roster.peers().is_empty());
         new.metadata.annotations = annotations;
-        assert!(roster.take(Event::Apply(new.clone())));
-        assert!(!roster.take(Event::Apply(new.clone())), "a heartbeat is no news");
+        assert!(roster.apply(Event::Apply(new.clone())));
+        assert!(!roster.apply(Event::Apply(new.clone())), "a heartbeat is no news");
         let peers = roster.peers();
         assert_eq!(peers.len(), 1);
         assert_eq!(
@@ -201,22 +201,22 @@ mod tests {
         assert_eq!(roster.relay_peers()[0].name, "b");
         assert!(roster.own_has(&[(TUNNEL_ENDPOINT, "1.1.1.1:1".into())]));
         assert!(!roster.own_has(&[(TUNNEL_ENDPOINT, "1.1.1.2:1".into())]));
-        assert!(roster.take(Event::Delete(new)));
+        assert!(roster.apply(Event::Delete(new)));
         assert!(roster.is_alone());
     }
 
     #[test]
     fn a_watch_that_starts_over_forgets_who_went_meanwhile() {
         let mut roster = Roster::new("a");
-        roster.take(Event::Apply(node("b", "10.0.1.0/24", "2.2.2.2:2")));
-        roster.take(Event::Init);
-        roster.take(Event::InitApply(node("c", "10.0.2.0/24", "3.3.3.3:3")));
+        roster.apply(Event::Apply(node("b", "10.0.1.0/24", "2.2.2.2:2")));
+        roster.apply(Event::Init);
+        roster.apply(Event::InitApply(node("c", "10.0.2.0/24", "3.3.3.3:3")));
         assert_eq!(
             roster.peers()[0].range.to_string(),
             "10.0.1.0/24",
             "until the list is complete"
         );
-        assert!(roster.take(Event::InitDone));
+        assert!(roster.apply(Event::InitDone));
         assert_eq!(roster.peers()[0].range.to_string(), "10.0.2.0/24");
     }
 
@@ -224,7 +224,7 @@ mod tests {
     fn a_node_of_0_1_0_is_a_peer() {
         let node = serde_json::from_str(include_str!("../../../tests/golden/v1/node.json")).unwrap();
         let mut roster = Roster::new("a");
-        roster.take(Event::Apply(node));
+        roster.apply(Event::Apply(node));
         let (tunnel, relay) = (roster.peers().remove(0), roster.relay_peers().remove(0));
         let endpoint: SocketAddr = "198.51.100.1:51820".parse().unwrap();
         assert_eq!((tunnel.endpoint, relay.address), (endpoint, endpoint));

@@ -1,8 +1,8 @@
-//! NetworkPolicies: watches them, and the namespaces and pods that those of this node's pods name as peers, and gives the pod
-//! network its rules. A pod's rules are in force before its first container starts.
+//! Watches NetworkPolicies, and the namespaces and pods that the policies of local pods select as peers, and gives the pod network
+//! its rules. A pod's rules are in force before its first container starts.
 
+mod cache;
 mod scope;
-mod seen;
 mod select;
 #[cfg(test)]
 mod tests;
@@ -28,16 +28,16 @@ use tokio::{
 use tracing::warn;
 
 use self::{
-    scope::{Needs, Scope},
-    seen::Seen,
-    select::{PodFacts, World},
+    cache::WatchCache,
+    scope::{PeerNeeds, Scope},
+    select::{PodFacts, RuleInputs},
 };
 use crate::context::Context;
 
-/// Changes that come together are carried over together.
-const GATHER: Duration = Duration::from_millis(50);
-/// Pause after a failure.
-const RETRY: Duration = Duration::from_secs(1);
+/// Changes within this time are applied together.
+const DEBOUNCE: Duration = Duration::from_millis(50);
+/// The delay after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The result of one update of the rules, which every waiting pod gets.
 type ApplyResult = Result<(), Arc<skiff_pod_network::Error>>;
@@ -46,16 +46,16 @@ type ApplyResult = Result<(), Arc<skiff_pod_network::Error>>;
 struct Watches {
     client: Client,
     node: String,
-    policies: Seen<NetworkPolicy, NetworkPolicy>,
-    namespaces: Option<Seen<Namespace, Namespace>>,
-    pods: BTreeMap<Scope, Seen<Pod, PodFacts>>,
+    policies: WatchCache<NetworkPolicy, NetworkPolicy>,
+    namespaces: Option<WatchCache<Namespace, Namespace>>,
+    pods: BTreeMap<Scope, WatchCache<Pod, PodFacts>>,
 }
 
 impl Watches {
     fn new(client: Client, node: &str) -> Self {
         let keep = |policy: &NetworkPolicy| Some(policy.clone());
         Self {
-            policies: Seen::watch(Api::all(client.clone()), Config::default(), keep),
+            policies: WatchCache::watch(Api::all(client.clone()), Config::default(), keep),
             client,
             node: node.to_owned(),
             namespaces: None,
@@ -65,16 +65,16 @@ impl Watches {
 
     fn are_listed(&self) -> bool {
         self.policies.is_listed
-            && self.namespaces.iter().all(|seen| seen.is_listed)
-            && self.pods.values().all(|seen| seen.is_listed)
+            && self.namespaces.iter().all(|cache| cache.is_listed)
+            && self.pods.values().all(|cache| cache.is_listed)
     }
 
-    /// Takes the next event of any; true when something is different. Safe to cancel.
+    /// Applies the next event of any watch, and returns whether anything changed. Cancel-safe.
     async fn next(&mut self) -> bool {
         let mut all: Vec<BoxFuture<'_, bool>> = vec![self.policies.next().boxed()];
-        all.extend(self.namespaces.as_mut().map(|seen| seen.next().boxed()));
-        for seen in self.pods.values_mut() {
-            all.push(seen.next().boxed());
+        all.extend(self.namespaces.as_mut().map(|cache| cache.next().boxed()));
+        for cache in self.pods.values_mut() {
+            all.push(cache.next().boxed());
         }
         select_all(all).await.0
     }
@@ -82,22 +82,22 @@ impl Watches {
     /// Starts and ends watches as the pods of this node need, and returns their rules; `None` until new watches have listed,
     /// because rules from a part of the peers would deny the rest.
     fn rules(&mut self, own: &[PodFacts]) -> Option<Rules> {
-        let needs = Needs::of(self.policies.objects.values(), own);
+        let needs = PeerNeeds::of(self.policies.objects.values(), own);
         if !needs.has_namespace_selectors() {
             self.namespaces = None;
         } else if self.namespaces.is_none() {
             let keep = |namespace: &Namespace| Some(namespace.clone());
-            self.namespaces = Some(Seen::watch(
+            self.namespaces = Some(WatchCache::watch(
                 Api::all(self.client.clone()),
                 Config::default(),
                 keep,
             ));
         }
-        if self.namespaces.as_ref().is_some_and(|seen| !seen.is_listed) {
+        if self.namespaces.as_ref().is_some_and(|cache| !cache.is_listed) {
             return None;
         }
         let none = BTreeMap::new();
-        let namespaces = self.namespaces.as_ref().map_or(&none, |seen| &seen.objects);
+        let namespaces = self.namespaces.as_ref().map_or(&none, |cache| &cache.objects);
         let scopes = needs.scopes(namespaces);
         self.pods.retain(|scope, _| scopes.contains(scope));
         for scope in scopes {
@@ -107,20 +107,20 @@ impl Watches {
         let others: Vec<_> = self
             .pods
             .values()
-            .flat_map(|seen| seen.objects.values())
+            .flat_map(|cache| cache.objects.values())
             .collect();
-        let world = World {
+        let inputs = RuleInputs {
             policies: &self.policies.objects,
             own,
             others: &others,
             namespaces,
         };
-        self.are_listed().then(|| world.rules())
+        self.are_listed().then(|| inputs.rules())
     }
 }
 
 /// Watches the pods of a scope that are not on `node`. They are filtered here, so that the server can share one watch among nodes.
-fn watch_pods(client: Client, scope: &Scope, node: String) -> Seen<Pod, PodFacts> {
+fn watch_pods(client: Client, scope: &Scope, node: String) -> WatchCache<Pod, PodFacts> {
     let api = match &scope.namespace {
         Some(namespace) => Api::namespaced(client, namespace),
         None => Api::all(client),
@@ -129,39 +129,42 @@ fn watch_pods(client: Client, scope: &Scope, node: String) -> Seen<Pod, PodFacts
         label_selector: Some(scope.labels.clone()).filter(|labels| !labels.is_empty()),
         ..Config::default()
     };
-    Seen::watch(api, config, move |pod: &Pod| {
+    WatchCache::watch(api, config, move |pod: &Pod| {
         let is_own = pod.spec.as_ref()?.node_name.as_ref() == Some(&node);
         PodFacts::of(pod).filter(|_| !is_own)
     })
 }
 
-/// What is to be known of the pods of this node.
-pub(crate) enum News {
-    /// One has these addresses, and no container yet. The answer comes when its rules are in force.
+/// An event about a pod of this node.
+pub(crate) enum PodEvent {
+    /// A pod has these addresses, and no container yet. The reply is sent when its rules are in force.
     Attached(PodAddress, oneshot::Sender<ApplyResult>),
-    /// One may have other labels.
+    /// A pod's labels may have changed.
     Relabelled,
 }
 
-/// Returns when the rules of a pod that has just got its addresses are in force; never when the agent ends. Source: Kubernetes,
+/// Waits until the rules of a newly attached pod are in force; never returns if the agent is stopping. Source: Kubernetes,
 /// "Network Policies", pod lifecycle: a pod is isolated before any of its containers is started.
 ///
 /// # Errors
-/// What the kernel refused, if the pod has any rules.
-pub(crate) async fn isolate(news: &mpsc::UnboundedSender<News>, address: PodAddress) -> ApplyResult {
+/// The kernel refused the rules, and this pod has some.
+pub(crate) async fn isolate(
+    pod_events: &mpsc::UnboundedSender<PodEvent>,
+    address: PodAddress,
+) -> ApplyResult {
     let (answer, answered) = oneshot::channel();
-    let _ = news.send(News::Attached(address, answer));
+    let _ = pod_events.send(PodEvent::Attached(address, answer));
     match answered.await {
         Ok(outcome) => outcome,
         Err(_) => std::future::pending().await,
     }
 }
 
-/// Follows the policies for as long as there may be news.
+/// Starts the task that enforces the policies.
 pub(crate) fn start(
     context: Arc<Context>,
     local_pods: impl Fn() -> Vec<Arc<Pod>> + Send + Sync + 'static,
-    news: mpsc::UnboundedReceiver<News>,
+    pod_events: mpsc::UnboundedReceiver<PodEvent>,
 ) {
     let tasks = context.tasks.clone();
     let (client, node) = (context.node.client.clone(), context.node.name.clone());
@@ -179,18 +182,18 @@ pub(crate) fn start(
         let network = context.network().await;
         network.set_rules(rules).await.map_err(Arc::new)
     };
-    let task = async move { follow(client, &node, own, set, news).await };
+    let task = async move { follow(client, &node, own, set, pod_events).await };
     tasks.spawn_essential("network policies", task);
 }
 
-/// Has `set` put rules in force for the pods that `own` says this node has. What these are is never asked of the API, which
-/// gets to know their addresses late.
+/// Calls `set` with the rules for the local pods that `own` returns. Local pods never come from the API, which learns their
+/// addresses late.
 async fn follow(
     client: Client,
     node: &str,
     own: impl AsyncFn() -> Vec<PodFacts>,
     set: impl AsyncFn(Rules) -> ApplyResult,
-    mut news: mpsc::UnboundedReceiver<News>,
+    mut pod_events: mpsc::UnboundedReceiver<PodEvent>,
 ) {
     let mut watches = Watches::new(client, node);
     let mut due = None;
@@ -199,16 +202,16 @@ async fn follow(
     loop {
         let has_policies = watches.policies.is_listed;
         let changed = tokio::select! {
-            // What is there already goes into the same rules.
+            // Events that have already arrived go into the same update.
             biased;
             changed = watches.next() => changed,
-            Some(news) = news.recv() => match news {
-                News::Attached(address, answer) => {
+            Some(pod_events) = pod_events.recv() => match pod_events {
+                PodEvent::Attached(address, answer) => {
                     waiting.push((address, answer));
                     due = Some(Instant::now());
                     false
                 }
-                News::Relabelled => true,
+                PodEvent::Relabelled => true,
             },
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if has_policies && due.is_some() => {
                 let own = own().await;
@@ -224,7 +227,7 @@ async fn follow(
                 };
                 due = outcome.as_ref().err().map(|error| {
                     warn!(error = chain(error), "failed to apply NetworkPolicies");
-                    Instant::now() + RETRY
+                    Instant::now() + RETRY_DELAY
                 });
                 for (address, answer) in waiting.drain(..) {
                     let has_rules = rules.contains_key(&address.v4.into());
@@ -235,7 +238,7 @@ async fn follow(
             }
         };
         if changed {
-            due.get_or_insert_with(|| Instant::now() + GATHER);
+            due.get_or_insert_with(|| Instant::now() + DEBOUNCE);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which pods of other nodes the rules of this node's pods can depend on. Pure.
+//! Computes which pods of other nodes the rules of local pods can depend on. No I/O.
 //!
 //! A scope may hold more pods than a rule selects, never fewer. Rules only allow, so a missing pod would be denied, not let in.
 
@@ -30,14 +30,14 @@ pub(super) struct Scope {
 
 /// The pod peers of the policies that select pods of this node.
 #[derive(Default)]
-pub(super) struct Needs<'a> {
+pub(super) struct PeerNeeds<'a> {
     /// Each with the namespace of its policy.
     peers: Vec<(&'a str, &'a NetworkPolicyPeer)>,
     /// An egress rule names a port of any pod.
     all_pods: bool,
 }
 
-impl<'a> Needs<'a> {
+impl<'a> PeerNeeds<'a> {
     pub fn of(policies: impl Iterator<Item = &'a NetworkPolicy>, own: &[PodFacts]) -> Self {
         let mut needs = Self::default();
         for policy in policies {
@@ -170,7 +170,7 @@ mod tests {
             let object = json!({"metadata": {"labels": {"n": number.to_string()}}});
             (format!("n{number}"), from_value(object).unwrap())
         };
-        let needs = Needs::of([&policy].into_iter(), &[PodFacts::at(&pod, [])]);
+        let needs = PeerNeeds::of([&policy].into_iter(), &[PodFacts::at(&pod, [])]);
         let scopes = needs.scopes(&(0..20).map(namespace).collect());
         let text = |scope: Scope| format!("{} {}", scope.namespace.as_deref().unwrap_or("*"), scope.labels);
         scopes.into_iter().map(text).collect()

@@ -1,4 +1,4 @@
-//! From NetworkPolicies, pods and namespaces to the rules of this node's pods. Pure.
+//! Computes the rules of this node's pods from NetworkPolicies, pods and namespaces. No I/O.
 //!
 //! Source: Kubernetes, "Network Policies": a pod that some policy selects for a direction may do there what any of these policies
 //! allows, and nothing else.
@@ -20,11 +20,11 @@ use kube::ResourceExt as _;
 use skiff_pod_network::policy::{self, AddressRange, Allow, PodRules, PortRange, Rules};
 use skiff_pod_spec::selector::selects;
 
-/// What is looked at of a pod.
+/// The fields of a pod that policies depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PodFacts {
     pub namespace: String,
-    /// One of each family it has.
+    /// One address per IP family.
     pub addresses: Vec<IpAddr>,
     pub labels: BTreeMap<String, String>,
     /// Name, protocol and number of its named ports.
@@ -32,7 +32,7 @@ pub(super) struct PodFacts {
 }
 
 impl PodFacts {
-    /// As the API has it. None for a pod without an address of its own, or one that has ended.
+    /// Takes the addresses from the pod's status. `None` for a pod without an address of its own, or one that has terminated.
     pub fn of(pod: &Pod) -> Option<Self> {
         let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
         let ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
@@ -47,7 +47,7 @@ impl PodFacts {
         (!addresses.is_empty()).then(|| Self::at(pod, addresses))
     }
 
-    /// With addresses that the API need not know yet.
+    /// Uses `addresses`, which the API may not have yet.
     pub fn at(pod: &Pod, addresses: impl IntoIterator<Item = IpAddr>) -> Self {
         let spec = pod.spec.iter();
         let containers = spec.flat_map(|spec| {
@@ -80,7 +80,7 @@ impl PodFacts {
     }
 }
 
-/// Number of a protocol; none for one we don't carry.
+/// Returns the IP protocol number; `None` for an unsupported protocol.
 fn protocol(name: Option<&str>) -> Option<u8> {
     match name.unwrap_or("TCP") {
         "TCP" => Some(libc::IPPROTO_TCP as u8),
@@ -90,12 +90,12 @@ fn protocol(name: Option<&str>) -> Option<u8> {
     }
 }
 
-/// All that rules are made of.
-pub(super) struct World<'w> {
+/// The inputs of the rules.
+pub(super) struct RuleInputs<'w> {
     pub policies: &'w BTreeMap<String, NetworkPolicy>,
     /// The pods of this node.
     pub own: &'w [PodFacts],
-    /// Those of other nodes that may be their peers.
+    /// The pods of other nodes that may be their peers.
     pub others: &'w [&'w PodFacts],
     pub namespaces: &'w BTreeMap<String, Namespace>,
 }
@@ -107,12 +107,12 @@ enum Direction {
     Egress,
 }
 
-impl World<'_> {
+impl RuleInputs<'_> {
     fn pods(&self) -> impl Iterator<Item = &PodFacts> {
         self.own.iter().chain(self.others.iter().copied())
     }
 
-    /// The rules of the pods of this node.
+    /// Returns the rules of this node's pods.
     pub fn rules(&self) -> Rules {
         self.own
             .iter()
@@ -163,7 +163,7 @@ impl World<'_> {
         rules
     }
 
-    /// What one rule of a policy allows a pod.
+    /// Returns the traffic that one rule of a policy allows for a pod.
     fn allowed(
         &self,
         pod: &PodFacts,
@@ -171,7 +171,7 @@ impl World<'_> {
         peers: Option<&[NetworkPolicyPeer]>,
         ports: Option<&[NetworkPolicyPort]>,
     ) -> Vec<Allow> {
-        // An empty list is as good as none: anybody, any port.
+        // An empty list equals an absent one: any peer, any port.
         let peers = peers.filter(|peers| !peers.is_empty());
         let ports = ports.filter(|ports| !ports.is_empty());
         let chosen = peers.map(|peers| self.chosen_pods(&pod.namespace, peers));
@@ -205,7 +205,7 @@ impl World<'_> {
                         plain.push(range(first, last));
                     }
                 }
-                // A name means the port that the receiving pod has under it.
+                // A named port resolves on the receiving pod.
                 Some(IntOrString::String(name)) if direction == Direction::Ingress => {
                     plain.extend(pod.named_port(name, protocol).map(|number| range(number, number)));
                 }
@@ -236,7 +236,7 @@ impl World<'_> {
         allowed
     }
 
-    /// The pods that peers select, seen from a namespace.
+    /// Returns the pods that `peers` select, for a policy in `namespace`.
     fn chosen_pods(&self, namespace: &str, peers: &[NetworkPolicyPeer]) -> Vec<&PodFacts> {
         let mut chosen = Vec::new();
         for peer in peers.iter().filter(|peer| peer.ip_block.is_none()) {
@@ -262,7 +262,7 @@ impl World<'_> {
     }
 }
 
-/// The addresses of a block.
+/// Returns the address ranges of an `ipBlock`.
 fn block(block: &IPBlock) -> Vec<AddressRange> {
     let Ok(whole) = block.cidr.parse() else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! What policies come to, on a small cluster.
+//! Tests of the rules that policies produce in a small cluster.
 
 use std::{
     collections::BTreeMap,
@@ -24,11 +24,11 @@ use skiff_pod_network::policy::{AddressRange, Allow, PortRange, Rules};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    News, follow,
-    select::{PodFacts, World},
+    PodEvent, follow,
+    select::{PodFacts, RuleInputs},
 };
 
-/// As the API has it before it knows the address.
+/// Returns a pod whose address is not in its status yet.
 fn pod(namespace: &str, name: &str, address: &str, port: u16) -> PodFacts {
     let object = json!({
         "metadata": {"name": name, "namespace": namespace, "labels": {"app": name}},
@@ -38,7 +38,7 @@ fn pod(namespace: &str, name: &str, address: &str, port: u16) -> PodFacts {
     PodFacts::at(&pod, [address.parse().unwrap()])
 }
 
-/// Two namespaces with a pod here and one elsewhere each; the rules under one policy in the namespace `a`.
+/// Returns the rules under one policy in the namespace `a`. Each of two namespaces has a local and a remote pod.
 fn rules(spec: Value) -> Rules {
     let own = [
         pod("a", "web", "10.0.0.2", 8080),
@@ -57,13 +57,13 @@ fn rules(spec: Value) -> Rules {
     let policy: NetworkPolicy =
         serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec})).unwrap();
     let policies: BTreeMap<_, _> = [("a/p".to_owned(), policy)].into();
-    let world = World {
+    let inputs = RuleInputs {
         policies: &policies,
         own: &own,
         others: &others.each_ref(),
         namespaces: &namespaces,
     };
-    world.rules()
+    inputs.rules()
 }
 
 const WEB: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
@@ -203,7 +203,7 @@ fn a_pod_of_two_families_has_its_rules_in_both_and_is_meant_with_both() {
         "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "client"}}},
             {"ipBlock": {"cidr": "2001:db8::/126", "except": ["2001:db8::/127"]}}]}]}}))
         .unwrap();
-    let rules = World {
+    let rules = RuleInputs {
         policies: &[("a/p".to_owned(), policy)].into(),
         own: &pods,
         others: &[],
@@ -227,7 +227,7 @@ fn a_pod_of_two_families_has_its_rules_in_both_and_is_meant_with_both() {
     );
 }
 
-/// An API server that has one policy, one pod in the namespace `a`, and no news.
+/// Simulates an API server with one policy, one pod in the namespace `a`, and no watch events.
 fn api_with(policy: Value) -> Client {
     let answer = move |request: Request<Body>| {
         let is_watch = request.uri().query().unwrap_or_default().contains("watch=true");
@@ -250,8 +250,8 @@ fn api_with(policy: Value) -> Client {
     Client::new(tower::service_fn(answer), "default")
 }
 
-/// Starts two pods of this node under a policy that isolates the first one, while the kernel answers so. What the two are told, and
-/// the rules that the kernel has been given until then.
+/// Starts two local pods under a policy that isolates the first, with `kernel` as the result of applying rules. Returns the replies to
+/// both pods, and the rules applied until then.
 async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<Rules>) {
     let api = api_with(json!({"metadata": {"name": "p", "namespace": "a"},
         "spec": {"podSelector": {}, "policyTypes": ["Ingress"],
@@ -265,15 +265,15 @@ async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<
             std::sync::Arc::new(skiff_pod_network::Error { operation, source })
         })
     };
-    let (sender, news) = mpsc::unbounded_channel();
+    let (sender, pod_events) = mpsc::unbounded_channel();
     let answers = ["10.0.0.2", "10.0.0.3"].map(|address| {
         let (answer, answered) = oneshot::channel();
-        let _ = sender.send(News::Attached(address.parse().unwrap(), answer));
+        let _ = sender.send(PodEvent::Attached(address.parse().unwrap(), answer));
         answered
     });
     let [first, second] = answers;
     let answers = tokio::select! {
-        () = follow(api, "n", own, set, news) => panic!("it ends"),
+        () = follow(api, "n", own, set, pod_events) => panic!("it ends"),
         answers = async { [first.await.unwrap(), second.await.unwrap()] } => answers,
     };
     taken.close();

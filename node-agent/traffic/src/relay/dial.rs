@@ -1,4 +1,4 @@
-//! Streams to the backends of one other node, over connections that are kept.
+//! Opens streams to the backends of one other node, over pooled connections.
 
 use std::{
     io,
@@ -30,27 +30,27 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::{
-    GONE_AFTER, HANDSHAKE_DEADLINE,
+    DEAD_PEER_TIMEOUT, HANDSHAKE_TIMEOUT,
     version::{self, Version},
-    wire::{self, Connection, Purpose, Question, Stream},
+    wire::{self, Connection, Purpose, Request, Stream},
 };
 
-/// How long an answer on a connection that was kept may take before a new one is tried, and how long another agent may take to accept
-/// that before the tunnel is taken instead. The proxy gives a backend a second if there are others.
-const PATIENCE_WITH_KEPT: Duration = Duration::from_millis(200);
-const PATIENCE: Duration = Duration::from_millis(500);
-/// How often an agent that can't be reached is looked for.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Connections kept without a stream, and for how long.
-const MOST_IDLE: usize = 32;
-const LONGEST_IDLE: Duration = Duration::from_secs(60);
+/// Timeouts for a reply on a pooled connection, after which a new one is tried, and for that new connection, after which the tunnel
+/// is used. The proxy gives a backend one second if there are others.
+const POOLED_REPLY_TIMEOUT: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The interval between attempts to reconnect to an unreachable agent.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
+/// Limits on the number and the age of idle connections.
+const MAX_IDLE_CONNECTIONS: usize = 32;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The agent of another node.
 struct Agent {
     name: String,
     address: SocketAddr,
     tls: Arc<ClientConfig>,
-    /// Where connections to it are made.
+    /// The namespace in which connections to it are made.
     host: Arc<Namespace>,
     /// The last handshake found no common protocol version.
     is_incompatible: AtomicBool,
@@ -62,7 +62,7 @@ impl Agent {
             let tcp = self.host.tcp_connect(self.address, None).await?;
             let name = ServerName::IpAddress(self.address.ip().into());
             let tls = TlsConnector::from(Arc::clone(&self.tls))
-                .connect(name, settle(tcp, GONE_AFTER)?)
+                .connect(name, settle(tcp, DEAD_PEER_TIMEOUT)?)
                 .await
                 .map_err(version::explain)?;
             io::Result::Ok(TlsStream::from(tls))
@@ -82,31 +82,31 @@ impl Agent {
     }
 }
 
-/// Where connections of a client that take the tunnel begin.
+/// Returns the namespace in which a client's connections through the tunnel start.
 pub(super) type Origin = Box<dyn Fn(IpAddr) -> Arc<Namespace> + Send + Sync>;
 
-/// The way to one other node.
+/// The dialer for one other node.
 pub(super) struct NodeDialer {
     agent: Arc<Agent>,
     origin: Origin,
-    idle: Arc<Mutex<Idle>>,
-    /// Counts or closes connections that come home while no stream is opened.
+    idle: Arc<Mutex<IdlePool>>,
+    /// Pools or closes connections that are returned while no stream is being opened.
     _collector: AbortOnDropHandle<()>,
-    /// Connections come home here after their stream.
-    home: mpsc::UnboundedSender<Connection>,
-    /// Looks for the agent. Until it has found it, connections take the tunnel.
-    looking: Mutex<Option<AbortOnDropHandle<()>>>,
+    /// Returns a connection to the pool after its stream.
+    recycle: mpsc::UnboundedSender<Connection>,
+    /// The task that reconnects to the agent. Until it succeeds, connections use the tunnel.
+    reconnecting: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-struct Idle {
+struct IdlePool {
     connections: Vec<(Connection, Instant, Permit)>,
     returned: mpsc::UnboundedReceiver<Connection>,
 }
 
-impl Idle {
-    /// Keeps a connection if there is room for it here and in the budget.
+impl IdlePool {
+    /// Pools a connection if the pool and the budget have room.
     fn keep(&mut self, connection: Connection) {
-        if self.connections.len() < MOST_IDLE
+        if self.connections.len() < MAX_IDLE_CONNECTIONS
             && let Ok(permit) = DESCRIPTORS.take(Pool::Cache, Holder::Process, 1)
         {
             self.connections.push((connection, Instant::now(), permit));
@@ -129,7 +129,7 @@ impl NodeDialer {
         host: Arc<Namespace>,
         origin: Origin,
     ) -> Self {
-        let (home, returned) = mpsc::unbounded_channel();
+        let (recycle, returned) = mpsc::unbounded_channel();
         let name = name.to_owned();
         let agent = Agent {
             name,
@@ -139,7 +139,7 @@ impl NodeDialer {
             is_incompatible: AtomicBool::new(false),
         };
         let connections = Vec::new();
-        let idle = Arc::new(Mutex::new(Idle {
+        let idle = Arc::new(Mutex::new(IdlePool {
             connections,
             returned,
         }));
@@ -150,12 +150,12 @@ impl NodeDialer {
             origin,
             idle,
             _collector: AbortOnDropHandle::new(tokio::spawn(collect)),
-            home,
-            looking: Mutex::new(None),
+            recycle,
+            reconnecting: Mutex::new(None),
         }
     }
 
-    /// A connection that has carried a stream already; it may have been closed by the other side.
+    /// Takes a connection from the pool. The peer may have closed it.
     fn take_idle(&self) -> Option<Connection> {
         let mut idle = self.idle.lock();
         while let Ok(connection) = idle.returned.try_recv() {
@@ -164,7 +164,7 @@ impl NodeDialer {
         // The oldest are in front.
         let expired = idle
             .connections
-            .partition_point(|(_, since, _)| since.elapsed() >= LONGEST_IDLE);
+            .partition_point(|(_, since, _)| since.elapsed() >= IDLE_TIMEOUT);
         idle.connections.drain(..expired);
         idle.connections.pop().map(|(connection, ..)| connection)
     }
@@ -179,42 +179,42 @@ impl NodeDialer {
         self.agent.is_incompatible.load(Relaxed)
     }
 
-    /// Connections that begin now have no use for the relay.
-    pub fn is_looking(&self) -> bool {
-        self.looking
+    /// Whether the agent is unreachable, so that new connections bypass the relay.
+    pub fn is_reconnecting(&self) -> bool {
+        self.reconnecting
             .lock()
             .as_ref()
             .is_some_and(|task| !task.is_finished())
     }
 
-    fn look(&self) {
-        let (agent, home) = (Arc::clone(&self.agent), self.home.clone());
+    fn start_reconnecting(&self) {
+        let (agent, recycle) = (Arc::clone(&self.agent), self.recycle.clone());
         let task = tokio::spawn(async move {
             loop {
-                sleep(LOOK_EVERY).await;
-                if let Ok(connection) = agent.connect(HANDSHAKE_DEADLINE).await {
-                    let _ = home.send(connection);
+                sleep(RECONNECT_INTERVAL).await;
+                if let Ok(connection) = agent.connect(HANDSHAKE_TIMEOUT).await {
+                    let _ = recycle.send(connection);
                     return;
                 }
             }
         });
-        *self.looking.lock() = Some(AbortOnDropHandle::new(task));
+        *self.reconnecting.lock() = Some(AbortOnDropHandle::new(task));
     }
 
     fn stream(&self, connection: Connection) -> remote::Connection {
-        remote::Connection::Stream(Box::new(Stream::new(connection, self.home.downgrade())))
+        remote::Connection::Stream(Box::new(Stream::new(connection, self.recycle.downgrade())))
     }
 }
 
 #[async_trait]
 impl Opener for NodeDialer {
     async fn open(&self, backend: SocketAddr, client: SocketAddr) -> io::Result<remote::Connection> {
-        let question = Question {
+        let request = Request {
             purpose: Purpose::Stream,
             backend,
             client,
         };
-        if let Some(answer) = self.ask(question).await {
+        if let Some(answer) = self.ask(request).await {
             return answer.map(|connection| self.stream(connection));
         }
         let socket = (self.origin)(client.ip()).tcp_connect(backend, None).await?;
@@ -223,38 +223,38 @@ impl Opener for NodeDialer {
 }
 
 impl NodeDialer {
-    /// Asks the agent to pre-dial; `None` if it cannot be reached, or the budget has no room for the question.
-    pub async fn predial(&self, question: Question) -> Option<io::Result<()>> {
+    /// Asks the agent to pre-dial; `None` if it cannot be reached, or the budget has no room for the request.
+    pub async fn predial(&self, request: Request) -> Option<io::Result<()>> {
         let _permit = DESCRIPTORS
-            .take(Pool::Relay, Holder::pod(question.client.ip()), 1)
+            .take(Pool::Relay, Holder::pod(request.client.ip()), 1)
             .ok()?;
-        let answer = self.ask(question).await?;
-        Some(answer.map(|connection| drop(self.home.send(connection))))
+        let answer = self.ask(request).await?;
+        Some(answer.map(|connection| drop(self.recycle.send(connection))))
     }
 
-    /// Asks the agent, and returns the connection if it accepts. None: it can't be reached.
-    async fn ask(&self, question: Question) -> Option<io::Result<Connection>> {
-        if self.is_looking() {
+    /// Sends a request, and returns the connection if the agent accepts; `None` if it is unreachable.
+    async fn ask(&self, request: Request) -> Option<io::Result<Connection>> {
+        if self.is_reconnecting() {
             return None;
         }
-        // Without an answer the other side has closed it, the backend takes its time, or nothing gets to the agent any more: a new
-        // connection tells.
+        // No reply means that the peer has closed the connection, the backend is slow, or the agent is unreachable. A new connection
+        // shows which.
         if let Some(mut connection) = self.take_idle()
-            && let Ok(Ok(answer)) = timeout(PATIENCE_WITH_KEPT, ask_on(&mut connection, question)).await
+            && let Ok(Ok(answer)) = timeout(POOLED_REPLY_TIMEOUT, ask_on(&mut connection, request)).await
         {
             return Some(self.answered(connection, answer));
         }
-        match self.agent.connect(PATIENCE).await {
-            Ok(mut connection) => Some(match ask_on(&mut connection, question).await {
+        match self.agent.connect(CONNECT_TIMEOUT).await {
+            Ok(mut connection) => Some(match ask_on(&mut connection, request).await {
                 Ok(answer) => self.answered(connection, answer),
                 Err(error) => Err(error),
             }),
-            // This node's shortage says nothing about the other.
+            // Local resource exhaustion says nothing about the peer.
             Err(error) if is_exhaustion(&error) => Some(Err(error)),
             Err(error) => {
                 debug!(node = self.agent.name, address = %self.agent.address, %error, "no relay: the tunnel is taken");
                 self.idle.lock().connections.clear();
-                self.look();
+                self.start_reconnecting();
                 None
             }
         }
@@ -264,20 +264,20 @@ impl NodeDialer {
         match answer {
             Ok(()) => Ok(connection),
             Err(error) => {
-                let _ = self.home.send(connection);
+                let _ = self.recycle.send(connection);
                 Err(error)
             }
         }
     }
 }
 
-/// Like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the question.
-async fn ask_on(connection: &mut Connection, question: Question) -> io::Result<io::Result<()>> {
+/// Like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the request.
+async fn ask_on(connection: &mut Connection, request: Request) -> io::Result<io::Result<()>> {
     let version = Version::negotiated(connection.get_ref().1.alpn_protocol());
-    if question.purpose == Purpose::Predial && version < Version::V2 {
+    if request.purpose == Purpose::Predial && version < Version::V2 {
         return Ok(Err(io::ErrorKind::Unsupported.into()));
     }
-    wire::ask(connection, question).await
+    wire::ask(connection, request).await
 }
 
 #[cfg(test)]
@@ -300,8 +300,8 @@ mod tests {
         *,
     };
 
-    /// What the proxy gives a backend.
-    const CALLER: Duration = Duration::from_secs(1);
+    /// The proxy's connect timeout for a backend.
+    const PROXY_TIMEOUT: Duration = Duration::from_secs(1);
     const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 42, 3, 2)), 40_000);
 
     fn identity(node: &str) -> Identity {
@@ -330,19 +330,19 @@ mod tests {
     async fn end_streams(
         stream: TcpStream,
         server: Arc<rustls::ServerConfig>,
-        backend_takes: Arc<Mutex<Duration>>,
+        backend_delay: Arc<Mutex<Duration>>,
     ) -> io::Result<()> {
         let (_, mut connection) = authenticate(server, stream).await?;
-        let (home, mut returned) = mpsc::unbounded_channel();
+        let (recycle, mut returned) = mpsc::unbounded_channel();
         loop {
-            let question = wire::asked(&mut connection).await?;
-            let pause = *backend_takes.lock();
+            let request = wire::read_request(&mut connection).await?;
+            let pause = *backend_delay.lock();
             sleep(pause).await;
             wire::answer(&mut connection, Ok(())).await?;
-            if question.purpose == Purpose::Predial {
+            if request.purpose == Purpose::Predial {
                 continue;
             }
-            let mut stream = Stream::new(connection, home.downgrade());
+            let mut stream = Stream::new(connection, recycle.downgrade());
             stream.shutdown().await?;
             stream.read_to_end(&mut Vec::new()).await?;
             drop(stream);
@@ -350,22 +350,22 @@ mod tests {
         }
     }
 
-    /// Another agent, which ends every stream at once, and a backend that can be reached by the "tunnel".
-    struct Other {
-        /// Its listener and what it has accepted.
+    /// A fake peer agent, which ends every stream at once, and a backend that is reachable through the "tunnel".
+    struct FakePeer {
+        /// Its listener and its accepted sockets.
         sockets: Arc<Mutex<Vec<Socket>>>,
         /// How long its backends take to accept.
-        backend_takes: Arc<Mutex<Duration>>,
+        backend_delay: Arc<Mutex<Duration>>,
         backend: std::net::TcpListener,
         _agent: AbortOnDropHandle<()>,
     }
 
-    impl Other {
+    impl FakePeer {
         async fn start() -> (Self, NodeDialer) {
             Self::speaking(Version::protocols(), Version::protocols()).await
         }
 
-        /// With these ALPN protocols at the other agent and at the dialler.
+        /// Starts with these ALPN protocols at the peer and at the dialer.
         async fn speaking(accepts: Vec<Vec<u8>>, offers: Vec<Vec<u8>>) -> (Self, NodeDialer) {
             let mut identity = identity("other");
             Arc::make_mut(&mut identity.server).alpn_protocols = accepts;
@@ -373,8 +373,8 @@ mod tests {
             let address = listener.local_addr().unwrap();
             let sockets = Arc::new(Mutex::new(vec![SockRef::from(&listener).try_clone().unwrap()]));
             let (accepted, server) = (Arc::clone(&sockets), Arc::clone(&identity.server));
-            let backend_takes = Arc::new(Mutex::new(Duration::ZERO));
-            let pause = Arc::clone(&backend_takes);
+            let backend_delay = Arc::new(Mutex::new(Duration::ZERO));
+            let pause = Arc::clone(&backend_delay);
             let agent = tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     accepted.lock().push(SockRef::from(&stream).try_clone().unwrap());
@@ -383,7 +383,7 @@ mod tests {
             });
             let other = Self {
                 sockets,
-                backend_takes,
+                backend_delay,
                 backend: std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
                 _agent: AbortOnDropHandle::new(agent),
             };
@@ -399,7 +399,7 @@ mod tests {
             (other, dialer)
         }
 
-        /// Whether a connection to the backend, which must come in time, came by the relay. It is ended in order.
+        /// Connects to the backend within `limit`, closes cleanly, and returns whether the relay carried the connection.
         async fn is_relayed(&self, dialer: &NodeDialer, limit: Duration) -> bool {
             let backend = self.backend.local_addr().unwrap();
             let opened = timeout(limit, dialer.open(backend, CLIENT)).await;
@@ -413,7 +413,7 @@ mod tests {
             }
         }
 
-        /// From now on nothing gets to the agent; false, and reported as a skip, where we may not do that.
+        /// Makes the agent unreachable. Without the permission for that, reports a skip and returns false.
         fn cut_off(&self) -> bool {
             self.sockets.lock().iter().all(cut_off)
         }
@@ -421,48 +421,48 @@ mod tests {
 
     #[tokio::test]
     async fn connections_take_the_tunnel_once_nothing_gets_through_to_the_relay() {
-        let (other, dialer) = Other::start().await;
+        let (other, dialer) = FakePeer::start().await;
         for _ in 0..2 {
-            assert!(other.is_relayed(&dialer, CALLER).await);
+            assert!(other.is_relayed(&dialer, PROXY_TIMEOUT).await);
         }
         assert_eq!(other.sockets.lock().len(), 2, "one connection, kept");
         if !other.cut_off() {
             return;
         }
         for _ in 0..2 {
-            assert!(!other.is_relayed(&dialer, CALLER).await);
+            assert!(!other.is_relayed(&dialer, PROXY_TIMEOUT).await);
         }
     }
 
     #[tokio::test]
     async fn a_backend_that_takes_its_time_is_waited_for_at_its_agent() {
-        let (other, dialer) = Other::start().await;
-        assert!(other.is_relayed(&dialer, CALLER).await);
-        *other.backend_takes.lock() = 2 * PATIENCE;
+        let (other, dialer) = FakePeer::start().await;
+        assert!(other.is_relayed(&dialer, PROXY_TIMEOUT).await);
+        *other.backend_delay.lock() = 2 * CONNECT_TIMEOUT;
         assert!(other.is_relayed(&dialer, MAX_CONNECT_TIME).await);
     }
 
     #[tokio::test]
     async fn no_connection_waits_for_a_relay_that_is_being_looked_for() {
-        let (other, dialer) = Other::start().await;
+        let (other, dialer) = FakePeer::start().await;
         if !other.cut_off() {
             return;
         }
-        assert!(!other.is_relayed(&dialer, CALLER).await);
+        assert!(!other.is_relayed(&dialer, PROXY_TIMEOUT).await);
         time::pause();
-        time::advance(LOOK_EVERY).await;
+        time::advance(RECONNECT_INTERVAL).await;
         time::resume();
-        assert!(!other.is_relayed(&dialer, PATIENCE / 2).await);
+        assert!(!other.is_relayed(&dialer, CONNECT_TIMEOUT / 2).await);
         for socket in &*other.sockets.lock() {
             socket.detach_filter().unwrap();
         }
-        // The kernel asks again after a second.
+        // The kernel retransmits the SYN after a second.
         let found = async {
-            while !other.is_relayed(&dialer, PATIENCE / 2).await {
+            while !other.is_relayed(&dialer, CONNECT_TIMEOUT / 2).await {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(LOOK_EVERY, found).await.expect("found again");
+        timeout(RECONNECT_INTERVAL, found).await.expect("found again");
     }
 
     #[tokio::test]
@@ -473,21 +473,21 @@ mod tests {
             (Vec::new(), new(), false),
             (new(), Vec::new(), false),
         ] {
-            let (other, dialer) = Other::speaking(accepts, offers).await;
-            let question = Question {
+            let (other, dialer) = FakePeer::speaking(accepts, offers).await;
+            let request = Request {
                 purpose: Purpose::Predial,
                 backend: CLIENT,
                 client: CLIENT,
             };
-            assert_eq!(dialer.predial(question).await.unwrap().is_ok(), predials);
+            assert_eq!(dialer.predial(request).await.unwrap().is_ok(), predials);
             assert!(other.is_relayed(&dialer, MAX_CONNECT_TIME).await);
         }
     }
 
     #[tokio::test]
     async fn an_agent_without_a_common_version_is_reported_and_reached_by_the_tunnel() {
-        let (other, dialer) = Other::speaking(vec![b"skiff-relay/99".into()], Version::protocols()).await;
-        let error = dialer.agent.connect(HANDSHAKE_DEADLINE).await.unwrap_err();
+        let (other, dialer) = FakePeer::speaking(vec![b"skiff-relay/99".into()], Version::protocols()).await;
+        let error = dialer.agent.connect(HANDSHAKE_TIMEOUT).await.unwrap_err();
         assert!(
             error.to_string().contains("no common relay protocol version"),
             "{error}"
@@ -503,7 +503,7 @@ mod tests {
             client.write_all(sent).await.unwrap();
             time::pause();
             let handshake = authenticate(identity("other").server, accepted);
-            let ended = timeout(2 * HANDSHAKE_DEADLINE, handshake).await.unwrap();
+            let ended = timeout(2 * HANDSHAKE_TIMEOUT, handshake).await.unwrap();
             time::resume();
             assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::TimedOut);
             assert!(!matches!(client.read(&mut [0]).await, Ok(1)));

@@ -49,15 +49,15 @@ use self::{
     dial::NodeDialer,
     predial::Predials,
     tls::Identity,
-    wire::{Connection, Purpose, Question, Stream},
+    wire::{Connection, Purpose, Request, Stream},
 };
 
 /// How long a handshake may take.
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
-/// A connection that nobody asks anything of is closed after this long.
-const LONGEST_IDLE: Duration = Duration::from_secs(90);
-/// A peer that is silent for this long is gone: see `silence`.
-const GONE_AFTER: Duration = Duration::from_secs(20);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection without a request is closed after this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// A peer that is silent for this long counts as dead: see `silence`.
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The client of a stream that an Ingress proxy opens. No real client has port 0.
 pub(crate) const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -85,7 +85,7 @@ pub(crate) struct RelayPeer {
     pub key: Option<String>,
 }
 
-/// How the proxy reaches backends: in their own namespace here, or by the agent of their node.
+/// Connects the proxy to backends: a local one inside its namespace, a remote one through the agent of its node.
 pub(crate) struct ClusterDialer {
     network: Arc<PodNetwork>,
     identity: RwLock<Arc<Identity>>,
@@ -96,11 +96,11 @@ pub(crate) struct ClusterDialer {
     ingress_backends: RwLock<HashSet<SocketAddr>>,
 }
 
-/// The other nodes, each with the way to it.
+/// The other nodes, each with its dialer.
 #[derive(Default)]
 struct Peers {
     all: Vec<(RelayPeer, Arc<NodeDialer>)>,
-    /// PodDirs in `all` by the first addresses of ranges, which don't overlap.
+    /// Indexes into `all`, by the first address of each range. Ranges do not overlap.
     by_first: BTreeMap<IpAddr, usize>,
 }
 
@@ -111,7 +111,7 @@ impl Peers {
         self.all.push((peer, dialer));
     }
 
-    /// The node that has the pod with this address.
+    /// Returns the node whose pod range contains `address`.
     fn at(&self, address: IpAddr) -> Option<&(RelayPeer, Arc<NodeDialer>)> {
         let (_, place) = self.by_first.range(..=address).next_back()?;
         self.all
@@ -121,7 +121,7 @@ impl Peers {
 }
 
 impl ClusterDialer {
-    /// Without any other node. `kubeconfig` holds the node's certificate.
+    /// Creates a dialer without peers. `kubeconfig` holds the node's certificate.
     pub fn new(network: Arc<PodNetwork>, kubeconfig: &kube::config::Kubeconfig) -> anyhow::Result<Self> {
         Ok(Self {
             network,
@@ -133,7 +133,7 @@ impl ClusterDialer {
         })
     }
 
-    /// Uses the certificate that `kubeconfig` holds now. Streams that are open stay.
+    /// Switches to the certificate in `kubeconfig`. Open streams are not affected.
     pub fn renew(&self, kubeconfig: &kube::config::Kubeconfig) -> anyhow::Result<()> {
         *self.identity.write() = Arc::new(Identity::of(kubeconfig)?);
         for (peer, dialer) in &mut self.peers.write().all {
@@ -154,12 +154,12 @@ impl ClusterDialer {
         )))
     }
 
-    /// The nodes whose agents did not answer last, so that connections to their pods take the tunnel.
+    /// Returns the nodes whose agents are unreachable, so that connections to their pods use the tunnel.
     pub fn unreached(&self) -> Vec<String> {
-        self.names(|dialer| dialer.is_looking() && !dialer.is_incompatible())
+        self.names(|dialer| dialer.is_reconnecting() && !dialer.is_incompatible())
     }
 
-    /// The nodes whose agents share no relay protocol version with this one; connections to their pods take the tunnel too.
+    /// Returns the nodes whose agents share no relay protocol version with this one; connections to their pods use the tunnel too.
     pub fn incompatible(&self) -> Vec<String> {
         self.names(NodeDialer::is_incompatible)
     }
@@ -174,7 +174,7 @@ impl ClusterDialer {
         Arc::clone(&self.identity.read())
     }
 
-    /// Sets who the other nodes are. Streams that are open stay.
+    /// Replaces the set of peers. Open streams are not affected.
     pub fn set_peers(&self, wanted: &[RelayPeer]) -> anyhow::Result<()> {
         let mut peers = self.peers.write();
         let mut new = Peers::default();
@@ -198,8 +198,8 @@ impl ClusterDialer {
         *self.ingress_backends.write() = backends;
     }
 
-    /// Listens on the host's port `port`, or any other if that is taken, for the agents of other nodes. Returns the port;
-    /// ends with the handle.
+    /// Listens for other agents on the host's `port`, or on any free one if that is taken. Returns the port, and a handle whose drop
+    /// stops the listener.
     pub async fn serve(self: &Arc<Self>, port: u16) -> io::Result<(u16, AbortOnDropHandle<()>)> {
         let host = self.network.host();
         let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
@@ -241,19 +241,19 @@ impl ClusterDialer {
         let key = tls::peer_key(connection.get_ref().1);
         let (home, mut returned) = mpsc::unbounded_channel();
         loop {
-            let asked = timeout(LONGEST_IDLE, wire::asked(&mut connection)).await;
-            let Ok(question) = asked else { return Ok(()) };
-            let question = question?;
+            let read_request = timeout(IDLE_TIMEOUT, wire::read_request(&mut connection)).await;
+            let Ok(request) = read_request else { return Ok(()) };
+            let request = request?;
             let dial = async {
                 self.keys.check(&node, &key)?;
-                match question.purpose {
-                    Purpose::Stream => self.dial(&node, question).await.map(Some),
-                    Purpose::Predial => self.predial_for(&node, from, question).await.map(|()| None),
+                match request.purpose {
+                    Purpose::Stream => self.dial(&node, request).await.map(Some),
+                    Purpose::Predial => self.predial_for(&node, from, request).await.map(|()| None),
                 }
             };
             let dialled = tokio::select! {
                 dialled = dial => dialled,
-                // It says nothing before the answer: it has given up.
+                // The peer sends nothing before the reply, so it has given up.
                 _ = connection.read_u8() => return Ok(()),
             };
             wire::answer(&mut connection, dialled.as_ref().map(drop)).await?;
@@ -269,14 +269,14 @@ impl ClusterDialer {
         }
     }
 
-    /// Connects to a backend of this node from inside its own namespace, with the client's address. Whoever asked gives up sooner if there are other backends.
-    async fn dial(&self, node: &str, question: Question) -> io::Result<TcpStream> {
-        let Question { backend, client, .. } = question;
+    /// Connects to a local backend from inside its namespace, with the client's address. The peer times out sooner if there are other backends.
+    async fn dial(&self, node: &str, request: Request) -> io::Result<TcpStream> {
+        let Request { backend, client, .. } = request;
         if !self.may_speak_for(node, client.ip()) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
         let is_ingress = client == INGRESS_CLIENT && self.ingress_backends.read().contains(&backend);
-        // A client on the loopback is one of that node's, which is nobody special here.
+        // A loopback client belongs to the peer's host, and has no privileges here.
         if !is_ingress && !self.network.allows(Flow::between(Protocol::Tcp, client, backend)) {
             return Err(io::Error::from_raw_os_error(libc::EACCES));
         }
@@ -286,7 +286,7 @@ impl ClusterDialer {
         timeout(MAX_CONNECT_TIME, pod.tcp_connect_as(backend, client)).await?
     }
 
-    /// A node may name its own pods as clients, and anybody outside of the cluster.
+    /// A node may name its own pods as clients, and any address outside the cluster.
     fn may_speak_for(&self, node: &str, client: IpAddr) -> bool {
         let peers = self.peers.read();
         let owner = peers.at(client.to_canonical());
@@ -294,13 +294,13 @@ impl ClusterDialer {
     }
 }
 
-/// Completes the TLS handshake with another agent within [`HANDSHAKE_DEADLINE`]; returns its node's name.
+/// Completes the TLS handshake with another agent within [`HANDSHAKE_TIMEOUT`]; returns its node's name.
 async fn authenticate(
     server: Arc<rustls::ServerConfig>,
     stream: TcpStream,
 ) -> io::Result<(String, Connection)> {
-    let accept = TlsAcceptor::from(server).accept(settle(stream, GONE_AFTER)?);
-    let accepted = timeout(HANDSHAKE_DEADLINE, accept)
+    let accept = TlsAcceptor::from(server).accept(settle(stream, DEAD_PEER_TIMEOUT)?);
+    let accepted = timeout(HANDSHAKE_TIMEOUT, accept)
         .await?
         .map_err(version::explain)?;
     let certificate = accepted.get_ref().1.peer_certificates().and_then(<[_]>::first);
@@ -308,8 +308,8 @@ async fn authenticate(
     Ok((node, TlsStream::from(accepted)))
 }
 
-/// Where packets of `client` to pods of other nodes begin: in its own namespace if it is a pod, so that they have its address, which policies
-/// there know.
+/// Returns the namespace in which `client` connects to pods of other nodes: its own if it is a pod, so that the packets have the source
+/// address that policies there match.
 fn origin(network: &PodNetwork, client: IpAddr) -> Arc<Namespace> {
     network
         .pod(client.to_canonical())

@@ -16,10 +16,10 @@ use skiff_netns_proxy::{Predial, share::SlotLimiter};
 use super::{
     ClusterDialer,
     dial::NodeDialer,
-    wire::{Purpose, Question},
+    wire::{Purpose, Request},
 };
 
-/// How long it is remembered which node has an address, or that none has.
+/// How long the owner of an address, or the lack of one, is cached.
 const OWNER_TTL: Duration = Duration::from_secs(5);
 
 /// Pre-dials in progress or parked for other nodes, of which one node may have a quarter. Further connections are dialled after
@@ -28,7 +28,7 @@ const MAX_PREDIALS: usize = 4096;
 
 /// The state of pre-dials for and by other nodes.
 pub(super) struct Predials {
-    /// The names of the nodes that had these addresses, and when.
+    /// The node that owned each address, and the time of the lookup.
     owners: Mutex<HashMap<IpAddr, (Option<String>, Instant)>>,
     shares: Arc<SlotLimiter>,
 }
@@ -43,22 +43,22 @@ impl Default for Predials {
 }
 
 impl ClusterDialer {
-    /// Has the node that owns `to` pre-dial. Any node may hold an address of a load balancer, so all are asked unless it is known.
+    /// Asks the node that owns `to` to pre-dial. Any node may hold a load balancer address, so all are asked unless the owner is cached.
     pub(super) async fn predial_at_owner(&self, client: IpAddr, to: SocketAddr) -> Predial {
-        let question = Question {
+        let request = Request {
             purpose: Purpose::Predial,
             backend: to,
             client: SocketAddr::new(client, 0),
         };
         if let Some(node) = self.dialers(|_, address| address == to.ip()).pop() {
-            return ask(&node, question).await.unwrap_or(Predial::Proceed(None));
+            return ask(&node, request).await.unwrap_or(Predial::Proceed(None));
         }
         let known = self.predials.owners.lock().get(&to.ip()).cloned();
         match known.filter(|(_, since)| since.elapsed() < OWNER_TTL) {
             Some((None, _)) => return Predial::Proceed(None),
             Some((Some(owner), _)) => {
                 if let Some(node) = self.dialers(|name, _| name == owner).pop()
-                    && let Some(predial) = ask(&node, question).await
+                    && let Some(predial) = ask(&node, request).await
                 {
                     return predial;
                 }
@@ -67,7 +67,7 @@ impl ClusterDialer {
         }
         let nodes = self.dialers(|_, _| true).into_iter();
         let mut answers: FuturesUnordered<_> = nodes
-            .map(|node| async move { Some((ask(&node, question).await?, node.name().to_owned())) })
+            .map(|node| async move { Some((ask(&node, request).await?, node.name().to_owned())) })
             .collect();
         let mut found = None;
         while found.is_none()
@@ -82,7 +82,7 @@ impl ClusterDialer {
         predial.unwrap_or(Predial::Proceed(None))
     }
 
-    /// The ways to the nodes whose name and address match.
+    /// Returns the dialers of the nodes whose name and address match.
     fn dialers(&self, matches: impl Fn(&str, IpAddr) -> bool) -> Vec<Arc<NodeDialer>> {
         let peers = self.peers.read();
         let matching = peers
@@ -93,18 +93,13 @@ impl ClusterDialer {
     }
 
     /// Pre-dials for `node`, whose agent is connected from `seen_as`. The error is the answer to send.
-    pub(super) async fn predial_for(
-        &self,
-        node: &str,
-        seen_as: IpAddr,
-        question: Question,
-    ) -> io::Result<()> {
-        let to = question.backend;
+    pub(super) async fn predial_for(&self, node: &str, seen_as: IpAddr, request: Request) -> io::Result<()> {
+        let to = request.backend;
         // Agents speak IPv4, so the listener will see the same address, also behind NAT.
         let client = if to.is_ipv4() {
             seen_as
         } else {
-            question.client.ip()
+            request.client.ip()
         };
         let error = |number| Err(io::Error::from_raw_os_error(number));
         let proxy = self
@@ -130,13 +125,9 @@ impl ClusterDialer {
     }
 }
 
-/// Returns `None` if the node does not have the address, cannot be reached or does not know pre-dials.
-async fn ask(node: &NodeDialer, question: Question) -> Option<Predial> {
-    match node
-        .predial(question)
-        .await?
-        .map_err(|error| error.raw_os_error())
-    {
+/// Returns `None` if the node does not have the address, cannot be reached or does not support pre-dials.
+async fn ask(node: &NodeDialer, request: Request) -> Option<Predial> {
+    match node.predial(request).await?.map_err(|error| error.raw_os_error()) {
         Ok(()) => Some(Predial::Proceed(None)),
         Err(Some(libc::ECONNREFUSED)) => Some(Predial::Refused),
         Err(Some(libc::EAGAIN)) => Some(Predial::NotReady),

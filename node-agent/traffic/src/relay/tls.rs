@@ -1,4 +1,4 @@
-//! Who is at the other end: agents know each other by their node certificates, which the cluster's CA has signed.
+//! Mutual TLS between agents, with the node certificates that the cluster's CA has signed.
 
 use std::{io, sync::Arc};
 
@@ -18,10 +18,10 @@ use skiff_node_client::tls::{ServersBy, Shown};
 
 use super::version::Version;
 
-/// What the common name of a node's certificate begins with.
-const NODE: &str = "system:node:";
+/// The prefix of the common name in a node's certificate.
+const NODE_PREFIX: &str = "system:node:";
 
-/// Both roles of a node.
+/// A node's TLS identity, as client and as server.
 pub(super) struct Identity {
     pub server: Arc<ServerConfig>,
     certificates: Vec<CertificateDer<'static>>,
@@ -31,7 +31,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// The identity that the node's kubeconfig holds.
+    /// Reads the identity from the node's kubeconfig.
     pub fn of(kubeconfig: &kube::config::Kubeconfig) -> anyhow::Result<Self> {
         use base64::{Engine as _, prelude::BASE64_STANDARD};
         use secrecy::ExposeSecret as _;
@@ -57,7 +57,7 @@ impl Identity {
             roots.add(root.context("the CA")?)?;
         }
         let mut provider = ring::default_provider();
-        // The fastest on processors with AES instructions, and as good as any.
+        // The fastest suite on processors with AES instructions, and as secure as any.
         provider
             .cipher_suites
             .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -70,7 +70,7 @@ impl Identity {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(NodesOnly(Arc::clone(&verifier))))
             .with_single_cert(certificates.clone(), key.clone_key())?;
-        // Nobody resumes: connections are kept instead.
+        // No session resumption: connections are pooled instead.
         server.send_tls13_tickets = 0;
         server.alpn_protocols = Version::protocols();
         Ok(Self {
@@ -82,11 +82,11 @@ impl Identity {
         })
     }
 
-    /// For connections to this node and no other. `key` is the one that its Node names, if that is known.
+    /// Returns a client configuration that accepts only `node`. `key` is the one that its Node names, if that is known.
     pub fn client(&self, node: &str, key: Option<&str>) -> Result<Arc<ClientConfig>, Error> {
-        let (common_name, key) = (format!("{NODE}{node}"), key.map(str::to_owned));
+        let (common_name, key) = (format!("{NODE_PREFIX}{node}"), key.map(str::to_owned));
         let inner = Arc::clone(&self.verifier);
-        // Nodes have certificates for clients only: they are verified as such.
+        // Nodes have only client certificates, so the server's is verified as one.
         let verifier = ServersBy::new(Arc::clone(&self.provider), move |shown: Shown<'_>| {
             if self::common_name(shown.certificate).as_deref() != Some(common_name.as_str())
                 || (key.is_some() && key_of(shown.certificate) != key)
@@ -106,9 +106,9 @@ impl Identity {
     }
 }
 
-/// The node that a certificate, which was verified, is of.
+/// Returns the node name in a verified certificate.
 pub(super) fn node_of(certificate: &CertificateDer<'_>) -> io::Result<String> {
-    let name = common_name(certificate).and_then(|name| name.strip_prefix(NODE).map(str::to_owned));
+    let name = common_name(certificate).and_then(|name| name.strip_prefix(NODE_PREFIX).map(str::to_owned));
     name.ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "not the certificate of a node"))
 }
 
@@ -136,7 +136,7 @@ fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     Some(name)
 }
 
-/// Accepts certificates that the CA signed for clients, if they are of nodes: administrators' are none.
+/// Accepts the CA's client certificates only if they are those of nodes, which excludes administrators.
 #[derive(Debug)]
 struct NodesOnly(Arc<dyn ClientCertVerifier>);
 

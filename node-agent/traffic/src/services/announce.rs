@@ -1,16 +1,16 @@
-//! Addresses from the cluster's pool of load balancers: which node answers for which.
+//! Announces the addresses of the cluster's load balancer pool, each from one node.
 //!
-//! Nodes agree by one Lease per address, in `kube-system`, named `load-balancer.ADDRESS`. Whoever holds it has the address on the
-//! interface whose network it is in, and tells the neighbours, so that switches and hosts send what is for it there. The proxy listens on
-//! it anyway, on every node.
+//! Nodes agree through one Lease per address, in `kube-system`, named `load-balancer.ADDRESS`. The holder adds the address to the
+//! interface whose network contains it and notifies the neighbours, so that switches and hosts send its traffic there. The proxy listens
+//! on the address on every node regardless.
 //!
 //! ```text
-//!   no lease, or not renewed for TERM ─► take ─► renew every RENEW ─► leave: the service or its endpoints here go, the agent ends
-//!                                                     └─ can't: the kernel drops the address when its lifetime, the rest of TERM, is over
+//!   no lease, or an expired one ─► acquire ─► renew periodically ─► release: the Service or its local endpoints go, or the agent stops
+//!                                               └─ failure: the kernel drops the address when its lifetime, the rest of the lease, ends
 //! ```
 //!
-//! Only agents of root can do that. Where none can (ordinary users, or an address of no network that nodes are in), somebody else must
-//! lead the address to a node.
+//! Only an agent that runs as root can do this. Where none can (rootless nodes, or an address outside the nodes' networks), something
+//! else must route the address to a node.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -38,21 +38,21 @@ use tracing::{debug, info, warn};
 
 use crate::context::Context;
 
-/// Where the leases are, and how their names begin. The API server lets nodes have these.
+/// The namespace and the name prefix of the leases. The API server gives nodes access to these.
 const NAMESPACE: &str = "kube-system";
 
-/// How long an address stays where it is without a sign of life, and how often there is one.
-const TERM: Duration = Duration::from_secs(6);
-const RENEW: Duration = Duration::from_secs(2);
-/// How often is looked whether it is time for something.
-const LOOK: Duration = Duration::from_millis(500);
-/// How long an address is left to others when it could not be had here.
-const PAUSE: Duration = Duration::from_secs(30);
+/// How long a lease lasts without renewal, and how often it is renewed.
+const LEASE_DURATION: Duration = Duration::from_secs(6);
+const RENEW_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the timers are checked.
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long this node leaves an address to others after failing to announce it.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The addresses that this node is fit to answer for, each with its service.
+/// The addresses that this node is eligible to announce, each with its Service.
 type Wanted = BTreeMap<Ipv4Addr, Arc<Service>>;
 
-/// Is told which addresses are wanted.
+/// The handle that sets the wanted addresses.
 pub(super) struct Announcer {
     by_service: BTreeMap<String, Ipv4Addr>,
     wanted: watch::Sender<Wanted>,
@@ -74,7 +74,7 @@ impl Announcer {
         (Self { by_service, wanted }, is_released)
     }
 
-    /// The address that is wanted for a service from now on.
+    /// Sets or clears the wanted address of a Service.
     pub fn set(&mut self, name: &str, address: Option<(Ipv4Addr, Arc<Service>)>) {
         let before = self.by_service.remove(name);
         if before.is_none() && address.is_none() {
@@ -90,15 +90,15 @@ impl Announcer {
     }
 }
 
-/// A lease as last heard of.
+/// A lease as last observed.
 #[derive(Clone, Debug)]
-struct Heard {
+struct ObservedLease {
     lease: Lease,
-    /// When it was last seen to change, by our own clock: those of other nodes may be wrong.
+    /// When it was last seen to change, by the local clock: those of other nodes may be wrong.
     at: Instant,
 }
 
-impl Heard {
+impl ObservedLease {
     fn holder(&self) -> Option<&str> {
         let spec = self.lease.spec.as_ref()?;
         spec.holder_identity
@@ -107,53 +107,53 @@ impl Heard {
     }
 }
 
-/// What is known of the addresses.
+/// The announcer's view of the addresses.
 #[derive(Clone, Debug, Default)]
-struct Known {
-    leases: BTreeMap<Ipv4Addr, Heard>,
-    /// Those this node answers for.
+struct State {
+    leases: BTreeMap<Ipv4Addr, ObservedLease>,
+    /// The addresses that this node announces.
     held: BTreeMap<Ipv4Addr, Arc<Service>>,
-    /// Those it could not have, and until when it does not try again.
-    unable: BTreeMap<Ipv4Addr, Instant>,
+    /// The addresses that it failed to announce, with the time of the next attempt.
+    failed: BTreeMap<Ipv4Addr, Instant>,
 }
 
-/// What is to be done about an address.
+/// The action to take for an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Write the lease, as one's own; then answer.
+    /// Acquire or renew the lease, then announce the address.
     Hold,
-    /// Answer no longer, and remove the lease, which is one's own.
+    /// Stop announcing, and delete this node's lease.
     Leave,
-    /// Answer no longer: another node does.
+    /// Stop announcing, because another node holds the lease.
     Yield,
 }
 
-/// What is to be done now. Pure.
-fn plan(wanted: &Wanted, known: &Known, me: &str, now: Instant) -> Vec<(Ipv4Addr, Step)> {
+/// Returns the steps that are due. No I/O.
+fn plan(wanted: &Wanted, state: &State, me: &str, now: Instant) -> Vec<(Ipv4Addr, Step)> {
     let mut steps = Vec::new();
     for address in wanted.keys() {
-        let lease = known.leases.get(address);
+        let lease = state.leases.get(address);
         let silent_for = lease.map_or(Duration::MAX, |lease| now.duration_since(lease.at));
-        let is_held = known.held.contains_key(address);
-        let is_time = match lease.and_then(Heard::holder) {
+        let is_held = state.held.contains_key(address);
+        let is_time = match lease.and_then(ObservedLease::holder) {
             None => true,
-            Some(holder) if holder == me => !is_held || silent_for >= RENEW,
+            Some(holder) if holder == me => !is_held || silent_for >= RENEW_INTERVAL,
             Some(_) if is_held => {
                 steps.push((*address, Step::Yield));
                 continue;
             }
-            Some(_) => silent_for >= TERM,
+            Some(_) => silent_for >= LEASE_DURATION,
         };
-        let is_able = known.unable.get(address).is_none_or(|until| *until <= now);
+        let is_able = state.failed.get(address).is_none_or(|until| *until <= now);
         if is_time && is_able {
             steps.push((*address, Step::Hold));
         }
     }
-    let own = known
+    let own = state
         .leases
         .iter()
         .filter(|(_, lease)| lease.holder() == Some(me));
-    let held = known.held.keys().chain(own.map(|(address, _)| address));
+    let held = state.held.keys().chain(own.map(|(address, _)| address));
     let mut unwanted: Vec<Ipv4Addr> = held
         .filter(|address| !wanted.contains_key(address))
         .copied()
@@ -180,7 +180,7 @@ async fn run(context: Arc<Context>, mut wanted: watch::Receiver<Wanted>, stop: C
     }
 }
 
-/// Carries out what is to be done on this node.
+/// Executes the steps on this node.
 struct Node<'a> {
     context: &'a Context,
     network: Arc<PodNetwork>,
@@ -188,41 +188,41 @@ struct Node<'a> {
 }
 
 impl Node<'_> {
-    /// Works until `stop`, or until nothing is wanted and nothing held.
+    /// Runs until `stop`, or until no address is wanted or held.
     async fn follow(&self, wanted: &mut watch::Receiver<Wanted>, stop: &CancellationToken) {
         let mut events = skiff_node_client::retry::watch(self.leases.clone(), watcher::Config::default());
-        let mut known = Known::default();
+        let mut state = State::default();
         let mut is_listed = false;
-        let mut looks = tokio::time::interval(LOOK);
-        looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval(TICK_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 () = stop.cancelled() => {
-                    self.carry_out(&Wanted::new(), &mut known).await;
+                    self.reconcile(&Wanted::new(), &mut state).await;
                     return;
                 }
                 changed = wanted.changed() => if changed.is_err() { return },
-                _ = looks.tick() => {}
+                _ = ticks.tick() => {}
                 Some(event) = events.next() => match event {
-                    Event::Init => known.leases.clear(),
+                    Event::Init => state.leases.clear(),
                     Event::InitDone => is_listed = true,
-                    Event::InitApply(lease) | Event::Apply(lease) => known.hear(lease),
-                    Event::Delete(lease) => known.forget(&lease),
+                    Event::InitApply(lease) | Event::Apply(lease) => state.observe(lease),
+                    Event::Delete(lease) => state.forget(&lease),
                 },
             }
             let now = wanted.borrow_and_update().clone();
             if is_listed {
-                self.carry_out(&now, &mut known).await;
+                self.reconcile(&now, &mut state).await;
             }
-            if now.is_empty() && known.held.is_empty() {
+            if now.is_empty() && state.held.is_empty() {
                 return;
             }
         }
     }
 
-    async fn carry_out(&self, wanted: &Wanted, known: &mut Known) {
-        let steps = plan(wanted, known, &self.context.node.name, Instant::now());
-        let before = &*known;
+    async fn reconcile(&self, wanted: &Wanted, state: &mut State) {
+        let steps = plan(wanted, state, &self.context.node.name, Instant::now());
+        let before = &*state;
         let all = steps.into_iter().map(|(address, step)| async move {
             let lease = before.leases.get(&address).map(|heard| &heard.lease);
             match step {
@@ -231,73 +231,73 @@ impl Node<'_> {
                         .await
                 }
                 Step::Leave => self.leave(address, lease).await,
-                Step::Yield => self.stop_answering(address).await,
+                Step::Yield => self.stop_announcing(address).await,
             }
         });
-        for done in join_all(all).await {
-            known.note(done, wanted, self);
+        for step_outcome in join_all(all).await {
+            state.record(step_outcome, wanted, self);
         }
     }
 
-    /// Takes the lease, or renews it, and answers for the address.
-    async fn hold(&self, address: Ipv4Addr, known: Option<&Lease>, is_held: bool) -> Done {
+    /// Acquires or renews the lease, and announces the address.
+    async fn hold(&self, address: Ipv4Addr, current: Option<&Lease>, is_held: bool) -> StepOutcome {
         match self.network.is_beside(address).await {
             Ok(true) => {}
-            Ok(false) => return Done::Unable(address, None),
-            Err(error) => return Done::Unable(address, Some(chain(&error))),
+            Ok(false) => return StepOutcome::Failed(address, None),
+            Err(error) => return StepOutcome::Failed(address, Some(chain(&error))),
         }
         let begun = Instant::now();
-        let lease = self.lease(address, known);
+        let lease = self.lease(address, current);
         let written = async {
-            match known {
-                Some(known) => {
+            match current {
+                Some(current) => {
                     self.leases
-                        .replace(&known.name_any(), &PostParams::default(), &lease)
+                        .replace(&current.name_any(), &PostParams::default(), &lease)
                         .await
                 }
                 None => self.leases.create(&PostParams::default(), &lease).await,
             }
         };
-        let lease = match tokio::time::timeout(RENEW, written).await {
+        let lease = match tokio::time::timeout(RENEW_INTERVAL, written).await {
             Ok(Ok(lease)) => lease,
-            // Somebody else was first, or the API server is away: the watch, or the end of the term, says how it goes on.
+            // Another node was first, or the API server is unreachable: the watch or the lease's expiry decides the next step.
             Ok(Err(error)) => {
                 debug!(%error, %address, "write the lease of an address");
-                return Done::Nothing;
+                return StepOutcome::Nothing;
             }
-            Err(_) => return Done::Nothing,
+            Err(_) => return StepOutcome::Nothing,
         };
-        let rest = TERM.saturating_sub(begun.elapsed());
+        let rest = LEASE_DURATION.saturating_sub(begun.elapsed());
         match self.network.answer_for(address, rest).await {
-            Ok(()) => Done::Held(address, Box::new(lease)),
+            Ok(()) => StepOutcome::Held(address, Box::new(lease)),
             Err(error) => {
                 let reason = chain(&error);
                 if is_held {
-                    let _ = self.stop_answering(address).await;
+                    let _ = self.stop_announcing(address).await;
                 }
                 self.remove(&lease).await;
-                Done::Unable(address, Some(reason))
+                StepOutcome::Failed(address, Some(reason))
             }
         }
     }
 
-    async fn leave(&self, address: Ipv4Addr, known: Option<&Lease>) -> Done {
-        let done = self.stop_answering(address).await;
-        if let Some(lease) = known {
+    async fn leave(&self, address: Ipv4Addr, current: Option<&Lease>) -> StepOutcome {
+        let step_outcome = self.stop_announcing(address).await;
+        if let Some(lease) = current {
             self.remove(lease).await;
         }
-        done
+        step_outcome
     }
 
-    async fn stop_answering(&self, address: Ipv4Addr) -> Done {
+    async fn stop_announcing(&self, address: Ipv4Addr) -> StepOutcome {
         if let Err(error) = self.network.stop_answering_for(address).await {
-            // It goes at the end of its lifetime.
+            // The kernel drops it at the end of its lifetime.
             warn!(error = chain(&error), %address, "failed to remove a LoadBalancer address");
         }
-        Done::Left(address)
+        StepOutcome::Left(address)
     }
 
-    /// Removes a lease unless it has changed since.
+    /// Deletes a lease unless it has changed since it was read.
     async fn remove(&self, lease: &Lease) {
         let unchanged = Preconditions {
             resource_version: lease.resource_version(),
@@ -308,28 +308,30 @@ impl Node<'_> {
             ..DeleteParams::default()
         };
         let name = lease.name_any();
-        let removed = tokio::time::timeout(RENEW, self.leases.delete(&name, &how)).await;
+        let removed = tokio::time::timeout(RENEW_INTERVAL, self.leases.delete(&name, &how)).await;
         debug!(lease = name, ?removed, "gave an address back");
     }
 
-    /// The lease as it is to be written.
-    fn lease(&self, address: Ipv4Addr, known: Option<&Lease>) -> Lease {
+    /// Returns the lease to write.
+    fn lease(&self, address: Ipv4Addr, current: Option<&Lease>) -> Lease {
         let me = &self.context.node.name;
-        let before = known.and_then(|known| known.spec.clone()).unwrap_or_default();
+        let before = current
+            .and_then(|current| current.spec.clone())
+            .unwrap_or_default();
         let now = MicroTime(Timestamp::now());
         let is_mine = before.holder_identity.as_ref() == Some(me);
         let transitions = before.lease_transitions.unwrap_or(-1);
         Lease {
-            metadata: known.map_or_else(
+            metadata: current.map_or_else(
                 || ObjectMeta {
                     name: Some(format!("{LEASE_PREFIX}{address}")),
                     ..ObjectMeta::default()
                 },
-                |known| known.metadata.clone(),
+                |current| current.metadata.clone(),
             ),
             spec: Some(LeaseSpec {
                 holder_identity: Some(me.clone()),
-                lease_duration_seconds: i32::try_from(TERM.as_secs()).ok(),
+                lease_duration_seconds: i32::try_from(LEASE_DURATION.as_secs()).ok(),
                 acquire_time: before
                     .acquire_time
                     .filter(|_| is_mine)
@@ -342,25 +344,25 @@ impl Node<'_> {
     }
 }
 
-/// What has become of a step.
-enum Done {
+/// The outcome of a step.
+enum StepOutcome {
     Nothing,
     Held(Ipv4Addr, Box<Lease>),
     Left(Ipv4Addr),
-    /// Why, if that is worth telling.
-    Unable(Ipv4Addr, Option<String>),
+    /// With the reason, if it is worth reporting.
+    Failed(Ipv4Addr, Option<String>),
 }
 
-impl Known {
-    fn hear(&mut self, lease: Lease) {
+impl State {
+    fn observe(&mut self, lease: Lease) {
         let Some(address) = address_of(&lease) else {
             return;
         };
-        let same = |known: &&Heard| known.lease.resource_version() == lease.resource_version();
-        // Our own write comes back by the watch.
+        let same = |last: &&ObservedLease| last.lease.resource_version() == lease.resource_version();
+        // The watch echoes this node's own write.
         if self.leases.get(&address).filter(same).is_none() {
             let at = Instant::now();
-            self.leases.insert(address, Heard { lease, at });
+            self.leases.insert(address, ObservedLease { lease, at });
         }
     }
 
@@ -368,14 +370,14 @@ impl Known {
         address_of(lease).map(|address| self.leases.remove(&address));
     }
 
-    /// Takes note of what was done, and tells people of it.
-    fn note(&mut self, done: Done, wanted: &Wanted, node: &Node<'_>) {
+    /// Records an outcome, and reports it in the log and as an event.
+    fn record(&mut self, step_outcome: StepOutcome, wanted: &Wanted, node: &Node<'_>) {
         let me = &node.context.node.name;
-        match done {
-            Done::Nothing => {}
-            Done::Held(address, lease) => {
-                self.hear(*lease);
-                self.unable.remove(&address);
+        match step_outcome {
+            StepOutcome::Nothing => {}
+            StepOutcome::Held(address, lease) => {
+                self.observe(*lease);
+                self.failed.remove(&address);
                 let Some(service) = wanted.get(&address) else {
                     return;
                 };
@@ -388,14 +390,14 @@ impl Known {
                         .service(service, false, "AddressAnnounced", text);
                 }
             }
-            Done::Left(address) => {
+            StepOutcome::Left(address) => {
                 if self.held.remove(&address).is_some() {
                     info!(%address, "stopped announcing a LoadBalancer address");
                 }
             }
-            Done::Unable(address, reason) => {
+            StepOutcome::Failed(address, reason) => {
                 self.held.remove(&address);
-                self.unable.insert(address, Instant::now() + PAUSE);
+                self.failed.insert(address, Instant::now() + RETRY_DELAY);
                 if let (Some(reason), Some(service)) = (reason, wanted.get(&address)) {
                     warn!(error = reason, %address, "failed to announce a LoadBalancer address");
                     let text = format!("node {me} cannot announce {address}: {reason}");
@@ -429,7 +431,7 @@ mod tests {
         [(ADDRESS, Arc::default())].into()
     }
 
-    fn held_by(holder: &str, at: Instant) -> Known {
+    fn held_by(holder: &str, at: Instant) -> State {
         let lease = Lease {
             metadata: ObjectMeta {
                 name: Some(format!("{LEASE_PREFIX}{ADDRESS}")),
@@ -440,45 +442,45 @@ mod tests {
                 ..LeaseSpec::default()
             }),
         };
-        Known {
-            leases: [(ADDRESS, Heard { lease, at })].into(),
-            ..Known::default()
+        State {
+            leases: [(ADDRESS, ObservedLease { lease, at })].into(),
+            ..State::default()
         }
     }
 
-    fn answering(mut known: Known) -> Known {
-        known.held = wanted();
-        known
+    fn answering(mut state: State) -> State {
+        state.held = wanted();
+        state
     }
 
     #[test]
     fn an_address_is_taken_when_nobody_has_it_or_its_holder_is_silent() {
         let start = Instant::now();
-        let steps = |known: &Known, after: Duration| plan(&wanted(), known, "me", start + after);
+        let steps = |state: &State, after: Duration| plan(&wanted(), state, "me", start + after);
         let hold = vec![(ADDRESS, Step::Hold)];
-        assert_eq!(steps(&Known::default(), Duration::ZERO), hold);
+        assert_eq!(steps(&State::default(), Duration::ZERO), hold);
         let other = held_by("other", start);
-        assert_eq!(steps(&other, TERM - LOOK), []);
-        assert_eq!(steps(&other, TERM), hold);
+        assert_eq!(steps(&other, LEASE_DURATION - TICK_INTERVAL), []);
+        assert_eq!(steps(&other, LEASE_DURATION), hold);
         assert_eq!(steps(&held_by("", start), Duration::ZERO), hold);
-        // One's own from an earlier life.
+        // A lease of this node's previous agent.
         let own = held_by("me", start);
         assert_eq!(steps(&own, Duration::ZERO), hold);
         assert_eq!(steps(&answering(own.clone()), Duration::ZERO), []);
-        assert_eq!(steps(&answering(own), RENEW), hold);
+        assert_eq!(steps(&answering(own), RENEW_INTERVAL), hold);
     }
 
     #[test]
     fn an_address_that_another_node_has_taken_is_left_to_it() {
         let start = Instant::now();
-        let known = answering(held_by("other", start));
-        assert_eq!(plan(&wanted(), &known, "me", start), [(ADDRESS, Step::Yield)]);
+        let state = answering(held_by("other", start));
+        assert_eq!(plan(&wanted(), &state, "me", start), [(ADDRESS, Step::Yield)]);
     }
 
     #[test]
     fn what_is_no_longer_wanted_is_given_back_but_not_what_others_hold() {
         let start = Instant::now();
-        let steps = |known: &Known| plan(&Wanted::new(), known, "me", start);
+        let steps = |state: &State| plan(&Wanted::new(), state, "me", start);
         assert_eq!(steps(&answering(held_by("me", start))), [(ADDRESS, Step::Leave)]);
         assert_eq!(steps(&held_by("me", start)), [(ADDRESS, Step::Leave)]);
         assert_eq!(steps(&held_by("other", start)), []);
@@ -487,11 +489,11 @@ mod tests {
     #[test]
     fn what_could_not_be_had_is_tried_again_later() {
         let start = Instant::now();
-        let mut known = Known::default();
-        known.unable.insert(ADDRESS, start + PAUSE);
-        assert_eq!(plan(&wanted(), &known, "me", start), []);
+        let mut state = State::default();
+        state.failed.insert(ADDRESS, start + RETRY_DELAY);
+        assert_eq!(plan(&wanted(), &state, "me", start), []);
         assert_eq!(
-            plan(&wanted(), &known, "me", start + PAUSE),
+            plan(&wanted(), &state, "me", start + RETRY_DELAY),
             [(ADDRESS, Step::Hold)]
         );
     }

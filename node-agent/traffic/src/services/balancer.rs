@@ -1,7 +1,7 @@
 //! Tells the `loadbalancer` controller, by annotations of the Node, which LoadBalancer services this node can listen for.
 //!
-//! The ports are tested whether or not the service has this node's address or any backend, so the answer does not depend on what the
-//! controller makes of it.
+//! The ports are tested whether or not the service has this node's address or any backend, so the result does not depend on the
+//! controller's reaction to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,7 +67,7 @@ impl Balancers {
         };
     }
 
-    /// Has what was recorded written to the Node.
+    /// Publishes the recorded services in the Node's annotations.
     pub fn publish(&self, context: &Context) {
         let uids: Vec<&str> = self.served.values().map(String::as_str).collect();
         let new = Some(

@@ -1,9 +1,10 @@
-//! Service + EndpointSlices → what the proxy and DNS work with. Pure.
+//! Converts a Service and its EndpointSlices to the values that the proxy and DNS use. No I/O.
 //!
-//! A service whose clients inside and outside the cluster may use different endpoints (a traffic policy `Local` on one
-//! side) is two services to the proxy. So is one with addresses of two families, each with the endpoints of its own; addresses
-//! from outside lead to those of the first, and so do node ports but those of UDP, which each family has of its own. And so are the
-//! addresses of a load balancer that only some clients may use.
+//! One Service becomes several proxy services if:
+//! - internal and external clients may use different endpoints (a traffic policy `Local` on one side);
+//! - it has addresses of two families, each with its own endpoints. External addresses and node ports use those of the first family,
+//!   except UDP node ports, which exist per family;
+//! - only some clients may use its load balancer addresses.
 
 use std::{
     collections::BTreeSet,
@@ -23,55 +24,60 @@ use skiff_netns_proxy::{
     dns::{self, NamedPort, ServiceRecord},
 };
 
-/// Where a node is, as traffic policies and hints see it.
+/// The node's location, as traffic policies and hints see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct NodeLocation {
     /// Name of the node.
     pub node: String,
     /// Its zone, if it has one.
     pub zone: Option<String>,
     /// Addresses of the host that node ports listen on; empty: all.
     pub node_port_addresses: Vec<IpAddr>,
-    /// It is left out of what load balancers use.
+    /// Whether it is excluded from load balancers.
     pub is_excluded: bool,
-    /// Its address now.
+    /// Its current address.
     pub address: Option<IpAddr>,
-    /// All that its machine has now.
+    /// All current addresses of its machine.
     pub addresses: Vec<IpAddr>,
     /// The API server that it joined, at loopback, if that runs on the same machine.
     pub server: Option<SocketAddr>,
 }
 
-/// What the proxy makes of a service.
+/// A Service in the proxy's terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Proxied {
-    /// None for headless and ExternalName services, which only DNS knows.
+    /// Empty for headless and ExternalName Services, which exist only in DNS.
     pub services: Vec<proxy::Service>,
-    /// Where a load balancer asks whether this node has endpoints: the port, and how many there are.
+    /// The health-check node port, and the number of local endpoints.
     pub health: Option<(u16, usize)>,
 }
 
-/// Added to the name of the service that clients from outside use, where that is another one.
-const OUTSIDE: &str = ":external";
+/// The name suffix of the proxy service for external clients, if that is a separate one.
+const EXTERNAL_SUFFIX: &str = ":external";
 
-/// Added to the name of the service at addresses of the second family.
-const SECOND: &str = ":second-family";
+/// The name suffix of the proxy service for the second IP family.
+const SECOND_FAMILY_SUFFIX: &str = ":second-family";
 
-/// Added to the name of the service at addresses of a load balancer that only some clients may use.
-const BALANCED: &str = ":load-balancer";
+/// The name suffix of the proxy service for load balancer addresses with source ranges.
+const LOAD_BALANCER_SUFFIX: &str = ":load-balancer";
 
-/// The names a service may have at the proxy.
+/// Returns all names that a Service may have in the proxy.
 pub(super) fn names(name: &str) -> [String; 4] {
     [
         name.to_owned(),
-        format!("{name}{OUTSIDE}"),
-        format!("{name}{SECOND}"),
-        format!("{name}{BALANCED}"),
+        format!("{name}{EXTERNAL_SUFFIX}"),
+        format!("{name}{SECOND_FAMILY_SUFFIX}"),
+        format!("{name}{LOAD_BALANCER_SUFFIX}"),
     ]
 }
 
-/// The proxied service, seen from `place`.
-pub(super) fn service(name: &str, service: &Service, slices: &[&EndpointSlice], place: &Place) -> Proxied {
+/// Converts a Service for the node at `location`.
+pub(super) fn service(
+    name: &str,
+    service: &Service,
+    slices: &[&EndpointSlice],
+    location: &NodeLocation,
+) -> Proxied {
     let Some(spec) = &service.spec else {
         return Proxied::default();
     };
@@ -97,12 +103,12 @@ pub(super) fn service(name: &str, service: &Service, slices: &[&EndpointSlice], 
     let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
     let reach = |local: bool| {
         if local {
-            Reach::Node(place)
+            Reach::Node(location)
         } else {
-            Reach::Cluster(place)
+            Reach::Cluster(location)
         }
     };
-    let own_server = own_server(name, slices, place);
+    let own_server = own_server(name, slices, location);
     let ports = |family: IpAddr, reach: Reach<'_>, outside: bool| -> Vec<Port> {
         let slices = of_family(slices, family);
         let ports = spec.ports.iter().flatten();
@@ -130,7 +136,7 @@ pub(super) fn service(name: &str, service: &Service, slices: &[&EndpointSlice], 
     let inside_local = local(&spec.internal_traffic_policy);
     let outside_local = local(&spec.external_traffic_policy);
     let mut external = external_addresses(service);
-    let clients = meant_clients(service);
+    let clients = source_ranges(service);
     let balanced = match clients {
         Some(_) => balancer_addresses(service).collect(),
         None => Vec::new(),
@@ -142,7 +148,7 @@ pub(super) fn service(name: &str, service: &Service, slices: &[&EndpointSlice], 
         addresses,
         ports: ports(*first, reach(inside_local), together),
         affinity,
-        host_addresses: place.node_port_addresses.clone(),
+        host_addresses: location.node_port_addresses.clone(),
         external: if together { external.clone() } else { Vec::new() },
         clients: None,
     };
@@ -151,18 +157,18 @@ pub(super) fn service(name: &str, service: &Service, slices: &[&EndpointSlice], 
         !external.is_empty() || spec.ports.iter().flatten().any(|port| port.node_port.is_some());
     if !together && has_outside {
         services.push(proxy::Service {
-            name: format!("{name}{OUTSIDE}"),
+            name: format!("{name}{EXTERNAL_SUFFIX}"),
             addresses: Vec::new(),
             ports: ports(*first, reach(outside_local), true),
             affinity,
-            host_addresses: place.node_port_addresses.clone(),
+            host_addresses: location.node_port_addresses.clone(),
             external,
             clients: None,
         });
     }
     if !balanced.is_empty() {
         services.push(proxy::Service {
-            name: format!("{name}{BALANCED}"),
+            name: format!("{name}{LOAD_BALANCER_SUFFIX}"),
             addresses: Vec::new(),
             ports: ports(*first, reach(outside_local), false),
             affinity,
@@ -173,14 +179,14 @@ pub(super) fn service(name: &str, service: &Service, slices: &[&EndpointSlice], 
     }
     if let Some(one) = second.first() {
         let mut ports = ports(*one, reach(inside_local), together);
-        // Listeners for TCP take clients of both families, and those at given addresses are there already.
-        let everywhere = place.node_port_addresses.is_empty();
+        // TCP listeners accept both families, and listeners on specific addresses exist already.
+        let everywhere = location.node_port_addresses.is_empty();
         let served = ports
             .iter_mut()
             .filter(|port| port.protocol == Protocol::Tcp || !everywhere);
         served.for_each(|port| port.node_port = None);
         services.push(proxy::Service {
-            name: format!("{name}{SECOND}"),
+            name: format!("{name}{SECOND_FAMILY_SUFFIX}"),
             ports,
             addresses: second,
             affinity,
@@ -193,41 +199,41 @@ pub(super) fn service(name: &str, service: &Service, slices: &[&EndpointSlice], 
         .health_check_node_port
         .and_then(|port| u16::try_from(port).ok())
         .filter(|port| *port != 0 && outside_local)
-        .map(|port| (port, local_endpoints(&of_family(slices, *first), place)));
+        .map(|port| (port, local_endpoints(&of_family(slices, *first), location)));
     Proxied { services, health }
 }
 
-/// Where pods reach the cluster's only API server, if it runs on this machine. It has published the address that the machine had at its
-/// start: since then that may be another, or none without a network.
-fn own_server(name: &str, slices: &[&EndpointSlice], place: &Place) -> Option<SocketAddr> {
-    let server = place.server.filter(|_| name == super::API_SERVICE)?;
+/// Returns where pods reach the cluster's only API server, if it runs on this machine. It published the address that the machine had at
+/// its start, which may have changed since, or be gone without a network.
+fn own_server(name: &str, slices: &[&EndpointSlice], location: &NodeLocation) -> Option<SocketAddr> {
+    let server = location.server.filter(|_| name == super::API_SERVICE)?;
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let published: Vec<IpAddr> = endpoints
         .flat_map(|endpoint| &endpoint.addresses)
         .filter_map(|address| address.parse().ok())
         .collect();
     let [published] = published[..] else { return None };
-    let is_current = place.addresses.contains(&published);
+    let is_current = location.addresses.contains(&published);
     let address = if is_current {
         Some(published)
     } else {
-        place.address
+        location.address
     };
-    // Policies know the machine by its address; a server that listens on loopback only has published that.
+    // Policies match the machine by its address. A server that listens only on loopback has published a loopback address.
     let address = address.filter(|_| !published.is_loopback());
     Some(address.map_or(server, |ip| SocketAddr::new(ip, server.port())))
 }
 
-/// Who may use the addresses of the load balancer; none: anybody. As with Kubernetes' own proxy, this concerns no other address and
+/// Returns the clients that may use the load balancer addresses; `None`: all. As with kube-proxy, this restricts no other address and
 /// no node port.
-fn meant_clients(service: &Service) -> Option<Vec<RangeInclusive<IpAddr>>> {
+fn source_ranges(service: &Service) -> Option<Vec<RangeInclusive<IpAddr>>> {
     let ranges = service.spec.as_ref()?.load_balancer_source_ranges.as_ref()?;
     let parsed = ranges.iter().filter_map(|range| range.trim().parse().ok());
     let clients = parsed.map(|range: IpNet| range.network()..=range.broadcast());
     (!ranges.is_empty()).then(|| clients.collect())
 }
 
-/// Addresses from outside: external IPs, and those of the load balancer.
+/// Returns the external IPs and the load balancer addresses.
 pub(super) fn external_addresses(service: &Service) -> Vec<IpAddr> {
     let spec = service.spec.iter();
     let declared = spec.flat_map(|spec| spec.external_ips.iter().flatten());
@@ -239,7 +245,7 @@ pub(super) fn external_addresses(service: &Service) -> Vec<IpAddr> {
         .collect()
 }
 
-/// Addresses of the load balancer that are not handled elsewhere.
+/// Returns the load balancer addresses that are not handled elsewhere.
 pub(super) fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
     service
         .status
@@ -251,7 +257,7 @@ pub(super) fn balancer_addresses(service: &Service) -> impl Iterator<Item = IpAd
         .filter_map(|ingress| ingress.ip.as_ref()?.parse().ok())
 }
 
-/// Whether its address is one of the cluster's pool. Only controllers write the status: nobody else has addresses answered for.
+/// Whether its address is from the cluster's pool. Only controllers write the status, so users cannot have an address announced.
 pub(super) fn is_from_pool(service: &Service) -> bool {
     let mut conditions = service
         .status
@@ -260,17 +266,21 @@ pub(super) fn is_from_pool(service: &Service) -> bool {
     conditions.any(|known| known.type_ == FROM_POOL && known.status == "True")
 }
 
-/// The address from the cluster's pool that nodes with endpoints for its clients answer for, if this is one of them.
-pub(super) fn announced(service: &Service, slices: &[&EndpointSlice], place: &Place) -> Option<Ipv4Addr> {
+/// Returns the Service's pool address if this node is eligible to announce it, which needs endpoints for its clients.
+pub(super) fn announced(
+    service: &Service,
+    slices: &[&EndpointSlice],
+    location: &NodeLocation,
+) -> Option<Ipv4Addr> {
     let status = service.status.as_ref()?;
     let spec = service.spec.as_ref()?;
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
-    let is_fit = !place.is_excluded && (!is_local || local_endpoints(slices, place) > 0);
+    let is_fit = !location.is_excluded && (!is_local || local_endpoints(slices, location) > 0);
     let ingress = status.load_balancer.as_ref()?.ingress.as_ref()?.first()?;
     (is_from_pool(service) && is_fit).then(|| ingress.ip.as_ref()?.parse().ok())?
 }
 
-/// Whether it has ports of a protocol that nobody serves (SCTP).
+/// Whether it has ports of an unsupported protocol (SCTP).
 pub(super) fn has_unserved_ports(service: &Service) -> bool {
     let spec = service.spec.iter();
     let mut ports = spec.flat_map(|spec| spec.ports.iter().flatten());
@@ -297,8 +307,8 @@ fn cluster_ips(service: &Service) -> Vec<IpAddr> {
         .collect()
 }
 
-/// The slices of the family of `address`; all of them if there is none: the proxy speaks both, and servers of the cluster may
-/// have addresses of the other family only.
+/// Returns the slices of the family of `address`, or all if there is none: the proxy handles both families, and the cluster's servers
+/// may have addresses of the other one only.
 pub(super) fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Vec<&'s EndpointSlice> {
     let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
     let own: Vec<_> = slices
@@ -309,22 +319,22 @@ pub(super) fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Ve
     if own.is_empty() { slices.to_vec() } else { own }
 }
 
-/// Which endpoints count.
+/// The endpoints to consider.
 #[derive(Clone, Copy)]
 pub(super) enum Reach<'a> {
-    /// All, preferring those that hints give to this place.
-    Cluster(&'a Place),
+    /// All, preferring those hinted for this node or its zone.
+    Cluster(&'a NodeLocation),
     /// Those on this node: traffic policy `Local`.
-    Node(&'a Place),
+    Node(&'a NodeLocation),
 }
 
-/// What may get connections at an address.
+/// An endpoint address that may get connections.
 struct Candidate<'a> {
     backend: Backend,
     endpoint: &'a Endpoint,
 }
 
-/// The backends of a service port: a slice has the target port under the port's name.
+/// Returns the backends of a Service port. A slice has the target port under the port's name.
 pub(super) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Reach<'_>) -> Vec<Backend> {
     let wanted = port.name.as_deref().unwrap_or_default();
     let mut found: Vec<Candidate<'_>> = Vec::new();
@@ -358,19 +368,19 @@ pub(super) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Rea
         }
     }
     match reach {
-        Reach::Node(place) => found.retain(|candidate| is_on(candidate.endpoint, place)),
-        Reach::Cluster(place) => prefer_hinted(&mut found, place),
+        Reach::Node(location) => found.retain(|candidate| is_on(candidate.endpoint, location)),
+        Reach::Cluster(location) => prefer_hinted(&mut found, location),
     }
     let backends: BTreeSet<Backend> = found.into_iter().map(|candidate| candidate.backend).collect();
     backends.into_iter().collect()
 }
 
-/// Whether an endpoint is meant for us; none when it says nothing of that.
+/// Whether an endpoint is hinted for this node; `None` if it has no such hint.
 type Hint<'a> = &'a dyn Fn(&Endpoint) -> Option<bool>;
 
 /// Keeps only the endpoints that the EndpointSlice controller wants used from here, if every ready one has such a hint and
 /// one of them is ours; node hints go before zone hints. Source: Kubernetes, "Topology aware routing", safeguards.
-fn prefer_hinted(candidates: &mut Vec<Candidate<'_>>, place: &Place) {
+fn prefer_hinted(candidates: &mut Vec<Candidate<'_>>, location: &NodeLocation) {
     fn ready<'a, 'b>(candidates: &'b [Candidate<'a>]) -> impl Iterator<Item = &'a Endpoint> + 'b {
         let ready = candidates
             .iter()
@@ -384,7 +394,7 @@ fn prefer_hinted(candidates: &mut Vec<Candidate<'_>>, place: &Place) {
             .for_nodes
             .as_ref()
             .filter(|nodes| !nodes.is_empty())?;
-        Some(nodes.iter().any(|node| node.name == place.node))
+        Some(nodes.iter().any(|node| node.name == location.node))
     };
     let in_zone = |endpoint: &Endpoint| -> Option<bool> {
         let zones = endpoint
@@ -393,7 +403,11 @@ fn prefer_hinted(candidates: &mut Vec<Candidate<'_>>, place: &Place) {
             .for_zones
             .as_ref()
             .filter(|zones| !zones.is_empty())?;
-        Some(zones.iter().any(|zone| Some(&zone.name) == place.zone.as_ref()))
+        Some(
+            zones
+                .iter()
+                .any(|zone| Some(&zone.name) == location.zone.as_ref()),
+        )
     };
     for hint in [&on_node as Hint<'_>, &in_zone] {
         let all_hinted = ready(candidates).all(|endpoint| hint(endpoint).is_some());
@@ -404,29 +418,29 @@ fn prefer_hinted(candidates: &mut Vec<Candidate<'_>>, place: &Place) {
     }
 }
 
-/// Whether an address leads to whoever uses it. Connections to what is no pod are made from the host: a slice that anybody may write
-/// must not open its loopback to pods.
+/// Whether an address refers to the connecting host itself. Connections to backends other than pods are made from the host, so a slice,
+/// which any user may write, must not expose its loopback to pods.
 fn is_own_host(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip.is_loopback() || ip.is_unspecified()
 }
 
-fn is_on(endpoint: &Endpoint, place: &Place) -> bool {
-    endpoint.node_name.as_deref() == Some(&place.node)
+fn is_on(endpoint: &Endpoint, location: &NodeLocation) -> bool {
+    endpoint.node_name.as_deref() == Some(&location.node)
 }
 
-/// Ready endpoints on this node.
-fn local_endpoints(slices: &[&EndpointSlice], place: &Place) -> usize {
+/// Counts the ready endpoints on this node.
+fn local_endpoints(slices: &[&EndpointSlice], location: &NodeLocation) -> usize {
     let all = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let local: BTreeSet<&String> = all
-        .filter(|endpoint| is_on(endpoint, place) && usable(endpoint) == Some(false))
+        .filter(|endpoint| is_on(endpoint, location) && usable(endpoint) == Some(false))
         .flat_map(|endpoint| endpoint.addresses.first())
         .collect();
     local.len()
 }
 
-/// `Some(terminating)` for an endpoint that may get connections. Absent conditions mean ready; one that is published though
-/// it is not ready counts as ready, whatever becomes of it. Source: Kubernetes, "EndpointSlices", conditions.
+/// Returns `Some(terminating)` for an endpoint that may get connections. Absent conditions mean ready; an endpoint published while not
+/// ready counts as ready, whatever its other conditions. Source: Kubernetes, "EndpointSlices", conditions.
 fn usable(endpoint: &Endpoint) -> Option<bool> {
     let conditions = endpoint.conditions.clone().unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);
@@ -439,7 +453,7 @@ fn usable(endpoint: &Endpoint) -> Option<bool> {
     }
 }
 
-/// The DNS record of a service.
+/// Returns the DNS record of a Service.
 pub(super) fn record(service: &Service, slices: &[&EndpointSlice]) -> ServiceRecord {
     let spec = service.spec.clone().unwrap_or_default();
     if spec.type_.as_deref() == Some("ExternalName") {
@@ -479,7 +493,7 @@ pub(super) fn record(service: &Service, slices: &[&EndpointSlice]) -> ServiceRec
                 let host = endpoint.hostname.clone().filter(|name| !name.is_empty());
                 for address in endpoint.addresses.iter().filter_map(|text| text.parse().ok()) {
                     let is_same = |known: &&mut dns::Endpoint| known.address == address && known.host == host;
-                    // In two slices, each with some of its ports.
+                    // An endpoint may be in two slices, each with some of its ports.
                     if let Some(known) = endpoints.iter_mut().find(is_same) {
                         let new = of_slice.iter().filter(|port| !known.ports.contains(port));
                         let new: Vec<_> = new.cloned().collect();
@@ -538,7 +552,7 @@ mod tests {
         service
     }
 
-    /// The last numbers of the addresses of a port's backends.
+    /// Returns the last octet of the address of each backend of a port.
     fn backends_of(service: &proxy::Service) -> Vec<u8> {
         let last = |backend: &Backend| match backend.address.ip() {
             IpAddr::V4(ip) => ip.octets()[3],
@@ -547,11 +561,11 @@ mod tests {
         service.ports[0].backends.iter().map(last).collect()
     }
 
-    fn here() -> Place {
-        Place {
+    fn here() -> NodeLocation {
+        NodeLocation {
             node: "here".into(),
             zone: Some("east".into()),
-            ..Place::default()
+            ..NodeLocation::default()
         }
     }
 
@@ -608,11 +622,11 @@ mod tests {
         let slice: EndpointSlice = parse(json!({"addressType": "IPv4", "endpoints": [
             {"addresses": ["10.1.0.1"], "nodeName": "here"}
         ]}));
-        let there = Place {
+        let there = NodeLocation {
             node: "there".into(),
             ..here()
         };
-        let excluded = Place {
+        let excluded = NodeLocation {
             is_excluded: true,
             ..here()
         };
@@ -664,7 +678,7 @@ mod tests {
         let mut both = object.clone();
         both.spec.as_mut().expect("spec").internal_traffic_policy = Some("Local".into());
         assert_eq!(backends_of(&only(service("n/s", &both, &[&slice], &here()))), [1]);
-        let nobody = Place {
+        let nobody = NodeLocation {
             node: "elsewhere".into(),
             ..here()
         };
@@ -733,13 +747,13 @@ mod tests {
             let endpoints: Vec<_> = published.iter().map(|ip| json!({ "addresses": [ip] })).collect();
             let slice: EndpointSlice =
                 parse(json!({"addressType": "IPv4", "ports": [{"port": 6443}], "endpoints": endpoints}));
-            let place = Place {
+            let location = NodeLocation {
                 address: now.parse().ok(),
                 addresses: vec!["127.0.0.1".parse().unwrap(), "192.0.2.9".parse().unwrap()],
                 server: "127.0.0.1:6443".parse().ok(),
                 ..here()
             };
-            let service = only(service(name, &object, &[&slice], &place));
+            let service = only(service(name, &object, &[&slice], &location));
             let backends = service.ports[0].backends.iter();
             backends.map(|one| one.address.to_string()).collect::<Vec<_>>()
         };
@@ -789,7 +803,7 @@ mod tests {
             "spec": {"clusterIP": "10.96.0.5", "clusterIPs": ["10.96.0.5"], "sessionAffinity": "ClientIP",
                 "ports": [{"name": "web", "port": 80, "nodePort": 30080}, {"name": "other", "port": 81}]}
         }));
-        let value = only(service("n/s", &object, &[&slice()], &Place::default()));
+        let value = only(service("n/s", &object, &[&slice()], &NodeLocation::default()));
         assert_eq!(value.addresses.len(), 1);
         assert_eq!(value.affinity, Some(Duration::from_secs(10_800)));
         assert_eq!(value.ports[0].node_port, Some(30080));
@@ -812,7 +826,7 @@ mod tests {
     fn a_headless_service_is_only_in_dns() {
         let object: Service = parse(json!({"spec": {"clusterIP": "None", "ports": [{"port": 80}]}}));
         assert_eq!(
-            service("n/s", &object, &[&slice()], &Place::default()),
+            service("n/s", &object, &[&slice()], &NodeLocation::default()),
             Proxied::default()
         );
         // Pods whose port of the same name has another number are in another slice; one is in both.

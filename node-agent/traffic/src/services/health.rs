@@ -1,4 +1,4 @@
-//! Health-check node ports: where a load balancer asks whether this node has endpoints of a service whose outside traffic
+//! Health-check node ports, where a load balancer asks whether this node has endpoints of a Service whose external traffic
 //! policy is `Local`.
 
 use std::{
@@ -21,13 +21,13 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-/// A request's headers must have come by then.
+/// The timeout for reading a request's headers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// More than any load balancer's request.
-const MOST_HEADER_BYTES: usize = 8192;
+const MAX_HEADER_BYTES: usize = 8192;
 
-struct Health {
+struct HealthPort {
     port: u16,
     endpoints: Arc<AtomicUsize>,
     _task: AbortOnDropHandle<()>,
@@ -36,13 +36,13 @@ struct Health {
 
 /// The health-check ports that are listened on, by service.
 #[derive(Default)]
-pub(super) struct Healths(HashMap<String, Health>);
+pub(super) struct HealthPorts(HashMap<String, HealthPort>);
 
-impl Healths {
+impl HealthPorts {
     /// Makes `name` answer on this port with this many endpoints, or not at all.
     ///
     /// # Errors
-    /// When the port can't be listened on, with its address.
+    /// The port cannot be bound. The error comes with its address.
     pub async fn set(
         &mut self,
         name: &str,
@@ -80,7 +80,7 @@ impl Healths {
                 }
             }
         });
-        let health = Health {
+        let health = HealthPort {
             port,
             endpoints,
             _task: AbortOnDropHandle::new(task),
@@ -96,7 +96,7 @@ pub(super) fn everywhere(port: u16) -> SocketAddr {
     SocketAddr::from(([0_u16; 8], port))
 }
 
-/// On all addresses of the host; without IPv6, on those of IPv4.
+/// Listens on all addresses of the host, or on those of IPv4 if it has no IPv6.
 async fn listen(port: u16) -> Result<TcpListener, (SocketAddr, io::Error)> {
     let all = everywhere(port);
     match TcpListener::bind(all).await {
@@ -108,7 +108,7 @@ async fn listen(port: u16) -> Result<TcpListener, (SocketAddr, io::Error)> {
     }
 }
 
-/// What kube-proxy answers.
+/// Returns the response that kube-proxy gives.
 fn answer(service: &str, endpoints: usize) -> String {
     let (namespace, name) = service.split_once('/').unwrap_or_default();
     let body = serde_json::json!({
@@ -129,11 +129,11 @@ fn answer(service: &str, endpoints: usize) -> String {
     )
 }
 
-/// Answers one request, whatever it asks.
+/// Answers one request, regardless of its method and path.
 async fn serve(mut stream: TcpStream, answer: String, _permit: Permit) -> io::Result<()> {
     let mut request = Vec::new();
     while !request.windows(4).any(|end| end == b"\r\n\r\n") {
-        if request.len() > MOST_HEADER_BYTES || stream.read_buf(&mut request).await? == 0 {
+        if request.len() > MAX_HEADER_BYTES || stream.read_buf(&mut request).await? == 0 {
             return Ok(());
         }
     }
@@ -157,23 +157,26 @@ mod tests {
     async fn a_load_balancer_learns_whether_there_are_endpoints_here() {
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = free.local_addr().unwrap().port();
-        let mut healths = Healths::default();
-        let (_, error) = healths.set("default/web", Some((port, 1))).await.unwrap_err();
+        let mut health_ports = HealthPorts::default();
+        let (_, error) = health_ports
+            .set("default/web", Some((port, 1)))
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         drop(free);
-        healths.set("default/web", Some((port, 2))).await.unwrap();
+        health_ports.set("default/web", Some((port, 2))).await.unwrap();
         let healthy = get(port).await.unwrap();
         assert!(
             healthy.starts_with("HTTP/1.1 200 ") && healthy.contains("\"localEndpoints\":2"),
             "{healthy}"
         );
-        healths.set("default/web", Some((port, 0))).await.unwrap();
+        health_ports.set("default/web", Some((port, 0))).await.unwrap();
         let empty = get(port).await.unwrap();
         assert!(
             empty.starts_with("HTTP/1.1 503 ") && empty.contains("Endpoint-Weight: 0\r\n"),
             "{empty}"
         );
-        healths.set("default/web", None).await.unwrap();
+        health_ports.set("default/web", None).await.unwrap();
         tokio::task::yield_now().await;
         assert!(get(port).await.is_err());
     }
@@ -183,8 +186,8 @@ mod tests {
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = free.local_addr().unwrap().port();
         drop(free);
-        let mut healths = Healths::default();
-        healths.set("default/web", Some((port, 1))).await.unwrap();
+        let mut health_ports = HealthPorts::default();
+        health_ports.set("default/web", Some((port, 1))).await.unwrap();
         let mut silent = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let mut partial = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         partial.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();

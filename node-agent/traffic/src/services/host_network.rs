@@ -34,7 +34,7 @@ pub(crate) fn is_outside(context: &Context, pod: &Pod) -> bool {
     context.config.rootless && pod::host_network(pod)
 }
 
-/// Tells such a pod what cannot work for it.
+/// Emits an event with the limits of such a pod.
 pub(crate) fn warn_of_limits(context: &Context, pod: &Pod) {
     if !is_outside(context, pod) {
         return;
@@ -142,7 +142,7 @@ pub(crate) struct Requests {
 struct Request {
     path: PathBuf,
     file: HostsFile,
-    /// Gets the address of cluster DNS on the host's loopback.
+    /// Receives the address of cluster DNS on the host's loopback.
     reply: oneshot::Sender<Option<SocketAddr>>,
 }
 
@@ -233,7 +233,7 @@ struct Update {
 }
 
 impl Files {
-    /// Carries out the next update, and then answers its pods. Blocks.
+    /// Applies the next update, and then answers its pods. Blocks.
     fn write(&self, server: Option<SocketAddr>, domain: &str) {
         let mut known = self.known.lock();
         let Update { requests, records } = self.next.lock().take().unwrap_or_default();

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Service;
 
-/// Variables for the services of the pod's namespace (`all` false: only the API server's), and always those of
-/// `default/kubernetes`.
+/// Returns the variables for `default/kubernetes` and, if `all` is set, for the Services of the pod's namespace.
 pub(crate) fn variables<'a>(
     services: impl Iterator<Item = &'a Service>,
     namespace: &str,

@@ -42,8 +42,8 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use self::{
-    announce::Announcer, balancer::Balancers, convert::Place, health::Healths, reserved::Reservations,
-    retry::Retries,
+    announce::Announcer, balancer::Balancers, convert::NodeLocation, health::HealthPorts,
+    reserved::Reservations, retry::Retries,
 };
 use crate::context::Context;
 
@@ -71,7 +71,7 @@ impl Default for Table {
 }
 
 impl Table {
-    /// Service links of a pod. Waits for the first list of services. `api` replaces the cluster address of the API server.
+    /// Returns a pod's service links. Waits for the first list of Services. `api` replaces the cluster address of the API server.
     async fn links(&self, pod: &Pod, api: Option<SocketAddr>) -> BTreeMap<String, String> {
         let mut synced = self.synced.subscribe();
         let _ = synced.wait_for(|synced| *synced).await;
@@ -105,15 +105,15 @@ pub(crate) async fn links(context: &Context, table: &Table, pod: &Pod) -> BTreeM
     table.links(pod, api).await
 }
 
-/// Where services go.
+/// The consumers of Services.
 #[derive(Clone)]
 pub(crate) struct Outputs {
     pub proxy: Arc<Proxy>,
     pub dns: Arc<Dns>,
 }
 
-/// Watches until the agent ends. Services are carried over once `outputs` is there. What is returned resolves after the stop, when this
-/// node no longer answers for addresses that another one may have.
+/// Watches until the agent stops, and applies Services once `outputs` is set. The receiver resolves after the stop, when this node has
+/// released the addresses that another node may take over.
 pub(crate) fn start(
     context: Arc<Context>,
     table: Arc<Table>,
@@ -125,24 +125,24 @@ pub(crate) fn start(
     announcing
 }
 
-/// Both kinds, as the watches have them.
+/// The watched Services and EndpointSlices.
 #[derive(Default)]
-struct Known {
+struct ServiceCache {
     services: BTreeMap<String, Arc<Service>>,
     /// By service, then by slice name.
     slices: BTreeMap<String, BTreeMap<String, EndpointSlice>>,
     services_listed: bool,
     slices_listed: bool,
     /// Where this node is.
-    place: Place,
+    location: NodeLocation,
 }
 
-/// What has been made of services.
-struct Made {
-    /// Names the proxy knows.
+/// The state that has been applied for Services.
+struct AppliedState {
+    /// The names of the services in the proxy.
     proxied: BTreeSet<String>,
-    healths: Healths,
-    /// Services with ports nobody serves, which have been told so.
+    health_ports: HealthPorts,
+    /// The Services that have been warned of unsupported ports.
     warned: BTreeSet<String>,
     announcer: Announcer,
     balancers: Balancers,
@@ -163,21 +163,21 @@ async fn run(
     let mut slices = skiff_node_client::retry::watch(slices, slice_config);
     let mut own = context.node.object.subscribe();
     own.mark_changed();
-    let mut known = Known::default();
-    known.place.node.clone_from(&context.node.name);
-    known
-        .place
+    let mut cache = ServiceCache::default();
+    cache.location.node.clone_from(&context.node.name);
+    cache
+        .location
         .node_port_addresses
         .clone_from(&context.config.node_port_addresses);
-    known.place.server = context.node.server_here();
-    known.place.address = Some(context.node.host_ip());
-    known.place.addresses = own_addresses();
+    cache.location.server = context.node.server_here();
+    cache.location.address = Some(context.node.host_ip());
+    cache.location.addresses = own_addresses();
     let mut listing_services: BTreeMap<String, Arc<Service>> = BTreeMap::new();
     let mut listing_slices: Vec<EndpointSlice> = Vec::new();
     let mut dirty: BTreeSet<String> = BTreeSet::new();
-    let mut made = Made {
+    let mut applied = AppliedState {
         proxied: BTreeSet::new(),
-        healths: Healths::default(),
+        health_ports: HealthPorts::default(),
         warned: BTreeSet::new(),
         announcer,
         balancers: Balancers::start(Arc::clone(&context)),
@@ -197,26 +197,26 @@ async fn run(
                     listing_services.insert(key(&service), Arc::new(service));
                 }
                 Event::InitDone => {
-                    dirty.extend(known.services.keys().cloned());
-                    known.services = std::mem::take(&mut listing_services);
-                    dirty.extend(known.services.keys().cloned());
-                    known.services_listed = true;
+                    dirty.extend(cache.services.keys().cloned());
+                    cache.services = std::mem::take(&mut listing_services);
+                    dirty.extend(cache.services.keys().cloned());
+                    cache.services_listed = true;
                     services_changed = true;
-                    table.services.write().clone_from(&known.services);
+                    table.services.write().clone_from(&cache.services);
                     table.synced.send_replace(true);
                 }
                 Event::Apply(service) => {
                     let key = key(&service);
                     let service = Arc::new(service);
                     table.services.write().insert(key.clone(), Arc::clone(&service));
-                    known.services.insert(key.clone(), service);
+                    cache.services.insert(key.clone(), service);
                     services_changed = true;
                     dirty.insert(key);
                 }
                 Event::Delete(service) => {
                     let key = key(&service);
                     table.services.write().remove(&key);
-                    known.services.remove(&key);
+                    cache.services.remove(&key);
                     services_changed = true;
                     dirty.insert(key);
                 }
@@ -225,29 +225,29 @@ async fn run(
                 Event::Init => listing_slices.clear(),
                 Event::InitApply(slice) => listing_slices.push(slice),
                 Event::InitDone => {
-                    dirty.extend(known.slices.keys().cloned());
-                    known.slices.clear();
+                    dirty.extend(cache.slices.keys().cloned());
+                    cache.slices.clear();
                     for slice in std::mem::take(&mut listing_slices) {
-                        dirty.extend(known.add(slice));
+                        dirty.extend(cache.add(slice));
                     }
-                    known.slices_listed = true;
+                    cache.slices_listed = true;
                 }
-                Event::Apply(slice) => dirty.extend(known.add(slice)),
-                Event::Delete(slice) => dirty.extend(known.remove(&slice)),
+                Event::Apply(slice) => dirty.extend(cache.add(slice)),
+                Event::Delete(slice) => dirty.extend(cache.remove(&slice)),
             },
             Ok(()) = own.changed() => {
                 let Some(node) = own.borrow_and_update().clone() else { continue };
-                made.reservations.note_node(&node);
-                let place = Place {
+                applied.reservations.note_node(&node);
+                let location = NodeLocation {
                     zone: node.labels().get(ZONE).cloned(),
                     is_excluded: node.labels().contains_key(EXCLUDED),
                     address: Some(context.node.host_ip()),
                     addresses: own_addresses(),
-                    ..known.place.clone()
+                    ..cache.location.clone()
                 };
-                if known.place != place {
-                    known.place = place;
-                    dirty.extend(known.services.keys().cloned());
+                if cache.location != location {
+                    cache.location = location;
+                    dirty.extend(cache.services.keys().cloned());
                 }
             }
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
@@ -257,42 +257,43 @@ async fn run(
             () = table.subscription.requested.notified() => {}
             changed = outputs.changed(), if waiting => waiting = changed.is_ok() && outputs.borrow().is_none(),
         }
-        let ready = known.services_listed && known.slices_listed && made.reservations.is_ready();
+        let ready = cache.services_listed && cache.slices_listed && applied.reservations.is_ready();
         let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
             continue;
         };
         // The Ingress listens once it has its Services. A load balancer that had its port before a restart gets there first.
-        if is_first && made.reservations.is_ingress_waiting() {
+        if is_first && applied.reservations.is_ingress_waiting() {
             table.subscription.requested.notify_one();
         } else {
-            table.subscription.publish(&known, &dirty);
+            table.subscription.publish(&cache, &dirty);
         }
         if is_first {
-            // In one step: a name that is missing would be taken for one that does not exist.
-            outputs.dns.replace(known.records());
+            // Replaced at once, because a name that is briefly missing would be reported as nonexistent.
+            outputs.dns.replace(cache.records());
         }
         let has_new_claims = std::mem::take(&mut services_changed);
         dirty.extend(
-            made.reservations
-                .update(&context, &known, has_new_claims, &outputs.proxy)
+            applied
+                .reservations
+                .update(&context, &cache, has_new_claims, &outputs.proxy)
                 .await,
         );
         let changed = is_first || !dirty.is_empty();
         if let Some(network) = context.network_now().filter(|_| changed) {
             network
-                .set_host_addresses(HostAddresses::Services, known.host_addresses())
+                .set_host_addresses(HostAddresses::Services, cache.host_addresses())
                 .await;
         }
         for name in std::mem::take(&mut dirty) {
-            let listening = carry_over(&context, &known, &name, &outputs, &mut made).await;
-            retries.note(&name, listening, tokio::time::Instant::now());
+            let listening = apply_service(&context, &cache, &name, &outputs, &mut applied).await;
+            retries.record(&name, listening, tokio::time::Instant::now());
         }
         if changed {
-            made.balancers.publish(&context);
+            applied.balancers.publish(&context);
         }
         names
             .update(&context, &table.host_pods, &outputs.dns, changed, || {
-                known.records()
+                cache.records()
             })
             .await;
         if std::mem::take(&mut is_first) {
@@ -305,40 +306,40 @@ async fn run(
     }
 }
 
-/// All addresses of this machine.
+/// Returns all addresses of this machine.
 fn own_addresses() -> Vec<IpAddr> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let addresses = interfaces.filter_map(|interface| {
         let address = interface.address?;
-        let v4 = address.as_sockaddr_in().map(|known| known.ip().into());
+        let v4 = address.as_sockaddr_in().map(|cache| cache.ip().into());
         v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
     });
     addresses.collect()
 }
 
-/// Hands a service as it is now to the proxy and to DNS. False: one of its ports could not be listened on.
-async fn carry_over(
+/// Applies a Service's current state to the proxy and to DNS. Returns false if one of its ports could not be bound.
+async fn apply_service(
     context: &Context,
-    known: &Known,
+    cache: &ServiceCache,
     name: &str,
     outputs: &Outputs,
-    made: &mut Made,
+    applied: &mut AppliedState,
 ) -> bool {
-    let service = known.services.get(name);
-    let slices = known.slices_of(name);
+    let service = cache.services.get(name);
+    let slices = cache.slices_of(name);
     let record = service.map(|service| convert::record(service, &slices));
     outputs.dns.set(name, record);
     let announced = service.and_then(|service| {
-        let address = convert::announced(service, &slices, &known.place)?;
+        let address = convert::announced(service, &slices, &cache.location)?;
         Some((address, Arc::clone(service)))
     });
-    made.announcer.set(name, announced);
+    applied.announcer.set(name, announced);
     let proxied = service
-        .map(|service| convert::service(name, service, &slices, &known.place))
+        .map(|service| convert::service(name, service, &slices, &cache.location))
         .unwrap_or_default();
-    // What goes is closed first: an address may move from one of the two to the other.
+    // Removed services are closed first, because an address may move from one to another.
     for name in convert::names(name) {
-        if !proxied.services.iter().any(|service| service.name == name) && made.proxied.remove(&name) {
+        if !proxied.services.iter().any(|service| service.name == name) && applied.proxied.remove(&name) {
             outputs.proxy.remove(&name).await;
         }
     }
@@ -347,25 +348,25 @@ async fn carry_over(
     let ports = proxied.services.iter().filter(|_| balanced.is_some());
     let ports = balancer::merge(ports.flat_map(|service| &service.ports));
     for service in proxied.services {
-        made.proxied.insert(service.name.clone());
+        applied.proxied.insert(service.name.clone());
         if let Err(error) = outputs.proxy.set(service).await {
             failures.push(skiff_error_chain::chain(&error));
         }
     }
-    let obstacle = balancer::obstacle(context, &outputs.proxy, &known.services, name, &ports).await;
+    let obstacle = balancer::obstacle(context, &outputs.proxy, &cache.services, name, &ports).await;
     let uid = balanced.and_then(|service| service.uid());
-    made.balancers.set(name, uid.filter(|_| obstacle.is_none()));
+    applied.balancers.set(name, uid.filter(|_| obstacle.is_none()));
     failures.extend(obstacle);
     let reserved = proxied.health.and_then(|(port, _)| {
         let address = health::everywhere(port);
-        let checked = made
+        let checked = applied
             .reservations
             .rules
             .check(Claimant::HostPort, Protocol::Tcp, address);
         Some((address, checked.err()?.into()))
     });
-    let health = made
-        .healths
+    let health = applied
+        .health_ports
         .set(name, proxied.health.filter(|_| reserved.is_none()))
         .await;
     if let Some((address, error)) = reserved.or(health.err()) {
@@ -374,12 +375,12 @@ async fn carry_over(
         ));
     }
     let Some(service) = service else {
-        made.warned.remove(name);
+        applied.warned.remove(name);
         return true;
     };
     if !convert::has_unserved_ports(service) {
-        made.warned.remove(name);
-    } else if made.warned.insert(name.to_owned()) {
+        applied.warned.remove(name);
+    } else if applied.warned.insert(name.to_owned()) {
         let message = "SCTP ports are not supported: skiff proxies only TCP and UDP".to_owned();
         context
             .node
@@ -396,7 +397,7 @@ async fn carry_over(
     failures.is_empty()
 }
 
-impl Known {
+impl ServiceCache {
     fn slices_of(&self, service: &str) -> Vec<&EndpointSlice> {
         self.slices
             .get(service)
@@ -411,10 +412,10 @@ impl Known {
             .services
             .values()
             .flat_map(|service| convert::external_addresses(service));
-        external.chain(self.place.addresses.iter().copied()).collect()
+        external.chain(self.location.addresses.iter().copied()).collect()
     }
 
-    /// What DNS says of all services.
+    /// Returns the DNS records of all Services.
     fn records(&self) -> BTreeMap<String, ServiceRecord> {
         let record = |(name, service): (&String, &Arc<Service>)| {
             (name.clone(), convert::record(service, &self.slices_of(name)))
@@ -422,7 +423,7 @@ impl Known {
         self.services.iter().map(record).collect()
     }
 
-    /// Adds or replaces a slice; returns its service, and before it the one that had the slice until now.
+    /// Adds or replaces a slice. Returns its previous Service, if any, and then its current one.
     fn add(&mut self, slice: EndpointSlice) -> impl Iterator<Item = String> + use<> {
         let before = self.remove(&slice);
         let owner = owner(&slice);
@@ -433,7 +434,7 @@ impl Known {
         before.into_iter().chain([owner])
     }
 
-    /// Removes a slice; returns the service that had it, whatever its label says now.
+    /// Removes a slice, and returns the Service that had it, regardless of its current label.
     fn remove(&mut self, slice: &EndpointSlice) -> Option<String> {
         let name = slice.name_any();
         let namespace = format!("{}/", namespace(slice));
@@ -453,7 +454,7 @@ impl Known {
     }
 }
 
-/// What a port has done, as `skiff services` reads it. Times in microseconds.
+/// Returns a port's traffic as `skiff services` reads it. Times are in microseconds.
 pub(crate) fn report(port: &PortReport) -> serde_json::Value {
     let micros = |time: Option<Duration>| time.map(|time| time.as_micros() as u64);
     let backends = port.backends.iter().map(|backend| {
@@ -499,11 +500,11 @@ mod tests {
                 json!({"metadata": {"name": "s", "namespace": "n", "labels": labels}, "addressType": "IPv4"});
             serde_json::from_value(slice).expect("slice")
         };
-        let mut known = Known::default();
-        assert_eq!(Vec::from_iter(known.add(slice("a"))), ["n/a"]);
-        assert_eq!(Vec::from_iter(known.add(slice("b"))), ["n/a", "n/b"]);
-        assert_eq!(Vec::from_iter(known.slices.keys()), ["n/b"]);
-        assert_eq!(known.remove(&slice("a")).as_deref(), Some("n/b"));
-        assert!(known.slices.is_empty());
+        let mut cache = ServiceCache::default();
+        assert_eq!(Vec::from_iter(cache.add(slice("a"))), ["n/a"]);
+        assert_eq!(Vec::from_iter(cache.add(slice("b"))), ["n/a", "n/b"]);
+        assert_eq!(Vec::from_iter(cache.slices.keys()), ["n/b"]);
+        assert_eq!(cache.remove(&slice("a")).as_deref(), Some("n/b"));
+        assert!(cache.slices.is_empty());
     }
 }

@@ -1,44 +1,44 @@
-//! When services that could not be listened on are tried again: a port of the host may be taken by somebody else, who
-//! goes without telling us.
+//! Schedules retries for Services whose ports could not be bound. Another process may hold a host port, and there is no
+//! notification when it releases it.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-/// Pause after the first failure; doubles up to [`LONGEST`].
-const FIRST: Duration = Duration::from_secs(1);
-/// See [`FIRST`].
-const LONGEST: Duration = Duration::from_secs(30);
+/// The delay after the first failure; doubles up to [`MAX_DELAY`].
+const FIRST_DELAY: Duration = Duration::from_secs(1);
+/// See [`FIRST_DELAY`].
+const MAX_DELAY: Duration = Duration::from_secs(30);
 
-/// The services that wait for another try.
+/// The Services that wait for a retry.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    /// By service: when, and the pause that led there.
+    /// By Service: the time of the retry, and the delay that led to it.
     waiting: BTreeMap<String, (Instant, Duration)>,
 }
 
 impl Retries {
-    /// Takes note of how a try ended. A failure before its time (the service has changed) does not make the pause
-    /// longer.
-    pub fn note(&mut self, name: &str, listening: bool, now: Instant) {
+    /// Records the result of an attempt. A failure before the retry is due (the Service has changed) does not increase the
+    /// delay.
+    pub fn record(&mut self, name: &str, listening: bool, now: Instant) {
         if listening {
             self.waiting.remove(name);
             return;
         }
-        let pause = match self.waiting.get(name) {
-            None => FIRST,
-            Some((at, pause)) if *at <= now => skiff_backoff::doubled(*pause, LONGEST),
-            Some((_, pause)) => *pause,
+        let delay = match self.waiting.get(name) {
+            None => FIRST_DELAY,
+            Some((at, delay)) if *at <= now => skiff_backoff::doubled(*delay, MAX_DELAY),
+            Some((_, delay)) => *delay,
         };
-        self.waiting.insert(name.to_owned(), (now + pause, pause));
+        self.waiting.insert(name.to_owned(), (now + delay, delay));
     }
 
-    /// When the next try is due.
+    /// Returns when the next retry is due.
     pub fn next(&self) -> Option<Instant> {
         self.waiting.values().map(|(at, _)| *at).min()
     }
 
-    /// The services whose time has come.
+    /// Returns the Services whose retry is due.
     pub fn due(&self, now: Instant) -> Vec<String> {
         let due = self.waiting.iter().filter(|(_, (at, _))| *at <= now);
         due.map(|(name, _)| name.clone()).collect()
@@ -56,7 +56,7 @@ mod tests {
         assert_eq!(retries.next(), None);
         let mut pauses = Vec::new();
         for _ in 0..7 {
-            retries.note("n/s", false, now);
+            retries.record("n/s", false, now);
             let next = retries.next().expect("a time");
             pauses.push((next - now).as_secs());
             assert!(retries.due(now).is_empty());
@@ -64,7 +64,7 @@ mod tests {
             assert_eq!(retries.due(now), ["n/s"]);
         }
         assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
-        retries.note("n/s", true, now);
+        retries.record("n/s", true, now);
         assert_eq!(retries.next(), None);
     }
 
@@ -72,8 +72,8 @@ mod tests {
     fn a_change_of_the_service_is_no_reason_to_wait_longer() {
         let mut retries = Retries::default();
         let now = Instant::now();
-        retries.note("n/s", false, now);
-        retries.note("n/s", false, now);
-        assert_eq!(retries.next(), Some(now + FIRST));
+        retries.record("n/s", false, now);
+        retries.record("n/s", false, now);
+        assert_eq!(retries.next(), Some(now + FIRST_DELAY));
     }
 }

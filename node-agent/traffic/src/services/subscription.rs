@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use skiff_netns_proxy::{Backend, Protocol};
 use tokio::sync::{Notify, watch};
 
-use super::{Known, convert};
+use super::{ServiceCache, convert};
 
 /// A Service as a backend.
 #[derive(Debug, PartialEq)]
@@ -52,14 +52,14 @@ impl Subscription {
     }
 
     /// Resolves the requested Services that are new or `dirty`.
-    pub(super) fn publish(&self, known: &Known, dirty: &BTreeSet<String>) {
+    pub(super) fn publish(&self, cache: &ServiceCache, dirty: &BTreeSet<String>) {
         let wanted = self.wanted.lock();
         self.resolved.send_if_modified(|services| {
             services.retain(|name, _| wanted.contains(name));
             let mut changed = false;
             for name in wanted.iter() {
                 if dirty.contains(name) || !services.contains_key(name) {
-                    let new = Arc::new(resolve(known, name));
+                    let new = Arc::new(resolve(cache, name));
                     changed |= services.insert(name.clone(), Arc::clone(&new)) != Some(new);
                 }
             }
@@ -68,11 +68,11 @@ impl Subscription {
     }
 }
 
-fn resolve(known: &Known, name: &str) -> Resolved {
-    let Some(spec) = known.services.get(name).and_then(|service| service.spec.as_ref()) else {
+fn resolve(cache: &ServiceCache, name: &str) -> Resolved {
+    let Some(spec) = cache.services.get(name).and_then(|service| service.spec.as_ref()) else {
         return Resolved::Missing;
     };
-    if let Some(annotation) = crate::access::access_rule(&known.services[name].metadata) {
+    if let Some(annotation) = crate::access::access_rule(&cache.services[name].metadata) {
         return Resolved::Restricted(annotation);
     }
     if spec.type_.as_deref() == Some("ExternalName") {
@@ -82,9 +82,9 @@ fn resolve(known: &Known, name: &str) -> Resolved {
         Some(family) if family == "IPv6" => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
-    let slices = convert::of_family(&known.slices_of(name), family);
+    let slices = convert::of_family(&cache.slices_of(name), family);
     let ports = spec.ports.iter().flatten();
     let ports = ports.filter(|port| convert::protocol(port.protocol.as_deref()) == Some(Protocol::Tcp));
-    let backends = |port| convert::backends(port, &slices, convert::Reach::Cluster(&known.place));
+    let backends = |port| convert::backends(port, &slices, convert::Reach::Cluster(&cache.location));
     Resolved::Ports(ports.map(|port| (port.clone(), backends(port))).collect())
 }

@@ -28,7 +28,7 @@ use super::{
     signal::{self, Signal},
 };
 
-/// Each takes a connection.
+/// The limit on concurrent reads, each of which takes a connection.
 pub(super) const MAX_READS: usize = 4;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause of a failed read before it returns to the queue.

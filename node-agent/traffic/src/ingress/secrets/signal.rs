@@ -27,7 +27,7 @@ pub(super) enum Signal {
     Changed(HashSet<u16>),
     /// Any may have changed.
     Reset,
-    /// The server is too old to tell, until another signal comes.
+    /// The server is too old to signal changes. Holds until the next signal.
     Unavailable,
 }
 
@@ -46,7 +46,7 @@ struct Follower {
     delay: Duration,
 }
 
-/// Yields signals for ever. After a failure it resumes at the last revision.
+/// Yields signals forever. After a failure it resumes at the last revision.
 pub(super) fn follow(client: Client) -> BoxStream<'static, Signal> {
     let follower = Follower {
         client,

@@ -126,7 +126,7 @@ impl<'a> Translator<'a> {
         table.push(ingress, host, path, service.unwrap_or_default(), target);
     }
 
-    /// Says how a route would take requests from another namespace that was there first.
+    /// Describes how a route would take requests from a namespace with an earlier claim.
     fn intrusion(&self, table: &Table<'a>, route: &SourceRoute<'a>) -> Option<String> {
         let SourceRoute {
             standing, host, path, ..

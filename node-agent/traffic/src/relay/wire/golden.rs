@@ -1,4 +1,4 @@
-//! The bytes that agents of earlier releases send inside TLS: today's code reads them and writes the same.
+//! Tests that the bytes which agents of earlier releases send inside TLS are still read and written unchanged.
 
 use tokio::io::{DuplexStream, duplex};
 
@@ -16,7 +16,7 @@ async fn after(bytes: &[u8]) -> (DuplexStream, DuplexStream) {
     (near, far)
 }
 
-/// Sends `line` on an agreed stream and returns the peer's data.
+/// Sends `line` on an accepted stream and returns the peer's data.
 async fn exchange(connection: DuplexStream, line: &str) -> String {
     let mut stream = Stream::new(connection, mpsc::unbounded_channel().0.downgrade());
     stream.write_all(line.as_bytes()).await.unwrap();
@@ -31,10 +31,10 @@ async fn frames_of_0_1_0_are_read_and_written_in_both_roles() {
     let refusals = [libc::ECONNREFUSED, libc::EACCES];
 
     let (mut server, mut peer) = after(DIALLER).await;
-    let question = asked(&mut server).await.unwrap();
-    assert_eq!(question.purpose, Purpose::Stream);
-    assert_eq!(question.backend.to_string(), "10.42.1.2:9000");
-    assert_eq!(question.client.ip().to_string(), "10.42.0.2");
+    let request = read_request(&mut server).await.unwrap();
+    assert_eq!(request.purpose, Purpose::Stream);
+    assert_eq!(request.backend.to_string(), "10.42.1.2:9000");
+    assert_eq!(request.client.ip().to_string(), "10.42.0.2");
     for number in refusals {
         answer(&mut server, Err(&io::Error::from_raw_os_error(number)))
             .await
@@ -48,11 +48,11 @@ async fn frames_of_0_1_0_are_read_and_written_in_both_roles() {
 
     let (mut dialler, mut peer) = after(SERVER).await;
     for number in refusals {
-        let refusal = ask(&mut dialler, question).await.unwrap().unwrap_err();
+        let refusal = ask(&mut dialler, request).await.unwrap().unwrap_err();
         assert_eq!(refusal.raw_os_error(), Some(number));
-        assert_eq!(asked(&mut peer).await.unwrap(), question);
+        assert_eq!(read_request(&mut peer).await.unwrap(), request);
     }
-    ask(&mut dialler, question).await.unwrap().unwrap();
+    ask(&mut dialler, request).await.unwrap().unwrap();
     assert_eq!(exchange(dialler, "question\n").await, "hello\n");
     let mut sent = Vec::new();
     peer.read_to_end(&mut sent).await.unwrap();
@@ -62,13 +62,13 @@ async fn frames_of_0_1_0_are_read_and_written_in_both_roles() {
 /// Version 2, of release 0.2.0, adds the pre-dial. This one is refused with `EAGAIN`, and then accepted.
 #[tokio::test]
 async fn frames_of_0_2_0_are_read_and_written_in_both_roles() {
-    const QUESTION: &[u8] = b"P\0\0\x1e192.0.2.7:30080 10.42.0.2:4000";
+    const REQUEST: &[u8] = b"P\0\0\x1e192.0.2.7:30080 10.42.0.2:4000";
     const ANSWERS: &[u8] = b"R\0\0\x0211A\0\0\0";
 
-    let (mut server, mut peer) = after(QUESTION).await;
-    let question = asked(&mut server).await.unwrap();
-    assert_eq!(question.purpose, Purpose::Predial);
-    assert_eq!(question.backend.to_string(), "192.0.2.7:30080");
+    let (mut server, mut peer) = after(REQUEST).await;
+    let request = read_request(&mut server).await.unwrap();
+    assert_eq!(request.purpose, Purpose::Predial);
+    assert_eq!(request.backend.to_string(), "192.0.2.7:30080");
     let unknown = io::Error::from_raw_os_error(libc::EAGAIN);
     answer(&mut server, Err(&unknown)).await.unwrap();
     answer(&mut server, Ok(())).await.unwrap();
@@ -78,11 +78,11 @@ async fn frames_of_0_2_0_are_read_and_written_in_both_roles() {
     assert_eq!(sent, ANSWERS);
 
     let (mut dialler, mut peer) = after(ANSWERS).await;
-    let refusal = ask(&mut dialler, question).await.unwrap().unwrap_err();
+    let refusal = ask(&mut dialler, request).await.unwrap().unwrap_err();
     assert_eq!(refusal.raw_os_error(), Some(libc::EAGAIN));
-    ask(&mut dialler, question).await.unwrap().unwrap();
+    ask(&mut dialler, request).await.unwrap().unwrap();
     drop(dialler);
     let mut sent = Vec::new();
     peer.read_to_end(&mut sent).await.unwrap();
-    assert_eq!(sent, QUESTION.repeat(2));
+    assert_eq!(sent, REQUEST.repeat(2));
 }

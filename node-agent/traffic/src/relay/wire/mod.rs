@@ -1,6 +1,6 @@
-//! One stream at a time over one connection between two agents, and the next one after it.
+//! The relay's framing. A connection between two agents carries one stream at a time, and is then reused.
 //!
-//! A frame is a byte that says what it is, three bytes of length, and that many bytes:
+//! A frame is one byte of type, three bytes of length, and the payload:
 //! ```text
 //! O  "backend client"   open: connect to the backend on behalf of the client        dialler ─►
 //! P  "address client"   pre-dial for a host listener at the address (version 2)      dialler ─►
@@ -10,7 +10,7 @@
 //! D  ""                 the next frame is an urgent byte                             both ways
 //! E  ""                 end of data in this direction: a half-close                  both ways
 //! ```
-//! Whoever does not know urgent bytes passes over the empty frame and takes them for ordinary ones.
+//! A peer without support for urgent bytes skips the empty frame and reads them as ordinary data.
 //! After an end in both directions, a refusal, or any answer to `P`, the connection can carry another stream. A connection that breaks before that
 //! is a reset.
 
@@ -38,20 +38,20 @@ const DATA: u8 = b'D';
 const END: u8 = b'E';
 
 const HEADER_BYTES: usize = 4;
-/// Data of a frame. A multiple of what a TLS record takes, less the header.
-const LONGEST_DATA: usize = 64 * 1024 - HEADER_BYTES;
-/// A question or an answer is a line of text.
-const LONGEST_LINE: usize = 256;
+/// The largest payload of a frame: a multiple of the TLS record size, less the header.
+const MAX_DATA_BYTES: usize = 64 * 1024 - HEADER_BYTES;
+/// The largest payload of a request or a reply, which is a line of text.
+const MAX_LINE_BYTES: usize = 256;
 
 /// A connection between two agents.
 pub(super) type Connection = TlsStream<ReadsAhead>;
 
-/// What frames go over: a [`Connection`], or in tests anything.
+/// The transport of frames: a [`Connection`], or any byte stream in tests.
 pub(super) trait Wire: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Wire for T {}
 
-/// The kind of a [`Question`].
+/// The kind of a [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// Open a stream to a pod.
@@ -63,7 +63,7 @@ pub(super) enum Purpose {
 
 /// A request of the dialling agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Question {
+pub(super) struct Request {
     pub purpose: Purpose,
     pub backend: SocketAddr,
     pub client: SocketAddr,
@@ -95,7 +95,7 @@ async fn write_line(connection: &mut impl Wire, kind: u8, text: &str) -> io::Res
 async fn read_line(connection: &mut impl Wire) -> io::Result<(u8, String)> {
     let mut head = [0; HEADER_BYTES];
     connection.read_exact(&mut head).await?;
-    if length_of(head) > LONGEST_LINE {
+    if length_of(head) > MAX_LINE_BYTES {
         return Err(malformed());
     }
     let mut text = vec![0; length_of(head)];
@@ -103,10 +103,10 @@ async fn read_line(connection: &mut impl Wire) -> io::Result<(u8, String)> {
     Ok((head[0], String::from_utf8(text).map_err(|_| malformed())?))
 }
 
-/// Asks the other agent for a stream. The outer error is one of the connection, the inner one the answer.
-pub(super) async fn ask(connection: &mut impl Wire, question: Question) -> io::Result<io::Result<()>> {
-    let text = format!("{} {}", question.backend, question.client);
-    let kind = match question.purpose {
+/// Sends a request and reads the reply. The outer error is the connection's, the inner one a refusal.
+pub(super) async fn ask(connection: &mut impl Wire, request: Request) -> io::Result<io::Result<()>> {
+    let text = format!("{} {}", request.backend, request.client);
+    let kind = match request.purpose {
         Purpose::Stream => OPEN,
         Purpose::Predial => PREDIAL,
     };
@@ -123,22 +123,22 @@ pub(super) async fn ask(connection: &mut impl Wire, question: Question) -> io::R
     }
 }
 
-/// Waits for the other agent to ask.
-pub(super) async fn asked(connection: &mut impl Wire) -> io::Result<Question> {
+/// Reads the peer's next request.
+pub(super) async fn read_request(connection: &mut impl Wire) -> io::Result<Request> {
     let (purpose, text) = match read_line(connection).await? {
         (OPEN, text) => (Purpose::Stream, text),
         (PREDIAL, text) => (Purpose::Predial, text),
         _ => return Err(malformed()),
     };
     let (backend, client) = text.split_once(' ').ok_or_else(malformed)?;
-    Ok(Question {
+    Ok(Request {
         purpose,
         backend: backend.parse().map_err(|_| malformed())?,
         client: client.parse().map_err(|_| malformed())?,
     })
 }
 
-/// Answers [`ask`].
+/// Replies to [`ask`].
 pub(super) async fn answer(connection: &mut impl Wire, outcome: Result<(), &io::Error>) -> io::Result<()> {
     match outcome {
         Ok(()) => write_line(connection, ACCEPTED, "").await,
@@ -152,34 +152,34 @@ pub(super) async fn answer(connection: &mut impl Wire, outcome: Result<(), &io::
     }
 }
 
-/// A stream that was agreed on. When both directions have ended, dropping it gives the connection back to where it came
-/// from; otherwise the connection is closed, which the other side sees as a reset.
+/// An accepted stream. Dropping it after both directions have ended returns the connection for reuse; otherwise the connection is
+/// closed, which the peer sees as a reset.
 pub(super) struct Stream<C: Wire = Connection> {
     connection: Option<C>,
-    home: mpsc::WeakUnboundedSender<C>,
-    /// Bytes of the header that have come, and how many.
+    recycle: mpsc::WeakUnboundedSender<C>,
+    /// The header bytes received so far, and their count.
     head: [u8; HEADER_BYTES],
     head_length: usize,
-    /// Data of the frame that is being read.
+    /// The unread payload bytes of the current frame.
     to_read: usize,
-    /// Whether it is an urgent byte, and whether the next one is.
+    /// Whether the current frame is an urgent byte, and whether the next one is.
     is_urgent: bool,
     next_is_urgent: bool,
     read_ended: bool,
-    /// The header that is being sent, from the first byte that is not out yet, and the data it still promises.
+    /// The header being sent, the offset of its first unsent byte, and the payload bytes still owed.
     to_send: [u8; HEADER_BYTES],
     sent: usize,
     to_write: usize,
     write_ended: bool,
-    /// The end mark is out as far as TLS; only a flush is missing.
+    /// TLS has accepted the end frame; only a flush is missing.
     end_written: bool,
 }
 
 impl<C: Wire> Stream<C> {
-    pub fn new(connection: C, home: mpsc::WeakUnboundedSender<C>) -> Self {
+    pub fn new(connection: C, recycle: mpsc::WeakUnboundedSender<C>) -> Self {
         Self {
             connection: Some(connection),
-            home,
+            recycle,
             head: [0; HEADER_BYTES],
             head_length: 0,
             to_read: 0,
@@ -199,7 +199,7 @@ impl<C: Wire> Stream<C> {
         Ok(Pin::new(connection))
     }
 
-    /// The next frame of data, or the end.
+    /// Reads headers up to the next data frame or the end frame.
     fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.to_read == 0 && !self.read_ended {
             let mut head = self.head;
@@ -217,7 +217,7 @@ impl<C: Wire> Stream<C> {
             self.head_length = 0;
             match self.head[0] {
                 DATA if length_of(self.head) == 0 => self.next_is_urgent = true,
-                DATA if length_of(self.head) <= LONGEST_DATA => {
+                DATA if length_of(self.head) <= MAX_DATA_BYTES => {
                     self.to_read = length_of(self.head);
                     self.is_urgent = std::mem::take(&mut self.next_is_urgent);
                 }
@@ -234,8 +234,8 @@ impl<C: Wire> Stream<C> {
         self.to_write = length;
     }
 
-    /// Takes note that TLS took this much of header and data; returns how much data that was.
-    fn took(&mut self, count: usize) -> usize {
+    /// Records that TLS accepted `count` bytes of header and payload, and returns how many were payload.
+    fn advance_write(&mut self, count: usize) -> usize {
         let of_header = count.min(HEADER_BYTES - self.sent);
         self.sent += of_header;
         let data = count - of_header;
@@ -255,7 +255,7 @@ impl<C: Wire> AsyncRead for Stream<C> {
         if this.read_ended {
             return Poll::Ready(Ok(()));
         }
-        // The rest of this frame and no more.
+        // Read no further than the end of this frame.
         let room = this.to_read.min(buffer.remaining());
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
         ready!(this.connection()?.poll_read(cx, &mut part))?;
@@ -277,9 +277,9 @@ impl<C: Wire> AsyncWrite for Stream<C> {
         }
         loop {
             if this.sent == HEADER_BYTES && this.to_write == 0 {
-                this.begin_frame(DATA, bytes.len().min(LONGEST_DATA));
+                this.begin_frame(DATA, bytes.len().min(MAX_DATA_BYTES));
             }
-            // A frame begun earlier promised this many bytes; the caller never takes bytes back.
+            // The header of a frame in progress announced this many bytes; the caller never retries with fewer.
             let part = &bytes[..bytes.len().min(this.to_write)];
             let (head, sent) = (this.to_send, this.sent);
             let slices = [IoSlice::new(&head[sent..]), IoSlice::new(part)];
@@ -287,7 +287,7 @@ impl<C: Wire> AsyncWrite for Stream<C> {
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            let data = this.took(count);
+            let data = this.advance_write(count);
             if data > 0 {
                 return Poll::Ready(Ok(data));
             }
@@ -306,7 +306,7 @@ impl<C: Wire> AsyncWrite for Stream<C> {
         if !this.end_written {
             if this.sent == HEADER_BYTES {
                 if this.to_write > 0 {
-                    // Promised data never came.
+                    // The announced payload was never written.
                     return Poll::Ready(Err(io::ErrorKind::InvalidInput.into()));
                 }
                 this.begin_frame(END, 0);
@@ -317,7 +317,7 @@ impl<C: Wire> AsyncWrite for Stream<C> {
                 if count == 0 {
                     return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
                 }
-                this.took(count);
+                this.advance_write(count);
             }
             this.end_written = true;
         }
@@ -341,9 +341,9 @@ impl<C: Wire> Drop for Stream<C> {
     fn drop(&mut self) {
         if self.read_ended
             && self.write_ended
-            && let (Some(connection), Some(home)) = (self.connection.take(), self.home.upgrade())
+            && let (Some(connection), Some(recycle)) = (self.connection.take(), self.recycle.upgrade())
         {
-            let _ = home.send(connection);
+            let _ = recycle.send(connection);
         }
     }
 }
@@ -365,7 +365,7 @@ mod tests {
 
     use super::{super::testing::pair, *};
 
-    const QUESTION: Question = Question {
+    const REQUEST: Request = Request {
         purpose: Purpose::Stream,
         backend: SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 1, 2)), 80),
         client: SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 0, 9)), 5000),
@@ -375,20 +375,20 @@ mod tests {
         [&header(kind, data.len()), data].concat()
     }
 
-    /// A stream whose other end sends these bytes and is gone, and where it would come home.
-    async fn fed(bytes: &[u8]) -> (Stream<DuplexStream>, Home) {
+    /// Returns a stream whose peer sends these bytes and closes, and the channel that its connection returns to.
+    async fn fed(bytes: &[u8]) -> (Stream<DuplexStream>, Recycler) {
         let (near, mut far) = duplex(bytes.len().max(1));
         far.write_all(bytes).await.unwrap();
-        let home = Home::default();
-        (Stream::new(near, home.sender.downgrade()), home)
+        let recycle = Recycler::default();
+        (Stream::new(near, recycle.sender.downgrade()), recycle)
     }
 
-    struct Home {
+    struct Recycler {
         sender: mpsc::UnboundedSender<DuplexStream>,
         receiver: mpsc::UnboundedReceiver<DuplexStream>,
     }
 
-    impl Default for Home {
+    impl Default for Recycler {
         fn default() -> Self {
             let (sender, receiver) = mpsc::unbounded_channel();
             Self { sender, receiver }
@@ -404,17 +404,17 @@ mod tests {
 
     #[tokio::test]
     async fn streams_follow_each_other_over_one_connection_however_it_tears_the_frames() {
-        let long: Vec<u8> = (0..3 * LONGEST_DATA + 5).map(|i| i as u8).collect();
+        let long: Vec<u8> = (0..3 * MAX_DATA_BYTES + 5).map(|i| i as u8).collect();
         for room in [1, 5, 1 << 20] {
             let (mut near, mut far) = duplex(room);
             for data in [&long[..], b"", b"x"] {
-                let (mut here, mut there) = (Home::default(), Home::default());
-                let (asked, answered) = tokio::join!(ask(&mut near, QUESTION), async {
-                    assert_eq!(asked(&mut far).await.unwrap(), QUESTION);
+                let (mut here, mut there) = (Recycler::default(), Recycler::default());
+                let (read_request, answered) = tokio::join!(ask(&mut near, REQUEST), async {
+                    assert_eq!(read_request(&mut far).await.unwrap(), REQUEST);
                     answer(&mut far, Ok(())).await
                 });
                 answered.unwrap();
-                asked.unwrap().unwrap();
+                read_request.unwrap().unwrap();
                 let mut dialler = Stream::new(near, here.sender.downgrade());
                 let mut server = Stream::new(far, there.sender.downgrade());
                 let (mut to_server, mut to_dialler) = (Vec::new(), Vec::new());
@@ -425,7 +425,7 @@ mod tests {
                         dialler.read_to_end(&mut to_dialler).await.unwrap();
                     },
                     async {
-                        // A half-close: the answer is sent after the end of the question.
+                        // A half-close: the response is sent after the end of the request.
                         server.read_to_end(&mut to_server).await.unwrap();
                         server.write_all(b"seen").await.unwrap();
                         server.shutdown().await.unwrap();
@@ -460,7 +460,7 @@ mod tests {
     async fn an_urgent_byte_is_a_frame_behind_an_empty_one() {
         let frames = [&b"before"[..], b"", b"!", b"after"].map(|data| frame(DATA, data));
         let (near, mut far) = duplex(1 << 10);
-        let mut stream = Stream::new(near, Home::default().sender.downgrade());
+        let mut stream = Stream::new(near, Recycler::default().sender.downgrade());
         stream.write_all(b"before").await.unwrap();
         stream.mark_urgent();
         stream.write_all(b"!").await.unwrap();
@@ -476,7 +476,7 @@ mod tests {
         }
     }
 
-    /// Has one side send an urgent byte among others, and the other find it.
+    /// Sends an urgent byte amid ordinary data, and checks that the other side finds it.
     async fn send_urgent(from: &mut TcpStream, to: &mut TcpStream) {
         SockRef::from(&*to).set_out_of_band_inline(true).unwrap();
         for _ in 0..10 {
@@ -485,7 +485,7 @@ mod tests {
             from.write_all(b"after").await.unwrap();
             let mut text = [0; 12];
             to.read_exact(&mut text[..6]).await.unwrap();
-            // The mark is there when the byte is.
+            // The urgent mark arrives with the byte.
             to.peek(&mut [0]).await.unwrap();
             assert!(is_at_urgent_mark(to.as_fd()).unwrap());
             to.read_exact(&mut text[6..]).await.unwrap();
@@ -498,9 +498,9 @@ mod tests {
         for room in [1, 1 << 20] {
             let ((mut client, accepted), (dialled, mut server)) = (pair().await, pair().await);
             let (here, there) = duplex(room);
-            let home = Home::default();
+            let recycle = Recycler::default();
             let carry = async |socket: TcpStream, connection| {
-                let stream = Stream::new(connection, home.sender.downgrade());
+                let stream = Stream::new(connection, recycle.sender.downgrade());
                 remote::relay(&socket, Box::new(stream), &ByteCounts::default()).await
             };
             let talk = async {
@@ -517,10 +517,10 @@ mod tests {
 
     #[tokio::test]
     async fn frames_that_are_too_long_or_mean_nothing_are_malformed() {
-        let longest = [frame(DATA, &vec![7; LONGEST_DATA]), frame(END, b"")].concat();
-        assert_eq!(read_all(&longest).await.unwrap().len(), LONGEST_DATA);
+        let longest = [frame(DATA, &vec![7; MAX_DATA_BYTES]), frame(END, b"")].concat();
+        assert_eq!(read_all(&longest).await.unwrap().len(), MAX_DATA_BYTES);
         let odd = [
-            header(DATA, LONGEST_DATA + 1).to_vec(),
+            header(DATA, MAX_DATA_BYTES + 1).to_vec(),
             header(DATA, 0xff_ffff).to_vec(),
             frame(END, b"and more"),
             frame(ACCEPTED, b""),
@@ -539,10 +539,10 @@ mod tests {
             let (mut near, mut far) = duplex(bytes.len().max(1));
             far.write_all(bytes).await.unwrap();
             drop(far);
-            asked(&mut near).await.map_err(|error| error.kind())
+            read_request(&mut near).await.map_err(|error| error.kind())
         };
         let good = frame(OPEN, b"10.244.1.2:80 10.244.0.9:5000");
-        assert_eq!(asked_with(&good).await, Ok(QUESTION));
+        assert_eq!(asked_with(&good).await, Ok(REQUEST));
         for end in 0..good.len() {
             assert_eq!(
                 asked_with(&good[..end]).await,
@@ -557,8 +557,8 @@ mod tests {
             frame(OPEN, b"10.244.1.2:80 10.244.0.9:70000"),
             frame(OPEN, b"\xff\xfe \xff"),
             frame(DATA, b"10.244.1.2:80 10.244.0.9:5000"),
-            // Refused by its length alone: nothing is waited for.
-            header(OPEN, LONGEST_LINE + 1).to_vec(),
+            // Rejected by its length alone, without waiting for the payload.
+            header(OPEN, MAX_LINE_BYTES + 1).to_vec(),
         ];
         for bytes in odd {
             assert_eq!(
@@ -574,11 +574,7 @@ mod tests {
         let told = async |error: io::Error| {
             let (mut near, mut far) = duplex(1 << 10);
             answer(&mut far, Err(&error)).await.unwrap();
-            ask(&mut near, QUESTION)
-                .await
-                .unwrap()
-                .unwrap_err()
-                .raw_os_error()
+            ask(&mut near, REQUEST).await.unwrap().unwrap_err().raw_os_error()
         };
         let refused = io::Error::from_raw_os_error(libc::ECONNREFUSED);
         assert_eq!(told(refused).await, Some(libc::ECONNREFUSED));
@@ -587,13 +583,13 @@ mod tests {
         for (bytes, kind) in [
             (frame(DATA, b"x"), io::ErrorKind::InvalidData),
             (
-                header(REFUSED, LONGEST_LINE + 1).to_vec(),
+                header(REFUSED, MAX_LINE_BYTES + 1).to_vec(),
                 io::ErrorKind::InvalidData,
             ),
         ] {
             let (mut near, mut far) = duplex(1 << 10);
             far.write_all(&bytes).await.unwrap();
-            assert_eq!(ask(&mut near, QUESTION).await.unwrap_err().kind(), kind);
+            assert_eq!(ask(&mut near, REQUEST).await.unwrap_err().kind(), kind);
         }
     }
 
@@ -602,8 +598,8 @@ mod tests {
         for (is_read, is_written) in [(false, false), (true, false), (false, true), (true, true)] {
             let (near, mut far) = duplex(1 << 10);
             far.write_all(&frame(END, b"")).await.unwrap();
-            let mut home = Home::default();
-            let mut stream = Stream::new(near, home.sender.downgrade());
+            let mut recycle = Recycler::default();
+            let mut stream = Stream::new(near, recycle.sender.downgrade());
             if is_read {
                 assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
             }
@@ -611,7 +607,7 @@ mod tests {
                 stream.shutdown().await.unwrap();
             }
             drop(stream);
-            assert_eq!(home.receiver.try_recv().is_ok(), is_read && is_written);
+            assert_eq!(recycle.receiver.try_recv().is_ok(), is_read && is_written);
         }
     }
 }

@@ -24,7 +24,7 @@ use skiff_pod_network::versioned;
 use tracing::warn;
 
 use self::rules::{Claims, OwnPort, Purpose, Rules};
-use super::{API_SERVICE, Known, balancer::lowest_port};
+use super::{API_SERVICE, ServiceCache, balancer::lowest_port};
 use crate::config::Config;
 use crate::{context::Context, peers};
 
@@ -65,7 +65,7 @@ impl Observed {
         AtomicFile::new(path).private().write(serde_json::to_vec(&value)?)
     }
 
-    /// Takes the servers' endpoints. A server that has stopped is no longer listed, and keeps its port.
+    /// Records the servers' endpoints. A server that has stopped is no longer listed, and keeps its port.
     fn note_servers(&mut self, slices: &[&EndpointSlice], own_addresses: &[IpAddr]) {
         let is_here = |slice: &&&EndpointSlice| {
             let addresses = slice
@@ -233,16 +233,16 @@ impl Reservations {
         ports
     }
 
-    /// Brings the proxy's rules up to date, and returns the Services whose listeners must be looked at again.
+    /// Updates the proxy's rules, and returns the Services whose listeners must be reconciled.
     pub async fn update(
         &mut self,
         context: &Context,
-        known: &Known,
+        cache: &ServiceCache,
         services_changed: bool,
         proxy: &Proxy,
     ) -> Vec<String> {
         self.observed
-            .note_servers(&known.slices_of(API_SERVICE), &known.place.addresses);
+            .note_servers(&cache.slices_of(API_SERVICE), &cache.location.addresses);
         let is_news = self.saved.as_ref() != Some(&self.observed);
         if !is_news && !services_changed {
             return Vec::new();
@@ -250,13 +250,13 @@ impl Reservations {
         let rules = Rules {
             own: self.own_ports(context),
             claims: match services_changed {
-                true => Arc::new(Claims::of(&known.services, &known.place.node_port_addresses)),
+                true => Arc::new(Claims::of(&cache.services, &cache.location.node_port_addresses)),
                 false => Arc::clone(&self.rules.claims),
             },
         };
         let mut affected = Vec::new();
         if rules.own != self.rules.own {
-            affected.extend(known.services.keys().cloned());
+            affected.extend(cache.services.keys().cloned());
         }
         if rules != *self.rules {
             self.rules = Arc::new(rules);
@@ -266,7 +266,7 @@ impl Reservations {
                 let service = name
                     .split(':')
                     .next()
-                    .filter(|name| known.services.contains_key(*name));
+                    .filter(|name| cache.services.contains_key(*name));
                 affected.extend(service.map(str::to_owned));
             }
         }

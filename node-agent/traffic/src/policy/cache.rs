@@ -1,4 +1,4 @@
-//! A watch together with what is kept of its objects.
+//! A watch with a cache of its objects.
 
 use std::{collections::BTreeMap, fmt::Debug};
 
@@ -9,11 +9,11 @@ use kube::{
 };
 use serde::de::DeserializeOwned;
 
-/// Returns what is kept of an object, if anything.
+/// Returns the value to cache for an object, if any.
 type Keep<K, V> = Box<dyn Fn(&K) -> Option<V> + Send>;
 
-/// Objects of a kind as last seen, by namespace and name. Dropping it ends the watch.
-pub(super) struct Seen<K, V> {
+/// The cached objects of one kind, by namespace and name. Dropping it ends the watch.
+pub(super) struct WatchCache<K, V> {
     events: BoxStream<'static, Event<K>>,
     pub objects: BTreeMap<String, V>,
     listing: BTreeMap<String, V>,
@@ -21,7 +21,7 @@ pub(super) struct Seen<K, V> {
     keep: Keep<K, V>,
 }
 
-impl<K, V: PartialEq> Seen<K, V>
+impl<K, V: PartialEq> WatchCache<K, V>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
@@ -35,7 +35,7 @@ where
         }
     }
 
-    /// Takes the next event; true when something is different. Safe to cancel.
+    /// Applies the next event, and returns whether the cache changed. Cancel-safe.
     pub async fn next(&mut self) -> bool {
         let key = |object: &K| match object.namespace().filter(|namespace| !namespace.is_empty()) {
             Some(namespace) => format!("{namespace}/{}", object.name_any()),
