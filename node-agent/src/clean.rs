@@ -1,5 +1,5 @@
-//! `skiff down`: ends all pods of a node whose agent is not running and removes what they left. Safe at any time and
-//! any number of times.
+//! `skiff down`: stops all pods of a node whose agent is not running and removes what they left. Idempotent, and safe at
+//! any time.
 
 use std::io;
 

@@ -25,7 +25,7 @@ pub struct Config {
     pub volume_dir: Option<PathBuf>,
     /// Kubeconfig with the node's client certificate.
     pub kubeconfig: PathBuf,
-    /// What names the key of that certificate, for the server to know this node by.
+    /// The identifier of that certificate's key, by which the server recognizes this node.
     pub key: String,
     /// Node name, lower case.
     pub node_name: String,
@@ -39,7 +39,7 @@ pub struct Config {
     pub cluster_domain: String,
     /// Address of the cluster DNS service.
     pub cluster_dns: std::net::Ipv4Addr,
-    /// All pods of the cluster.
+    /// The address range of all pods of the cluster.
     pub cluster_cidr: DualRange,
     /// Service addresses.
     pub service_cidr: DualRange,
@@ -47,11 +47,11 @@ pub struct Config {
     pub node_port_addresses: Vec<std::net::IpAddr>,
     /// Largest number of pods.
     pub max_pods: u32,
-    /// Port of loopback that leads to a living API server; `None`: the one before, or one that is free.
+    /// The loopback port that forwards to a live API server; `None`: the previous one, or a free one.
     pub forwarder_port: Option<u16>,
     /// Ports of an API server that has run on this machine or is configured to. No Service or pod gets them.
     pub server_ports: Vec<u16>,
-    /// How pods reach the world; `None`: the best way there is.
+    /// How pods reach external networks; `None`: the best available mode.
     pub egress: Option<EgressMode>,
     /// Whether all Service traffic passes the userspace proxy, without the kernel path within the node.
     pub userspace_proxy: bool,
@@ -59,7 +59,7 @@ pub struct Config {
     pub ingress: IngressConfig,
     /// Where the kubelet endpoint listens.
     pub kubelet: KubeletConfig,
-    /// Sysctls that pods may set beside the safe ones; a `*` at the end stands for any more.
+    /// Sysctls that pods may set besides the safe ones; a trailing `*` is a wildcard.
     pub allowed_unsafe_sysctls: Vec<String>,
     /// When pods are evicted to protect the node.
     pub eviction: EvictionConfig,

@@ -4,13 +4,13 @@ use nix::sys::resource::{Resource, getrlimit};
 use skiff_netns_proxy::{budget::DESCRIPTORS, exposition::Exposition};
 use tracing::{info, warn};
 
-/// Below this, the limit is worth a warning: one client gets fewer than a thousand connections.
-const FEW: u64 = 4096;
+/// A lower limit causes a warning: one client gets fewer than a thousand connections.
+const LOW_LIMIT: u64 = 4096;
 
-/// Raises the limit of this process as far as it may be raised, and has the budget follow it.
+/// Raises this process's limit to the maximum, and sizes the budget from it.
 pub(crate) fn raise() {
     match skiff_sys::process::raise_fd_limit() {
-        Ok(limit) if limit < FEW => {
+        Ok(limit) if limit < LOW_LIMIT => {
             warn!(
                 limit,
                 "the open file limit is low, and connections are limited to a third of it; raise `ulimit -Hn`"

@@ -33,7 +33,7 @@ use crate::{Config, Handover, Stage};
 const REASON: &str = "NodeDisplaced";
 const FILE: &str = "displaced.json";
 const VERSION: u32 = 1;
-/// The shortest time between two questions to the server, and the longest wait for an answer.
+/// The shortest time between two requests to the server, and the timeout of each.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 const ASK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest grace period. It is short, because the same pods may already run on the other machine.
@@ -113,7 +113,7 @@ impl Displaced {
         }
         // The cleanup has removed the lock file, unless it failed.
         drop(lock);
-        let _lock = crate::alone(&config.run_dir)?;
+        let _lock = crate::lock_run_dir(&config.run_dir)?;
         error!("{self}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.context("start the async runtime")?.block_on(async {

@@ -1,4 +1,4 @@
-//! Ends the agent when a part of it has died. Otherwise the lease would go on, and keep a node Ready that does nothing. The monitor
+//! Ends the agent when a part of it has died. Otherwise the lease would still be renewed, and keep a dead node Ready. The monitor
 //! or systemd starts a new agent, which adopts the pods.
 
 use std::{
@@ -77,7 +77,7 @@ mod tests {
 
     const FAULT: &str = "SKIFF_TEST_FAULT";
 
-    /// Plays an agent with a hung thread, and ends only by the fault.
+    /// Simulates an agent with a hung thread, which only the fault can end.
     fn run_with(fault: &str) {
         log::start_writer().unwrap();
         tracing::subscriber::set_global_default(

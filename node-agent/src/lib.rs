@@ -51,10 +51,10 @@ pub use self::{
     },
 };
 
-/// What an agent has come to.
+/// A startup stage that the agent has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// No other agent works in its run directory.
+    /// The agent holds the lock of its run directory.
     Alone,
     /// All its parts run; the Node may not be ready yet. It is reported within the async runtime.
     Working,
@@ -63,8 +63,8 @@ pub enum Stage {
 /// Runs the agent in the calling process until SIGTERM; returns the exit code. Must be called before any thread is
 /// started: it launches the spawner, as an ordinary user moves the process into a user and mount namespace (or into those of
 /// pods that are still running), and only then starts the async runtime. The program's `main` must begin with
-/// [`skiff_runtime::spawner::serve_if_launched`]. On SIGTERM pods keep running; on SIGPWR they are terminated first. `reached` hears of each stage; the agent ends
-/// when it fails.
+/// [`skiff_runtime::spawner::serve_if_launched`]. On SIGTERM pods keep running; on SIGPWR they are terminated first. `reached` is
+/// called at each stage; if it fails, the agent exits.
 pub fn main(config: Config, handover: Handover, reached: &dyn Fn(Stage) -> anyhow::Result<()>) -> i32 {
     let result = start(config, handover, reached);
     if let Err(source) = &result {
@@ -92,7 +92,7 @@ fn start(
     for dir in [&config.data_dir, &config.run_dir] {
         std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
     }
-    let lock = alone(&config.run_dir)?;
+    let lock = lock_run_dir(&config.run_dir)?;
     reached(Stage::Alone)?;
     if let Some(displaced) = Displaced::read(&config.data_dir, &config.key)? {
         return displaced.idle(&config, lock, handover, reached);
@@ -110,7 +110,7 @@ fn start(
     // Before the user namespace: a spawner executed inside it could be traced by containers with CAP_SYS_PTRACE.
     let spawner = skiff_runtime::spawner::Spawner::launch().context("launch the spawner")?;
     let entered = enter::enter(&config.run_dir)?;
-    // The node namespace goes with its last pods, and a socket must not keep it.
+    // The node namespace is destroyed with its last pods, and an inherited socket must not keep it alive.
     let node = skiff_pod_network::mount_point(&config.run_dir.join("network"));
     let namespaces = ["/proc/self/ns/net".into(), node].map(|path: PathBuf| path.metadata());
     handover.retain(
@@ -141,9 +141,9 @@ fn start(
     result
 }
 
-/// Waits until no other agent works in this directory: two would fight over the pods. The lock goes with the last process
-/// that holds the file, which is the spawner's if that outlives its agent.
-fn alone(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
+/// Locks the run directory, waiting for any other agent: two would fight over the pods. The lock is released by the last process
+/// that holds the file, which is the spawner if that outlives its agent.
+fn lock_run_dir(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
     use anyhow::Context as _;
 
     let path = run_dir.join("lock");

@@ -18,7 +18,7 @@ const SUBGID: &str = "/etc/subgid";
 const FIRST_SUBORDINATE_ID: u64 = 100_000;
 const RANGE_SIZE: u64 = 65_536;
 
-/// The login name of a user: from `/etc/passwd`, or from `id`, which asks the host's directory service too.
+/// Returns a user's login name, from `/etc/passwd` or else from `id`, which also asks the host's directory service.
 #[must_use]
 pub fn login(uid: Uid) -> Option<String> {
     if let Ok(Some(user)) = User::from_uid(uid) {
@@ -42,7 +42,7 @@ pub fn check_subordinate_ids() -> Result<(), String> {
     maps(geteuid(), getegid()).map(drop)
 }
 
-/// The arguments of newuidmap and of newgidmap after the pid.
+/// Returns the arguments of newuidmap and of newgidmap that follow the PID.
 pub(crate) fn maps(uid: Uid, gid: Gid) -> Result<[String; 2], String> {
     let name = login(uid).unwrap_or_else(|| uid.to_string());
     let map = |path: &str, own: u32| {
@@ -86,14 +86,14 @@ fn from_getsubids(output: &str) -> String {
     output.lines().map(convert).collect()
 }
 
-/// Returns 65536 IDs that `/etc/subuid` and `/etc/subgid` grant to nobody.
+/// Returns 65536 IDs that `/etc/subuid` and `/etc/subgid` grant to no user.
 #[must_use]
 pub fn free_subordinate_range() -> Range<u64> {
     let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
     first_gap(&[read(SUBUID), read(SUBGID)].join("\n"))
 }
 
-/// Counts malformed lines too: somebody may repair them.
+/// Counts malformed lines too, because they may be repaired later.
 fn first_gap(text: &str) -> Range<u64> {
     let range = |line: &str| {
         let mut numbers = line.split(':').skip(1).map(|field| parse_number(field.trim()));
@@ -112,7 +112,7 @@ fn first_gap(text: &str) -> Range<u64> {
     start..start.saturating_add(RANGE_SIZE)
 }
 
-/// The ranges of `owners` (a login and a uid) in a subuid(5) file.
+/// Returns the ranges of `owners` (a login and a uid) in a subuid(5) file.
 ///
 /// Skips exactly the lines that shadow skips: newuidmap refuses the whole map if it is asked for one of them. Without any range,
 /// the error is empty or describes a line that was meant for this user.
@@ -174,7 +174,7 @@ fn disjoint(granted: &[Range<u64>], own: u32) -> Vec<Range<u64>> {
     ranges
 }
 
-/// The user becomes 0, and as many ranges as the kernel takes follow from 1 on.
+/// Maps the user to 0, followed from 1 on by as many ranges as the kernel accepts.
 fn arguments(own: u32, ranges: &[Range<u64>]) -> String {
     let mut inside = 1;
     let mut text = format!("0 {own} 1");
@@ -191,7 +191,7 @@ fn arguments(own: u32, ranges: &[Range<u64>]) -> String {
     text
 }
 
-/// How many ids a `/proc/<pid>/uid_map` maps.
+/// Counts the IDs that a `/proc/<pid>/uid_map` maps.
 pub(crate) fn mapped(map: &str) -> u64 {
     map.lines()
         .filter_map(|line| line.split_whitespace().nth(2))

@@ -26,10 +26,10 @@ use nix::{
 use skiff_pod::supervisors;
 use tracing::{info, warn};
 
-/// What entering came to.
+/// The properties of the entered namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entered {
-    /// The process lives in a user namespace: no rights on the host.
+    /// The process is in a user namespace, without privileges on the host.
     pub rootless: bool,
     /// Only one user id is mapped.
     pub single_id: bool,
@@ -62,7 +62,7 @@ pub(crate) enum Error {
 
 /// Enters the agent's namespaces. `run_dir` tells which pods still run.
 pub(crate) fn enter(run_dir: &Path) -> Result<Entered, Error> {
-    // What is made for pods is for all their users, however strict the shell of whoever starts us is; what is private says so.
+    // Files for pods must be readable by all their users, whatever umask the agent inherited. Private files set their own mode.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let root = geteuid().is_root();
     match supervisors::any_running(run_dir) {
@@ -89,7 +89,7 @@ pub(crate) fn enter(run_dir: &Path) -> Result<Entered, Error> {
     })
 }
 
-/// Mounts of the host still arrive, ours stay ours.
+/// Lets the host's mounts propagate to this namespace, and none back.
 fn detach_mounts() -> Result<(), Error> {
     mount(
         None::<&str>,
@@ -103,8 +103,8 @@ fn detach_mounts() -> Result<(), Error> {
 
 pub(crate) fn new_user_namespace() -> Result<(), Error> {
     let (uid, gid) = (geteuid(), getegid());
-    // newuidmap has to run outside of the new namespace, where it is set-uid root: a shell is started now and
-    // waits for our word.
+    // newuidmap must run outside the new namespace, where it is set-uid root, so a shell is started first and
+    // waits until the namespace exists.
     let helper = map_helper(uid, gid);
     unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS).map_err(|source| Error::Unshare {
         what: "a user and mount namespace",
@@ -194,7 +194,7 @@ fn join(pid: u32, root: bool) -> Result<(), Error> {
     if own != theirs {
         enter("user", CloneFlags::CLONE_NEWUSER)?;
         if !root {
-            // The mapped user 0 is who we are already; the ids of the thread follow the map.
+            // The mapped user 0 is this process's own user; the thread's IDs follow the map.
             let _ = nix::unistd::setresuid(Uid::from_raw(0), Uid::from_raw(0), Uid::from_raw(0));
             let _ = nix::unistd::setresgid(Gid::from_raw(0), Gid::from_raw(0), Gid::from_raw(0));
         }

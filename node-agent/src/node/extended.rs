@@ -1,4 +1,4 @@
-//! Extended resources: entries that someone patches into the Node's `status.capacity` become allocatable.
+//! Extended resources: entries that a client patches into the Node's `status.capacity` become allocatable.
 //! Source: Kubernetes, "Advertise Extended Resources for a Node".
 //!
 //! The Node object is their only record. The agent's own status patches merge by key, so the entries survive them.

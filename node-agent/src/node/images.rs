@@ -1,5 +1,5 @@
-//! Keeps images from filling up the disk: past the high mark those that no pod of this node uses are removed, the longest
-//! unused first, down to the low mark. Source: Kubernetes, "Garbage Collection", container image lifecycle.
+//! Image garbage collection: above the high threshold, removes the images that no local pod uses, least recently used first, down
+//! to the low threshold. Source: Kubernetes, "Garbage Collection", container image lifecycle.
 
 use std::{
     collections::BTreeSet,
@@ -16,10 +16,10 @@ use skiff_pod::Pods;
 use skiff_pod_spec::pod;
 use tracing::warn;
 
-/// The kubelet's defaults: pause between two looks, marks in percent of the disk, and how long an image stays at least.
+/// The kubelet's defaults: the check interval, the thresholds in percent of the disk, and the minimum age of an image.
 const PERIOD: Duration = Duration::from_secs(300);
-const HIGH: u64 = 85;
-const LOW: u64 = 80;
+const HIGH_THRESHOLD_PERCENT: u64 = 85;
+const LOW_THRESHOLD_PERCENT: u64 = 80;
 const MIN_AGE: Duration = Duration::from_secs(120);
 
 /// A goal that removes all unused images, and is not expected to be met.
@@ -60,8 +60,8 @@ async fn collect(collector: &ImageCollector, pods: &[Arc<Pod>], goal: fn(u64, u6
         collector.images.clone(),
         collector.pods.config().dirs.data.join("images"),
     );
-    let look = tokio::task::spawn_blocking(move || look(&store, &dir, &names, goal));
-    if let Ok(Err((reason, message))) = look.await {
+    let free_space = tokio::task::spawn_blocking(move || free_space(&store, &dir, &names, goal));
+    if let Ok(Err((reason, message))) = free_space.await {
         warn!(reason, message, "image garbage collection failed");
         if let Some(node) = &*collector.node.object.borrow() {
             collector.node.events.node(node, true, reason, message);
@@ -69,7 +69,7 @@ async fn collect(collector: &ImageCollector, pods: &[Arc<Pod>], goal: fn(u64, u6
     }
 }
 
-/// Images a pod uses: those it names, and those its containers were started from, which may have lost their names since.
+/// Returns the images that a pod uses: those it names, and those its containers started from, which may have lost their names since.
 fn names(pod: &Pod) -> Vec<String> {
     let named = pod::containers(pod)
         .into_iter()
@@ -90,19 +90,19 @@ fn names(pod: &Pod) -> Vec<String> {
         .collect()
 }
 
-/// Removes images if the disk is too full; reason and message of an event if that does not help.
-fn look(
+/// Removes images if the disk is too full. The error is the reason and message of an event, if that does not help.
+fn free_space(
     store: &ImageStore,
     dir: &Path,
     names: &BTreeSet<String>,
     goal: fn(u64, u64) -> u64,
 ) -> Result<(), (&'static str, String)> {
-    // None of these is removed as long as we have them.
+    // Holding these protects them from removal.
     let used: Vec<Image> = names
         .iter()
         .filter_map(|name| store.find(name).ok().flatten())
         .collect();
-    // A full disk takes no notes, and needs room all the more.
+    // This write fails on a full disk, where collection matters most.
     if let Err(error) = store.note_used(&used) {
         warn!(error = chain(&error), "failed to record which images are in use");
     }
@@ -117,19 +117,19 @@ fn look(
         return Ok(());
     }
     let message = format!(
-        "the image filesystem is more than {HIGH}% full, and removing unused images has freed {freed} \
+        "the image filesystem is more than {HIGH_THRESHOLD_PERCENT}% full, and removing unused images has freed {freed} \
          bytes: the rest is images in use, logs, volumes or other data"
     );
     Err(("FreeDiskSpaceFailed", message))
 }
 
-/// Bytes to free on a disk of this size: none up to the high mark, else all above the low one.
+/// Returns the bytes to free on a disk of this size: none up to the high threshold, else all above the low one.
 fn excess(size: u64, available: u64) -> u64 {
     let percent = size / 100;
-    if available >= percent * (100 - HIGH) {
+    if available >= percent * (100 - HIGH_THRESHOLD_PERCENT) {
         return 0;
     }
-    percent * (100 - LOW) - available
+    percent * (100 - LOW_THRESHOLD_PERCENT) - available
 }
 
 #[cfg(test)]

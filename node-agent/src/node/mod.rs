@@ -41,15 +41,15 @@ use tracing::{info, warn};
 
 use self::taint::Taint;
 
-/// Pause between two renewals of the lease, and how long one holds. Source: Kubernetes, "Nodes", heartbeats.
-const RENEW: Duration = Duration::from_secs(10);
+/// The renewal interval and the duration of the lease. Source: Kubernetes, "Nodes", heartbeats.
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const LEASE_SECONDS: i32 = 40;
 /// Namespace of node leases.
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The status is sent at least this often.
-const REPORT: Duration = Duration::from_secs(300);
+const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// The images and the host's routes are read this often.
-const MEASURE: Duration = Duration::from_secs(60);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The settings that the Node object reflects.
 pub(crate) struct Registration {
@@ -93,8 +93,8 @@ async fn watch_node(reporter: Arc<Reporter>) {
             let node = Arc::new(node);
             let before = reporter.node.object.send_replace(Some(Arc::clone(&node)));
             match (before.as_deref().map(is_cordoned), is_cordoned(&node)) {
-                (Some(false), true) => is_now(&reporter, &node, "NodeNotSchedulable"),
-                (Some(true), false) => is_now(&reporter, &node, "NodeSchedulable"),
+                (Some(false), true) => emit_status_event(&reporter, &node, "NodeNotSchedulable"),
+                (Some(true), false) => emit_status_event(&reporter, &node, "NodeSchedulable"),
                 _ => {}
             }
         }
@@ -139,8 +139,8 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         let old = sent.as_ref().or(node.status.as_ref());
         let status = status::status(&reporter, &now_state, old, &machine, Timestamp::now());
         let changed = sent.as_ref().is_none_or(|sent| !status::same(sent, &status));
-        let due = reported.is_none_or(|at| at.elapsed() >= REPORT);
-        let mut wait = MEASURE;
+        let due = reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
+        let mut wait = MEASURE_INTERVAL;
         if changed || due {
             let body = status::patch(&status, node.status.as_ref());
             match api
@@ -154,7 +154,7 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
                 Ok(answer) => {
                     node = answer;
                     if changed {
-                        announce(&reporter, &node, sent.as_ref(), &status);
+                        emit_transitions(&reporter, &node, sent.as_ref(), &status);
                     }
                     sent = Some(status);
                     reported = Some(tokio::time::Instant::now());
@@ -167,7 +167,7 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
                         && answer.code == 404
                         && let Ok(again) = register(&reporter, &api).await
                     {
-                        // Somebody deleted the Node: it comes back.
+                        // The Node was deleted, and is registered again.
                         node = again;
                         sent = None;
                     }
@@ -176,10 +176,10 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         }
         tokio::select! {
             changed = state.changed() => if changed.is_err() {
-                // Nobody changes the state any more; heartbeats go on.
-                tokio::time::sleep(MEASURE).await;
+                // The sender of the state is gone; heartbeats continue.
+                tokio::time::sleep(MEASURE_INTERVAL).await;
             },
-            // The node controller missed our heartbeats. Until this is corrected, pods are on their way to eviction.
+            // The node controller missed this node's heartbeats. Until that is corrected, its pods are heading for eviction.
             overwritten = marked_unknown(&mut own) => sent = Some(overwritten),
             Ok(()) = pressure.changed() => {}
             Ok(()) = shutting_down.changed() => {}
@@ -207,7 +207,7 @@ async fn marked_unknown(
     std::future::pending().await
 }
 
-fn announce(
+fn emit_transitions(
     reporter: &Reporter,
     node: &Node,
     before: Option<&k8s_openapi::api::core::v1::NodeStatus>,
@@ -220,11 +220,11 @@ fn announce(
             .node(node, false, "Starting", "Starting kubelet.".into());
     }
     for reason in status::pressures(before, status) {
-        is_now(reporter, node, &reason);
+        emit_status_event(reporter, node, &reason);
     }
     match (before.is_some_and(status::is_ready), status::is_ready(status)) {
-        (false, true) => is_now(reporter, node, "NodeReady"),
-        (true, false) => is_now(reporter, node, "NodeNotReady"),
+        (false, true) => emit_status_event(reporter, node, "NodeReady"),
+        (true, false) => emit_status_event(reporter, node, "NodeNotReady"),
         _ => {}
     }
 }
@@ -235,7 +235,7 @@ pub(crate) fn is_tainted_not_ready(node: &Node) -> bool {
     taints.any(|taint| taint.key == "node.kubernetes.io/not-ready")
 }
 
-fn is_now(reporter: &Reporter, node: &Node, reason: &str) {
+fn emit_status_event(reporter: &Reporter, node: &Node, reason: &str) {
     let text = format!("Node {} status is now: {reason}", reporter.node.name);
     reporter.node.events.node(node, false, reason, text);
 }
@@ -301,15 +301,15 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
 }
 
 async fn keep_lease(reporter: Arc<Reporter>) {
-    let api: Api<Lease> = Api::namespaced(reporter.node.client.clone(), LEASES);
-    let mut ticks = tokio::time::interval(RENEW);
+    let api: Api<Lease> = Api::namespaced(reporter.node.client.clone(), LEASE_NAMESPACE);
+    let mut ticks = tokio::time::interval(RENEW_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut owned = false;
     let mut is_failing = false;
     loop {
         ticks.tick().await;
         // The client retries a 429 or 503 by itself, with pauses that grow beyond the node's grace period.
-        let renewed = tokio::time::timeout(RENEW, renew(&reporter, &api, &mut owned)).await;
+        let renewed = tokio::time::timeout(RENEW_INTERVAL, renew(&reporter, &api, &mut owned)).await;
         if let Err(error) = renewed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             warn!(error = format!("{error:#}"), "failed to renew the node lease");
             (owned, is_failing) = (false, true);
@@ -317,18 +317,18 @@ async fn keep_lease(reporter: Arc<Reporter>) {
             ticks.reset_after(skiff_backoff::jittered(Duration::from_secs(2)));
         } else if std::mem::take(&mut is_failing) {
             // After an outage, all nodes would otherwise keep renewing in the same second.
-            ticks.reset_after(RENEW.mul_f64(rand::random()));
+            ticks.reset_after(RENEW_INTERVAL.mul_f64(rand::random()));
         }
     }
 }
 
-/// Renews the lease, and makes it before. It belongs to the Node, with which it goes; on a new cluster the first one may
-/// be there before the Node is, and is given to it later.
+/// Renews the lease, creating it if needed. The Node owns it, so that both are deleted together. On a new cluster the lease may
+/// precede the Node, and gets its owner later.
 async fn renew(reporter: &Reporter, api: &Api<Lease>, owned: &mut bool) -> anyhow::Result<()> {
     let name = &reporter.node.name;
     let now = MicroTime(Timestamp::now());
     let mut owner = None;
-    let mut there = true;
+    let mut exists = true;
     if !*owned {
         let nodes: Api<Node> = Api::all(reporter.node.client.clone());
         let node = nodes.get_opt(name).await.context("get the Node")?;
@@ -341,10 +341,10 @@ async fn renew(reporter: &Reporter, api: &Api<Lease>, owned: &mut bool) -> anyho
                 ..OwnerReference::default()
             }]
         });
-        there = api.get_opt(name).await.context("get the lease")?.is_some();
+        exists = api.get_opt(name).await.context("get the lease")?.is_some();
     }
     let is_owned = owner.is_some();
-    if there {
+    if exists {
         let mut body = json!({ "spec": {
             "holderIdentity": name, "leaseDurationSeconds": LEASE_SECONDS, "renewTime": now,
         } });
@@ -358,7 +358,7 @@ async fn renew(reporter: &Reporter, api: &Api<Lease>, owned: &mut bool) -> anyho
         let lease = Lease {
             metadata: ObjectMeta {
                 name: Some(name.clone()),
-                namespace: Some(LEASES.into()),
+                namespace: Some(LEASE_NAMESPACE.into()),
                 owner_references: owner,
                 ..ObjectMeta::default()
             },

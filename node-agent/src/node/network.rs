@@ -1,12 +1,12 @@
-//! The Node's conditions about the host's network. Pure.
+//! The Node's conditions about the host's network. No I/O.
 
 use skiff_pod_network::{DualRange, EgressMode, EgressObstacle, EgressStatus, HostRoutes};
 
 use super::condition::Observed;
 
-/// Says how pods reach the world.
+/// The condition that describes how pods reach external networks.
 pub(super) const EGRESS: &str = "NodeEgress";
-/// Says how pods reach other nodes.
+/// The condition that describes how pods reach other nodes.
 pub(super) const TUNNEL: &str = "NodeTunnel";
 /// True when the cluster's ranges hide a network of the host.
 pub(super) const OVERLAP: &str = "NetworkOverlap";

@@ -1,4 +1,4 @@
-//! What the Node object says: labels, capacity, addresses, conditions. Reads /proc; decides purely.
+//! Builds the Node's labels, capacity, addresses and conditions. Its only I/O is reading `/proc`.
 
 use std::{collections::BTreeMap, fs, net::IpAddr};
 
@@ -32,13 +32,13 @@ pub(super) struct Machine {
     pub storage: Option<String>,
 }
 
-/// Labels of the Node: the well-known ones and those of the configuration.
+/// Returns the Node's labels: the well-known ones and the configured ones.
 pub(crate) fn labels(node_name: &str, configured: &[(String, String)]) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = [
         ("kubernetes.io/hostname", node_name),
         ("kubernetes.io/os", "linux"),
         ("kubernetes.io/arch", architecture()),
-        // Deprecated, and still what some node selectors ask for.
+        // Deprecated, but some node selectors still use it.
         ("beta.kubernetes.io/os", "linux"),
         ("beta.kubernetes.io/arch", architecture()),
     ]
@@ -49,7 +49,7 @@ pub(crate) fn labels(node_name: &str, configured: &[(String, String)]) -> BTreeM
     labels
 }
 
-/// As Go names it.
+/// Returns the architecture as `GOARCH` names it.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -59,7 +59,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// The status; transition times are taken from `old` where nothing has changed.
+/// Builds the status. Unchanged conditions keep their transition times from `old`.
 pub(super) fn status(
     reporter: &Reporter,
     state: &NetworkStatus,
@@ -178,8 +178,8 @@ pub(super) fn status(
     }
 }
 
-/// The patch that makes `status` a node's status. Addresses are replaced as a whole: a node may have several of a type, by which
-/// lists of them are merged. Conditions are merged too, so those of `stored` that no longer apply are deleted by name.
+/// Returns the patch that sets a Node's status. Addresses are replaced as a whole, because their merge key is the type and a node may
+/// have several of one. Conditions are merged, so those of `stored` that no longer apply are deleted by name.
 pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_json::Value {
     let mut body = json!({ "status": status });
     if let Some(addresses) = body["status"]["addresses"].as_array_mut() {
@@ -243,7 +243,7 @@ fn system_info() -> NodeSystemInfo {
     }
 }
 
-/// Whether the Node says it is ready.
+/// Whether the Ready condition is true.
 pub(super) fn is_ready(status: &NodeStatus) -> bool {
     status
         .conditions
@@ -252,8 +252,7 @@ pub(super) fn is_ready(status: &NodeStatus) -> bool {
         .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// The conditions of pressure whose status is another than before, as the events about them name them
-/// (`NodeHasDiskPressure`).
+/// Returns the event reasons, such as `NodeHasDiskPressure`, of the pressure conditions whose status has changed.
 pub(super) fn pressures(before: Option<&NodeStatus>, now: &NodeStatus) -> Vec<String> {
     let of = |status: &NodeStatus, kind: &str| {
         let mut conditions = status.conditions.iter().flatten();
@@ -275,7 +274,7 @@ pub(super) fn pressures(before: Option<&NodeStatus>, now: &NodeStatus) -> Vec<St
         .collect()
 }
 
-/// Equal but for the times of heartbeats.
+/// Whether two statuses are equal except for their heartbeat times.
 pub(super) fn same(old: &NodeStatus, new: &NodeStatus) -> bool {
     let timeless = |status: &NodeStatus| {
         let mut status = status.clone();

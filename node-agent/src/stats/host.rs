@@ -44,7 +44,7 @@ fn parse_usage(stat: &str, meminfo: &str) -> Option<Usage> {
             throttling: None,
             memory: Memory {
                 usage: total.saturating_sub(bytes("MemFree")?),
-                // What is left is then the `memory.available` signal of eviction.
+                // The remainder then equals the `memory.available` signal of eviction.
                 working_set: total.saturating_sub(bytes("MemAvailable")?),
                 rss: bytes("AnonPages").unwrap_or(0),
                 cache: bytes("Cached").unwrap_or(0) + bytes("Buffers").unwrap_or(0),

@@ -29,7 +29,7 @@ impl Ledger {
             own += process.cpu.saturating_sub(before.cpu);
             reaped += process.reaped_cpu.saturating_sub(before.reaped_cpu);
         }
-        // What was counted while a process lived must not count again in its parent.
+        // Time that was counted while a process lived must not count again in its parent.
         let exited: u64 = self.seen.values().map(|gone| gone.cpu + gone.reaped_cpu).sum();
         let increase = own + reaped.saturating_sub(exited + self.unclaimed);
         self.unclaimed = exited.saturating_sub(reaped.saturating_sub(self.unclaimed));

@@ -148,7 +148,7 @@ pub(super) fn cadvisor(snapshot: &Snapshot) -> String {
     page.text
 }
 
-/// Only what has a CPU limit has throttling series, as in cAdvisor.
+/// Only cgroups with a CPU limit have throttling series, as in cAdvisor.
 fn throttling(usage: &Usage) -> Option<Throttling> {
     usage.limits.cpu_quota_us.and(usage.counters.throttling)
 }

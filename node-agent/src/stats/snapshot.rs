@@ -54,7 +54,7 @@ pub(super) struct Usage {
     pub window: Duration,
 }
 
-/// What the spec asks for, whether or not the node can enforce it.
+/// The limits in the spec, whether or not the node can enforce them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Limits {
     pub cpu_shares: Option<u64>,
@@ -63,7 +63,7 @@ pub(super) struct Limits {
     pub memory: Option<u64>,
 }
 
-/// What the kernel reports.
+/// The counters that the kernel reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counters {
     pub cpu_ns: u64,

@@ -36,7 +36,7 @@ pub(super) enum ReviewError {
     Timeout,
 }
 
-/// Decides on requests to one node.
+/// Authenticates and authorizes requests to one node.
 pub(super) struct Access {
     client: Client,
     node: String,

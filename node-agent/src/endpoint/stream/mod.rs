@@ -33,7 +33,7 @@ use self::{
 };
 use crate::{descriptors, stats};
 
-/// What the streams need.
+/// The node's implementation of the streaming API.
 pub(crate) struct Streams {
     node: Arc<NodeContext>,
     pods: Pods,
@@ -59,7 +59,7 @@ impl Streams {
             .ok_or_else(|| failed(404, format!("pod \"{pod}\" not found in namespace \"{ns}\"")))
     }
 
-    /// A running container: its pod, supervisor and attempt; or what to say when it does not run.
+    /// Returns the pod, supervisor and attempt of a running container. `otherwise` gives the error message if it is not running.
     fn running(
         &self,
         ns: &str,
@@ -93,7 +93,7 @@ fn find(shared: &PodState, pod: &str, container: &str) -> Result<(Container, Ins
     Ok((wanted, instance))
 }
 
-/// Containers wait for others to end first.
+/// Whether the pod has init containers.
 fn has_init(spec: &PodSpec) -> bool {
     spec.init_containers.iter().flatten().next().is_some()
 }
@@ -102,7 +102,7 @@ fn failed(code: u16, message: String) -> NodeError {
     NodeError { code, message }
 }
 
-fn broken(error: io::Error) -> NodeError {
+fn internal_error(error: io::Error) -> NodeError {
     failed(500, chain(&error))
 }
 
@@ -145,8 +145,8 @@ impl Node for Streams {
         };
         let (mut file, old) = (path(instance.attempt), instance.attempt.checked_sub(1).map(path));
         let current = file.clone();
-        let look = move || (current.exists(), old.filter(|path| path.exists()));
-        let (exists, old) = on_path(&dirs.logs, look).await;
+        let check = move || (current.exists(), old.filter(|path| path.exists()));
+        let (exists, old) = on_path(&dirs.logs, check).await;
         if previous {
             let old = old.ok_or_else(|| {
                 let text =
@@ -160,7 +160,7 @@ impl Node for Streams {
         }
         let running = instance.state.started_at().is_some();
         if !exists {
-            // Between two instances the last one's log is what there is.
+            // Between two instances, serve the log of the previous one.
             match old {
                 Some(old) if !running => file = old,
                 _ if running => {}
@@ -197,7 +197,7 @@ impl Node for Streams {
         };
         let (exec, streams, exit) = match handle.exec(exec).await {
             Ok(begun) => begun,
-            // A command that can't be run is told where its end would be, on the connection.
+            // A command that cannot start is reported on the connection, in place of its exit status.
             Err(error) => {
                 let text = format!(
                     "Internal error occurred: error executing command in container: {}",
@@ -208,7 +208,7 @@ impl Node for Streams {
         };
         let control = Control::exec(handle, id, exec, exit, request.tty);
         let control = Counted::new(control, permit);
-        session::open(streams, &request, Box::new(control)).map_err(broken)
+        session::open(streams, &request, Box::new(control)).map_err(internal_error)
     }
 
     async fn attach(
@@ -222,7 +222,10 @@ impl Node for Streams {
         let (shared, handle, attempt) = self.running(ns, pod, container, gone)?;
         let id = model::instance_id(container, attempt);
         let permit = admit(ns, PER_SESSION)?;
-        let streams = handle.call(move |pod| pod.attach(&id)).await.map_err(broken)?;
+        let streams = handle
+            .call(move |pod| pod.attach(&id))
+            .await
+            .map_err(internal_error)?;
         let specs = pod::containers(&shared.pod());
         let stdin_once = specs
             .iter()
@@ -230,7 +233,7 @@ impl Node for Streams {
         let detached = CancellationToken::new();
         let control = Control::attach(handle, shared, container.to_owned(), attempt, detached.clone());
         let control = Counted::new(control, permit);
-        let mut session = session::open(streams, &request, Box::new(control)).map_err(broken)?;
+        let mut session = session::open(streams, &request, Box::new(control)).map_err(internal_error)?;
         // The container's input stays open, so it will not end by itself: the end of the client's input detaches, as in containerd.
         if !stdin_once {
             session.stdin = session
@@ -260,7 +263,7 @@ impl Node for Streams {
             .await
             .map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => failed(404, format!("node \"{from}\" is not known here")),
-                _ => broken(error),
+                _ => internal_error(error),
             })
     }
 
@@ -284,7 +287,7 @@ impl Node for Streams {
 
     async fn usage(&self, format: UsageFormat) -> Result<String, NodeError> {
         let report = self.usage.report(format);
-        report.await.map_err(broken)
+        report.await.map_err(internal_error)
     }
 
     async fn ingress(&self) -> serde_json::Value {

@@ -1,4 +1,4 @@
-//! Descriptors of a process as async streams, and control over it.
+//! Wraps a process's file descriptors as async streams, and controls the process.
 
 use std::{io, os::fd::OwnedFd, sync::Arc};
 
@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_util::{io::InspectWriter, sync::CancellationToken};
 
-/// A session over the streams the client wants.
+/// Opens a session with the streams that the client requested.
 pub(super) fn open(
     streams: Streams,
     request: &ExecRequest,
@@ -23,7 +23,7 @@ pub(super) fn open(
     let terminal = request.tty;
     let stdin = match streams.stdin {
         Some(fd) if request.stdin => Some(fd),
-        // A terminal is one descriptor for both ways.
+        // A terminal uses one file descriptor for both directions.
         None if request.stdin && terminal => streams.stdout.as_ref().map(OwnedFd::try_clone).transpose()?,
         _ => None,
     };
@@ -53,7 +53,7 @@ pub(super) fn cancel_on_close(
     }))
 }
 
-/// The session of a command that could not be run: nothing but why.
+/// Returns a session that only reports why its command could not start.
 pub(super) fn refused(error: NodeError) -> Session {
     Session {
         stdin: None,
@@ -86,7 +86,7 @@ pub(super) struct Control {
 enum Kind {
     Exec {
         exec: u64,
-        exit: Mutex<Pending>,
+        exit: Mutex<ExitState>,
         tty: bool,
     },
     Attach {
@@ -97,15 +97,15 @@ enum Kind {
     },
 }
 
-/// The end of an exec.
-enum Pending {
+/// The exit status of an exec.
+enum ExitState {
     Awaited(oneshot::Receiver<Exit>),
-    /// `None`: the container went first.
-    Known(Option<i32>),
+    /// `None`: the container exited first.
+    Exited(Option<i32>),
 }
 
 impl Control {
-    /// Of an exec.
+    /// Controls an exec.
     pub fn exec(
         handle: Arc<Handle>,
         id: String,
@@ -118,13 +118,13 @@ impl Control {
             id,
             kind: Kind::Exec {
                 exec,
-                exit: Mutex::new(Pending::Awaited(exit)),
+                exit: Mutex::new(ExitState::Awaited(exit)),
                 tty,
             },
         }
     }
 
-    /// Of an attachment to a container's own process.
+    /// Controls an attachment to a container's main process.
     pub fn attach(
         handle: Arc<Handle>,
         shared: Arc<PodState>,
@@ -165,17 +165,17 @@ impl SessionControl for Control {
         };
         match &self.kind {
             Kind::Exec { exit, .. } => {
-                // May be dropped half-way and called again.
+                // The future may be cancelled, and `wait` called again.
                 let mut exit = exit.lock().await;
-                if let Pending::Awaited(receiver) = &mut *exit {
-                    *exit = Pending::Known(receiver.await.ok().map(|exit| exit.code));
+                if let ExitState::Awaited(receiver) = &mut *exit {
+                    *exit = ExitState::Exited(receiver.await.ok().map(|exit| exit.code));
                 }
                 match &*exit {
-                    Pending::Known(Some(code)) => Ok(*code),
+                    ExitState::Exited(Some(code)) => Ok(*code),
                     _ => Err(ended()),
                 }
             }
-            // Nobody's command has failed: how the container ended is told in the pod's status.
+            // An attachment has no command that could fail: the pod's status reports how the container exited.
             Kind::Attach {
                 shared,
                 container,
@@ -191,7 +191,7 @@ impl SessionControl for Control {
     }
 
     fn close(&self) {
-        // Without a terminal a command goes on, as it does with other runtimes; a terminal that is gone hangs up.
+        // Without a terminal the command keeps running, as with other runtimes; closing a terminal hangs it up.
         if let Kind::Exec { exec, tty: true, .. } = self.kind {
             let handle = Arc::clone(&self.handle);
             tokio::spawn(async move {

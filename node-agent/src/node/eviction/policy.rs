@@ -1,4 +1,4 @@
-//! Chooses the pod to evict and the pods to refuse under pressure. Pure.
+//! Chooses the pod to evict and the pods to refuse under pressure. No I/O.
 //! Source: Kubernetes, "Node-pressure Eviction".
 
 use std::{cmp::Reverse, sync::Arc};
