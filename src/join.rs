@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use skiff_control::pki::{self, Pki, ServerEndpoint};
 use skiff_node_agent::{
     Displaced,
-    tls::{ServersBy, Shown},
+    tls::{PresentedChain, RuleVerifier},
 };
 
 use crate::{cli::API_PORT, cluster::FixedSettings, commands::server, paths::Paths};
@@ -291,7 +291,7 @@ async fn ask(
     let found = Arc::new(OnceLock::new());
     let provider = Arc::new(ring::default_provider());
     let (pin, seen) = (pin.to_owned(), Arc::clone(&found));
-    let verifier = ServersBy::new(Arc::clone(&provider), move |shown: Shown<'_>| {
+    let verifier = RuleVerifier::new(Arc::clone(&provider), move |shown: PresentedChain<'_>| {
         let ca = pinned(&pin, shown)?;
         seen.get_or_init(|| ca);
         Ok(())
@@ -339,7 +339,7 @@ async fn ask(
 }
 
 /// Returns the pinned CA from a server's certificate chain, if it signed the server's certificate.
-fn pinned(pin: &str, shown: Shown<'_>) -> Result<Vec<u8>, Error> {
+fn pinned(pin: &str, shown: PresentedChain<'_>) -> Result<Vec<u8>, Error> {
     let ca = shown
         .intermediates
         .iter()
@@ -351,7 +351,7 @@ fn pinned(pin: &str, shown: Shown<'_>) -> Result<Vec<u8>, Error> {
         WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::new(ring::default_provider()))
             .build()
             .map_err(|e| Error::General(e.to_string()))?;
-    let Shown {
+    let PresentedChain {
         certificate,
         intermediates,
         name,

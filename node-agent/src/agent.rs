@@ -116,7 +116,7 @@ pub(crate) async fn run(
         streams,
         tasks.stop_token(),
     ));
-    reached(Stage::Working)?;
+    reached(Stage::Running)?;
 
     let shut_down = async {
         power_off.recv().await;

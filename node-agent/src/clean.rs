@@ -6,8 +6,7 @@ use std::io;
 use anyhow::Context as _;
 use skiff_pod::supervisors;
 use skiff_runtime::supervisor;
-use skiff_volume as volume;
-use skiff_volume::entries;
+use skiff_volume::{self as volume, entries};
 use tracing::warn;
 
 use crate::{Config, enter};

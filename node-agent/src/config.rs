@@ -7,11 +7,10 @@ use skiff_pod_network::{DualRange, EgressMode};
 use skiff_pod_spec::{Capacity, NodeDirs};
 use skiff_traffic::{IngressConfig, OwnPorts};
 
-use crate::node::Registration;
 use crate::{
     endpoint::kubelet::KubeletConfig,
     enter::Entered,
-    node::{eviction::EvictionConfig, taint::Taint},
+    node::{Registration, eviction::EvictionConfig, taint::Taint},
 };
 
 /// Settings of the agent.

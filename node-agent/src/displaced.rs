@@ -118,7 +118,7 @@ impl Displaced {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.context("start the async runtime")?.block_on(async {
             let end = end_signal()?;
-            reached(Stage::Working)?;
+            reached(Stage::Running)?;
             end.await;
             Ok(())
         })

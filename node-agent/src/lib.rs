@@ -55,9 +55,9 @@ pub use self::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The agent holds the lock of its run directory.
-    Alone,
+    Locked,
     /// All its parts run; the Node may not be ready yet. It is reported within the async runtime.
-    Working,
+    Running,
 }
 
 /// Runs the agent in the calling process until SIGTERM; returns the exit code. Must be called before any thread is
@@ -93,7 +93,7 @@ fn start(
         std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
     }
     let lock = lock_run_dir(&config.run_dir)?;
-    reached(Stage::Alone)?;
+    reached(Stage::Locked)?;
     if let Some(displaced) = Displaced::read(&config.data_dir, &config.key)? {
         return displaced.idle(&config, lock, handover, reached);
     }

@@ -68,8 +68,8 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
         .extend(server_port.into_iter().chain(last_port));
     crate::commands::server::start_logging_to(|| skiff_node_agent::LogWriter);
     Ok(skiff_node_agent::main(config, handover, &|stage| match stage {
-        Stage::Alone => process::register(&paths.run, "agent"),
-        Stage::Working => {
+        Stage::Locked => process::register(&paths.run, "agent"),
+        Stage::Running => {
             tokio::spawn(super::heap::trim_after_bursts());
             // The monitor waits for the server's readiness, not the agent's.
             if !process::has_monitor(&paths.run)

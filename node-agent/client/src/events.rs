@@ -69,7 +69,7 @@ impl Recorder {
             resource_version: pod.metadata.resource_version.clone(),
             field_path: field,
         };
-        self.happened(about, warning, reason, message);
+        self.record(about, warning, reason, message);
     }
 
     /// Records an event about a Service.
@@ -82,7 +82,7 @@ impl Recorder {
             uid: service.metadata.uid.clone(),
             ..ObjectReference::default()
         };
-        self.happened(about, warning, reason, message);
+        self.record(about, warning, reason, message);
     }
 
     /// Records an event about the node.
@@ -94,11 +94,11 @@ impl Recorder {
             uid: node.metadata.uid.clone(),
             ..ObjectReference::default()
         };
-        self.happened(about, warning, reason, message);
+        self.record(about, warning, reason, message);
     }
 
     /// Records an event about any object.
-    pub fn happened(&self, about: ObjectReference, warning: bool, reason: &str, message: String) {
+    pub fn record(&self, about: ObjectReference, warning: bool, reason: &str, message: String) {
         // Held until the event is queued, so that counts are written in order.
         let mut correlator = self.correlator.lock();
         let Some(write) = correlator.observe(&Occurrence {

@@ -139,7 +139,7 @@ impl NodeContext {
     }
 
     /// Refreshes the host's addresses, and returns whether they changed. A configured address stays.
-    pub fn look_at_address(&self) -> bool {
+    pub fn refresh_addresses(&self) -> bool {
         // Having no route to the server for the moment is not an address change.
         let Ok(now) = host_ips(&self.config, &self.server) else {
             return false;
@@ -159,7 +159,7 @@ impl NodeContext {
     }
 
     /// Returns the API server's address if it runs on this machine, in which case the kubeconfig names a loopback address.
-    pub fn server_here(&self) -> Option<SocketAddr> {
+    pub fn local_server(&self) -> Option<SocketAddr> {
         let (host, port) = host_and_port(&self.server);
         let ip: IpAddr = host.parse().ok()?;
         ip.is_loopback().then(|| SocketAddr::new(ip, port))

@@ -11,7 +11,7 @@ use rustls::{
 
 /// The certificates that a server presents, and the other inputs of their verification.
 #[derive(Clone, Copy, Debug)]
-pub struct Shown<'a> {
+pub struct PresentedChain<'a> {
     /// The end-entity certificate.
     pub certificate: &'a CertificateDer<'a>,
     /// The rest of the chain.
@@ -25,7 +25,7 @@ pub struct Shown<'a> {
 }
 
 /// A verifier that accepts the servers that `rule` allows. Possession of the certificate's key is verified as usual.
-pub struct ServersBy<F> {
+pub struct RuleVerifier<F> {
     rule: F,
     provider: Arc<CryptoProvider>,
     /// Whether the server must prove that it holds the key.
@@ -35,17 +35,17 @@ pub struct ServersBy<F> {
 /// Returns a verifier that checks nothing, for probes. Checking the handshake's signature would need the certificate parsed, which
 /// rustls refuses for X.509 v1, and proves nothing about an untrusted certificate.
 pub fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
-    fn any(_: Shown<'_>) -> Result<(), Error> {
+    fn any(_: PresentedChain<'_>) -> Result<(), Error> {
         Ok(())
     }
-    Arc::new(ServersBy {
+    Arc::new(RuleVerifier {
         rule: any,
         provider,
         verify_signature: false,
     })
 }
 
-impl<F: Fn(Shown<'_>) -> Result<(), Error> + Send + Sync> ServersBy<F> {
+impl<F: Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync> RuleVerifier<F> {
     /// Returns a verifier for `dangerous().with_custom_certificate_verifier`.
     pub fn new(provider: Arc<CryptoProvider>, rule: F) -> Arc<Self> {
         Arc::new(Self {
@@ -56,13 +56,13 @@ impl<F: Fn(Shown<'_>) -> Result<(), Error> + Send + Sync> ServersBy<F> {
     }
 }
 
-impl<F> fmt::Debug for ServersBy<F> {
+impl<F> fmt::Debug for RuleVerifier<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ServersBy").finish_non_exhaustive()
     }
 }
 
-impl<F: Fn(Shown<'_>) -> Result<(), Error> + Send + Sync> ServerCertVerifier for ServersBy<F> {
+impl<F: Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync> ServerCertVerifier for RuleVerifier<F> {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -71,7 +71,7 @@ impl<F: Fn(Shown<'_>) -> Result<(), Error> + Send + Sync> ServerCertVerifier for
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        (self.rule)(Shown {
+        (self.rule)(PresentedChain {
             certificate,
             intermediates,
             name,

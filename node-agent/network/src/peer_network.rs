@@ -136,7 +136,7 @@ impl PodNetwork {
     }
 
     /// Tells every peer this node's current address at once. Call it when the host's address has changed.
-    pub fn greet_peers(&self) {
+    pub fn handshake_peers(&self) {
         if let Some(tunnel) = self.peer_network.tunnel.get() {
             tunnel.greet();
         }

@@ -7,12 +7,12 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, SecurityContext};
 use kube::{Api, ResourceExt as _};
 use skiff_pod_spec::{placement, pod, quantity};
 
-use crate::pressure;
 use crate::{
     allocation::Conflict,
     arrivals::Lookup,
     context::Context,
     model::{self, View},
+    pressure,
 };
 
 /// The start of the status message of every refused pod.

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use skiff_pod_spec::pod::{self, Kind};
-use skiff_pod_spec::resources;
+use skiff_pod_spec::{
+    pod::{self, Kind},
+    resources,
+};
 use tokio::sync::watch;
 
 /// Amounts by resource name: millicores of `cpu`, and whole units of anything else.

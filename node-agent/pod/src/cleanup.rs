@@ -9,12 +9,10 @@ use skiff_backoff::Backoff;
 use skiff_error_chain::chain;
 use skiff_pod_spec::NodeDirs;
 use skiff_tasks::offload::blocking;
-use skiff_volume as volume;
-use skiff_volume::entries;
+use skiff_volume::{self as volume, entries};
 use tracing::{debug, warn};
 
-use crate::context::Context;
-use crate::supervisors;
+use crate::{context::Context, supervisors};
 
 /// The reason of the event.
 const FAILED_CLEANUP: &str = "FailedCleanup";

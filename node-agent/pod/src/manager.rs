@@ -16,27 +16,30 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use parking_lot::RwLock;
-use skiff_pod_spec::Capacity;
-use skiff_pod_spec::pod::{self, name, namespace, uid};
+use skiff_pod_spec::{
+    Capacity,
+    pod::{self, name, namespace, uid},
+};
 use skiff_tasks::Tasks;
-use tokio::sync::watch;
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{Instant, sleep_until},
 };
 use tracing::debug;
 
-use crate::supervisors;
 use crate::{
-    admit, arrivals::Arrivals, cleanup::Leftovers, context::Context, message::Msg, model::View, resize,
-    saved::Saved, worker,
-};
-use crate::{
+    admit,
     allocation::Allocations,
-    context::{Config, Dependencies},
+    arrivals::Arrivals,
+    cleanup::Leftovers,
+    context::{Config, Context, Dependencies},
+    message::Msg,
+    model::View,
     pressure::Condition,
-    probe,
+    probe, resize,
+    saved::Saved,
     shared::{PodState, PodWorker},
+    supervisors, worker,
 };
 
 /// This long after the last change of a pod, freed memory goes back to the kernel. glibc would keep what a burst of starts used.

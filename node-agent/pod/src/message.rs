@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
-use skiff_image_pull::{Missing, Source};
+use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_network::PodAddress;
 use skiff_runtime::supervisor::ContainerState;
 use skiff_volume::{self as volume, Mounted};
@@ -28,9 +28,9 @@ pub(crate) enum Msg {
     /// The result of creating or attaching the sandbox.
     Sandbox(Result<(Arc<Handle>, Option<PodAddress>), SandboxError>),
     /// The result of setting up the volumes.
-    Volumes(Result<Arc<Mounted>, volume::Failed>),
+    Volumes(Result<Arc<Mounted>, volume::SetUpFailure>),
     /// The result of a pull, with the container and image names.
-    Image(String, Option<String>, Result<Source, Missing>),
+    Image(String, Option<String>, Result<Source, PullFailure>),
     /// The result of a start, with the container name and attempt.
     Started(String, u32, Result<ContainerState, container::StartError>),
     /// The result of resizing a running container to these resources.

@@ -13,8 +13,7 @@ use skiff_pod_spec::pod::{name, namespace, uid};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
-use crate::model::RESIZE_PENDING;
-use crate::{context::Context, status};
+use crate::{context::Context, model::RESIZE_PENDING, status};
 
 /// The status that the API should show.
 #[derive(Clone, Debug, Default)]

@@ -4,9 +4,7 @@
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use skiff_pod_spec::quantity;
 
-use crate::model::RESIZE_PENDING;
-use crate::model::Resources;
-use crate::model::{Instance, State, View};
+use crate::model::{Instance, RESIZE_PENDING, Resources, State, View};
 
 /// The resources that can change on a running container.
 const CPU: &str = "cpu";

@@ -16,12 +16,11 @@ use skiff_tasks::offload::blocking;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use crate::message;
-use crate::supervisors;
 use crate::{
     handle::Handle,
-    message::Msg,
+    message::{self, Msg},
     model::{self, Ended, State, View},
+    supervisors,
 };
 
 /// The restored state of a pod.

@@ -16,8 +16,7 @@ use skiff_runtime::supervisor;
 use skiff_tasks::offload::in_place;
 use tracing::warn;
 
-use crate::model::View;
-use crate::supervisors;
+use crate::{model::View, supervisors};
 
 const FILE: &str = "pod.json";
 

@@ -13,8 +13,7 @@ use kube::Api;
 use skiff_error_chain::chain;
 use skiff_image::{Image, ImageStore, Keyring, Progress};
 use skiff_node_client::NodeContext;
-use skiff_pod_spec::NodeDirs;
-use skiff_pod_spec::pod;
+use skiff_pod_spec::{NodeDirs, pod};
 use skiff_tasks::offload::{on_host_path, on_path};
 
 /// Scheme of images that are directories on this node with a `config.json` and a root file system. Pod Security treats images
@@ -47,7 +46,7 @@ impl Source {
 
 /// A failure to get an image, as the reason and message of the waiting container.
 #[derive(Clone, Debug)]
-pub struct Missing {
+pub struct PullFailure {
     /// `ErrImagePull`, `ErrImageNeverPull`, `InvalidImageName`, …
     pub reason: &'static str,
     /// Text for the status.
@@ -72,17 +71,17 @@ impl Puller {
     ///
     /// # Errors
     /// The reason and message for the container's status. The caller retries with a backoff.
-    pub async fn ensure(&self, pod: &Pod, container: &Container) -> Result<Source, Missing> {
+    pub async fn ensure(&self, pod: &Pod, container: &Container) -> Result<Source, PullFailure> {
         ensure(self, pod, container).await
     }
 }
 
-async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Source, Missing> {
+async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Source, PullFailure> {
     let name = container.image.clone().unwrap_or_default();
     if let Some(path) = name.strip_prefix(BUNDLE) {
         let dir = PathBuf::from(path);
         let found = on_host_path(path.as_ref(), move || bundle(dir)).await;
-        return found.map_err(|error| Missing {
+        return found.map_err(|error| PullFailure {
             reason: "ErrImagePull",
             message: error.to_string(),
         })?;
@@ -112,7 +111,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
                 .events
                 .pod(pod, field.clone(), true, "ErrImageNeverPull", message.clone());
             record_failure(puller, pod, field, "ErrImageNeverPull");
-            return Err(Missing {
+            return Err(PullFailure {
                 reason: "ErrImageNeverPull",
                 message,
             });
@@ -173,7 +172,7 @@ fn failed(
     field: Option<String>,
     name: &str,
     error: &skiff_image::Error,
-) -> Missing {
+) -> PullFailure {
     let message = chain(error);
     if let skiff_image::Error::InvalidName { .. } = error {
         let text = format!("Failed to apply default image tag \"{name}\": {message}");
@@ -182,7 +181,7 @@ fn failed(
             .events
             .pod(pod, field.clone(), true, "InspectFailed", text.clone());
         record_failure(puller, pod, field, "InvalidImageName");
-        return Missing {
+        return PullFailure {
             reason: "InvalidImageName",
             message: text,
         };
@@ -190,7 +189,7 @@ fn failed(
     let text = format!("Failed to pull image \"{name}\": {message}");
     puller.node.events.pod(pod, field.clone(), true, "Failed", text);
     record_failure(puller, pod, field, "ErrImagePull");
-    Missing {
+    PullFailure {
         reason: "ErrImagePull",
         message,
     }
@@ -204,8 +203,8 @@ fn record_failure(puller: &Puller, pod: &Pod, field: Option<String>, reason: &st
         .pod(pod, field, true, "Failed", format!("Error: {reason}"));
 }
 
-fn bundle(path: PathBuf) -> Result<Source, Missing> {
-    let bad = |message: String| Missing {
+fn bundle(path: PathBuf) -> Result<Source, PullFailure> {
+    let bad = |message: String| PullFailure {
         reason: "InvalidImageName",
         message,
     };
@@ -213,7 +212,7 @@ fn bundle(path: PathBuf) -> Result<Source, Missing> {
         return Err(bad(format!("{BUNDLE} needs an absolute path, not {path:?}")));
     }
     let file = path.join("config.json");
-    let spec = skiff_runtime::cli::read_config(&file).map_err(|error| Missing {
+    let spec = skiff_runtime::cli::read_config(&file).map_err(|error| PullFailure {
         reason: "ErrImagePull",
         message: format!("{file:?}: {}", chain(&error)),
     })?;

@@ -2,11 +2,8 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use crate::pod;
-use crate::resources::Capacity;
+use crate::{pod, quantity, resources::Capacity};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
-
-use crate::quantity;
 
 /// Why a downward API reference has no value.
 #[derive(Debug, thiserror::Error)]

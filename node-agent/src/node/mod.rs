@@ -30,8 +30,7 @@ use kube::{
 use serde_json::json;
 use skiff_image::ImageStore;
 use skiff_names::pki::NODE_KEY;
-use skiff_node_client::NodeContext;
-use skiff_node_client::retry;
+use skiff_node_client::{NodeContext, retry};
 use skiff_pod::Pods;
 use skiff_pod_network::{DualRange, HostRoutes};
 use skiff_tasks::Tasks;

@@ -16,9 +16,7 @@ use skiff_pod::pressure::Condition;
 use skiff_pod_network::HostRoutes;
 use skiff_traffic::NetworkStatus;
 
-use super::Reporter;
-use super::condition::Observed;
-use super::network;
+use super::{Reporter, condition::Observed, network};
 
 /// The Kubernetes version whose API this is.
 pub(crate) const KUBERNETES: &str = "v1.37.0";

@@ -11,10 +11,11 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use skiff_pod_spec::NodeDirs;
-use skiff_pod_spec::pod;
-use skiff_volume::local::stats::Stats;
-use skiff_volume::usage::{self, Usage};
+use skiff_pod_spec::{NodeDirs, pod};
+use skiff_volume::{
+    local::stats::Stats,
+    usage::{self, Usage},
+};
 
 use super::{snapshot::Snapshot, summary::time};
 

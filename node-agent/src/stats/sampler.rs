@@ -9,9 +9,8 @@ use std::{
 
 use jiff::Timestamp;
 use serde_json::Value;
-use skiff_pod::Config;
 use skiff_pod::{
-    PodState, PodWorker,
+    Config, PodState, PodWorker,
     cgroup::{container_resources, pod_path, pod_resources},
     model,
 };

@@ -7,20 +7,20 @@ use std::{
 };
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::Volume;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
+use k8s_openapi::api::core::v1::{
+    Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Volume,
+};
 use kube::{Api, ResourceExt as _};
 use skiff_pod_spec::pod;
 
-use crate::error::Error;
-use crate::fs::unblock;
-use crate::plugin::Teardown;
-use crate::provisioned;
 use crate::{
+    error::Error,
+    fs::unblock,
     fsgroup::FsGroup,
     holds::{self, Hold},
     hostpath,
-    plugin::{self, Plugin, Ready, Request},
+    plugin::{self, Plugin, Ready, Request, Teardown},
+    provisioned,
 };
 
 pub(super) struct Claim;

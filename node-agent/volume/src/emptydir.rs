@@ -7,18 +7,15 @@ use std::{
 };
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
-use k8s_openapi::api::core::v1::Volume;
-use skiff_pod_spec::quantity;
-use skiff_pod_spec::resources;
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Volume};
+use skiff_pod_spec::{quantity, resources};
 use tracing::warn;
 
-use crate::error::Error;
-use crate::fs::tmpfs;
-use crate::plugin::Teardown;
 use crate::{
+    error::Error,
+    fs::tmpfs,
     fsgroup::FsGroup,
-    plugin::{Plugin, Ready, Request},
+    plugin::{Plugin, Ready, Request, Teardown},
 };
 
 pub(super) struct EmptyDir;

@@ -17,7 +17,7 @@ pub enum Error {
     #[error("emptyDir volumes with the medium {0:?} are not supported by skiff")]
     UnsupportedMedium(String),
     #[error("{}", .0.message)]
-    Image(skiff_image_pull::Missing),
+    Image(skiff_image_pull::PullFailure),
     #[error("the pod ended before the volume was ready")]
     PodEnded,
     /// The owner of a file does not exist in the pod's user namespace.

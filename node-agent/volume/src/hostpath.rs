@@ -7,12 +7,12 @@ use std::{
 };
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::HostPathVolumeSource;
-use k8s_openapi::api::core::v1::Volume;
+use k8s_openapi::api::core::v1::{HostPathVolumeSource, Volume};
 
-use crate::error::Error;
-use crate::plugin::Teardown;
-use crate::plugin::{Plugin, Ready, Request};
+use crate::{
+    error::Error,
+    plugin::{Plugin, Ready, Request, Teardown},
+};
 
 pub(super) struct HostPath;
 

@@ -3,16 +3,16 @@
 use std::fs;
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::Container;
-use k8s_openapi::api::core::v1::Volume;
+use k8s_openapi::api::core::v1::{Container, Volume};
 use rustix::mount::{MountFlags, mount_remount};
-use skiff_image_pull::{Missing, Source};
+use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_spec::pod;
 
-use crate::error::Error;
-use crate::fs::is_mount_point;
-use crate::plugin::Teardown;
-use crate::plugin::{Plugin, Ready, Request};
+use crate::{
+    error::Error,
+    fs::is_mount_point,
+    plugin::{Plugin, Ready, Request, Teardown},
+};
 
 pub(super) struct ImageVolume;
 
@@ -68,7 +68,7 @@ impl Plugin for ImageVolume {
 async fn pull(request: &Request<'_>) -> Result<Box<skiff_image::Image>, Error> {
     let source = request.volume.image.clone().unwrap_or_default();
     let invalid = || {
-        Error::Image(Missing {
+        Error::Image(PullFailure {
             reason: "InvalidImageName",
             message: "an image volume cannot be a bundle".into(),
         })

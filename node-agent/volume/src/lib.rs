@@ -53,7 +53,7 @@ pub use self::{
     nested::{MountPointError, make_mount_points},
     projected::Refresher,
     remove::{remove, tear_down},
-    setup::Failed,
+    setup::SetUpFailure,
 };
 use self::{context::Context, local::stats::Stats, objects::Objects};
 
@@ -81,7 +81,7 @@ impl Volumes {
     ///
     /// # Errors
     /// The first volume that failed. The others stay set up; the caller retries, or tears all down.
-    pub async fn set_up(&self, pod: &Arc<Pod>, leaving: &CancellationToken) -> Result<Mounted, Failed> {
+    pub async fn set_up(&self, pod: &Arc<Pod>, leaving: &CancellationToken) -> Result<Mounted, SetUpFailure> {
         setup::set_up(&self.0, pod, leaving).await
     }
 

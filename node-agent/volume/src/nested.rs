@@ -11,12 +11,10 @@ use std::{
 };
 
 use rustix::fs::{Mode, OFlags};
-use skiff_pod_spec::PodDirs;
-use skiff_pod_spec::dirs::SCRATCH;
+use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
 use skiff_sys::path::{Kind, make_in_root, open_in_root};
 
-use crate::bind::Access;
-use crate::bind::Bind;
+use crate::bind::{Access, Bind};
 
 /// A mount point could not be created.
 #[derive(Debug, thiserror::Error)]

@@ -19,8 +19,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::error::Error;
-use crate::trust_bundle;
+use crate::{error::Error, trust_bundle};
 
 /// Time between two ticks.
 const PERIOD: Duration = Duration::from_secs(60);

@@ -15,13 +15,12 @@ use skiff_pod_spec::{
     pod::{name, namespace, uid},
 };
 
-use crate::context::Token;
-use crate::error::Error;
-use crate::ids::IdRanges;
 use crate::{
     atomic::{File, Files},
-    context::Context,
+    context::{Context, Token},
+    error::Error,
     fsgroup::FsGroup,
+    ids::IdRanges,
     objects::{Data, Freshness, Objects, Source},
 };
 

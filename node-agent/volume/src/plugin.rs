@@ -7,15 +7,11 @@ use std::{
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use skiff_pod_spec::PodDirs;
-use skiff_pod_spec::dirs::SCRATCH;
+use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
 use skiff_tasks::offload;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::Context;
-use crate::error::Error;
-use crate::fs::unmount;
-use crate::record::Record;
+use crate::{context::Context, error::Error, fs::unmount, record::Record};
 
 /// One volume of one pod.
 pub(super) struct Request<'a> {

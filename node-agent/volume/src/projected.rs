@@ -11,16 +11,15 @@ use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
-use crate::error::Error;
-use crate::fs::tmpfs;
-use crate::plugin::Teardown;
 use crate::{
     atomic,
     context::Context,
+    error::Error,
+    fs::tmpfs,
     fsgroup::FsGroup,
     objects::Freshness,
     payload,
-    plugin::{Plugin, Ready, Request},
+    plugin::{Plugin, Ready, Request, Teardown},
 };
 
 pub(super) struct Projected;

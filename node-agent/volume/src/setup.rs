@@ -21,7 +21,7 @@ const SHM_BYTES: i64 = 64 << 20;
 
 /// A volume that could not be set up.
 #[derive(Clone, Debug)]
-pub struct Failed {
+pub struct SetUpFailure {
     /// Event text: `MountVolume.SetUp failed for volume "x" : …`.
     pub message: String,
     /// For an image volume without its image, the reason that containers wait with: `ErrImagePull`, …
@@ -33,7 +33,7 @@ pub(crate) async fn set_up(
     context: &Arc<Context>,
     pod: &Arc<Pod>,
     leaving: &CancellationToken,
-) -> Result<Mounted, Failed> {
+) -> Result<Mounted, SetUpFailure> {
     let dirs = context.config.dirs.pod(pod);
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let requests = volumes.map(|volume| Request {
@@ -52,7 +52,7 @@ pub(crate) async fn set_up(
     let shm = dirs.shm();
     on_path(&dirs.data, move || shared_memory(&shm))
         .await
-        .map_err(|error| Failed {
+        .map_err(|error| SetUpFailure {
             message: chain(&error),
             image_reason: None,
         })?;
@@ -62,9 +62,9 @@ pub(crate) async fn set_up(
     })
 }
 
-async fn set_up_one(request: Request<'_>) -> Result<(String, Ready), Failed> {
+async fn set_up_one(request: Request<'_>) -> Result<(String, Ready), SetUpFailure> {
     let name = request.volume.name.clone();
-    let ready = plugins::set_up(&request).await.map_err(|error| Failed {
+    let ready = plugins::set_up(&request).await.map_err(|error| SetUpFailure {
         message: format!(
             "MountVolume.SetUp failed for volume \"{name}\" : {}",
             chain(&error)

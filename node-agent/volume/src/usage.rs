@@ -10,9 +10,9 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
-use skiff_pod_spec::dirs::SCRATCH;
 use skiff_pod_spec::{
     PodDirs,
+    dirs::SCRATCH,
     pod::{self, Kind},
     quantity,
 };

@@ -4,7 +4,7 @@
 #[path = "../../../node-agent/traffic/src/relay/wire/mod.rs"]
 mod wire;
 /// `wire` names this type only as the default transport.
-type ReadsAhead = tokio::io::DuplexStream;
+type BufferedSocket = tokio::io::DuplexStream;
 
 use skiff_netns_proxy::remote::RemoteStream as _;
 use tokio::{

@@ -21,13 +21,13 @@ const AHEAD_BYTES: usize = 64 * 1024;
 /// A buffered socket for TLS, which reads 4 KiB at a time and so would need five system calls per record. The buffer is allocated only
 /// while data flows.
 #[derive(Debug)]
-pub struct ReadsAhead {
+pub struct BufferedSocket {
     socket: TcpStream,
     ahead: BytesMut,
     detector: DeadPeerDetector,
 }
 
-impl ReadsAhead {
+impl BufferedSocket {
     /// Wraps `socket`. A pending read fails with `TimedOut` when `detector` finds the peer dead.
     pub(super) fn new(socket: TcpStream, detector: DeadPeerDetector) -> Self {
         Self {
@@ -38,7 +38,7 @@ impl ReadsAhead {
     }
 }
 
-impl AsyncRead for ReadsAhead {
+impl AsyncRead for BufferedSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -64,7 +64,7 @@ impl AsyncRead for ReadsAhead {
     }
 }
 
-impl AsyncWrite for ReadsAhead {
+impl AsyncWrite for BufferedSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.socket).poll_write(cx, bytes)
     }
@@ -100,7 +100,7 @@ mod tests {
     async fn bytes_come_in_order_whatever_is_asked_for_and_an_idle_socket_holds_no_buffer() {
         let data: Vec<u8> = (0..300_000_u32).map(|index| (index % 251) as u8).collect();
         let (near, mut far) = pair().await;
-        let mut near = ReadsAhead::new(near, DeadPeerDetector::new(std::time::Duration::from_secs(20)));
+        let mut near = BufferedSocket::new(near, DeadPeerDetector::new(std::time::Duration::from_secs(20)));
         let sent = data.clone();
         let sender = tokio::spawn(async move {
             far.write_all(&sent).await.unwrap();

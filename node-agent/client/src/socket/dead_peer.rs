@@ -69,7 +69,7 @@ mod tests {
 
     use super::{
         super::{
-            ahead::ReadsAhead,
+            ahead::BufferedSocket,
             testing::{cut_off, pair},
         },
         *,
@@ -80,7 +80,7 @@ mod tests {
     #[tokio::test]
     async fn who_pauses_reading_for_long_gets_everything() {
         let (near, mut far) = pair().await;
-        let near = ReadsAhead::new(near, DeadPeerDetector::new(LIMIT));
+        let near = BufferedSocket::new(near, DeadPeerDetector::new(LIMIT));
         let (mut from_far, mut to_far) = tokio::io::split(near);
         let data = vec![7; 16 << 20];
         let sender = async {
@@ -105,7 +105,7 @@ mod tests {
         if !cut_off(&SockRef::from(&far)) {
             return;
         }
-        let mut near = ReadsAhead::new(near, DeadPeerDetector::new(LIMIT));
+        let mut near = BufferedSocket::new(near, DeadPeerDetector::new(LIMIT));
         near.write_u8(1).await.unwrap();
         let read = timeout(LIMIT * 2, near.read_u8()).await.unwrap();
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);

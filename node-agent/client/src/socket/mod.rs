@@ -9,12 +9,12 @@ use std::{io, time::Duration};
 
 use tokio::net::TcpStream;
 
-pub use self::ahead::ReadsAhead;
+pub use self::ahead::BufferedSocket;
 use self::dead_peer::DeadPeerDetector;
 
 /// Configures a connection to a host that may vanish without closing it. Keepalive or missing ACKs detect that after `gone_after`, which
 /// must be at least four seconds.
-pub fn settle(stream: TcpStream, gone_after: Duration) -> io::Result<ReadsAhead> {
+pub fn settle(stream: TcpStream, gone_after: Duration) -> io::Result<BufferedSocket> {
     stream.set_nodelay(true)?;
     socket2::SockRef::from(&stream).set_tcp_keepalive(
         &socket2::TcpKeepalive::new()
@@ -22,5 +22,5 @@ pub fn settle(stream: TcpStream, gone_after: Duration) -> io::Result<ReadsAhead>
             .with_interval(gone_after / 4)
             .with_retries(2),
     )?;
-    Ok(ReadsAhead::new(stream, DeadPeerDetector::new(gone_after)))
+    Ok(BufferedSocket::new(stream, DeadPeerDetector::new(gone_after)))
 }

@@ -149,7 +149,7 @@ pub async fn packets_fit_the_way_to_where_another_node_was_heard_of() -> Result<
     host::ip("route change local 192.0.2.1 dev lo table local mtu 1300")?;
     let fits = async {
         loop {
-            nodes[1].greet_peers();
+            nodes[1].handshake_peers();
             nodes[0].set_peers(std::slice::from_ref(&other)).await?;
             let interface = client.namespace.run(|| host::ip("link show eth0")).await??;
             if interface.contains("mtu 1240 ") {

@@ -21,14 +21,10 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, SecurityCon
 use kube::Api;
 use nix::sys::resource::{Resource, getrlimit};
 use skiff_image_pull::Source;
-use skiff_pod_spec::PodDirs;
-use skiff_pod_spec::path;
-use skiff_pod_spec::pod;
+use skiff_pod_spec::{PodDirs, path, pod};
 use skiff_runtime::supervisor::{self, ContainerState, RootFs};
 use skiff_tasks::offload::on_path;
-use skiff_volume as volume;
-use skiff_volume::Mounted;
-use skiff_volume::{Access, Bind, IdRanges};
+use skiff_volume::{self as volume, Access, Bind, IdRanges, Mounted};
 
 use self::error::CreateError;
 pub(crate) use self::{error::StartError, objects::ObjectCache};

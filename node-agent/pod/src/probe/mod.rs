@@ -23,8 +23,7 @@ pub(crate) use self::{
     connect::{Client, Endpoint, PortError, trusting_tls},
     http::{Caller, request},
 };
-use crate::exec;
-use crate::{context::Context, handle::Handle, model};
+use crate::{context::Context, exec, handle::Handle, model};
 
 /// A probe's report to the worker.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,14 +11,15 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use skiff_pod_network::PodAddress;
-use skiff_pod_spec::pod::{self, Kind};
-use skiff_pod_spec::resources;
+use skiff_pod_spec::{
+    pod::{self, Kind},
+    resources,
+};
 use skiff_volume::Access;
 
-use crate::model::RESIZE_PENDING;
 use crate::{
     admit,
-    model::{self, Ended, Image, Instance, Sandbox, State, Step, View},
+    model::{self, Ended, Image, Instance, RESIZE_PENDING, Sandbox, State, Step, View},
     plan::{self, Plan},
     resize,
 };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use skiff_error_chain::chain;
-use skiff_image_pull::{Missing, Source};
+use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_spec::pod;
 use skiff_runtime::supervisor::ContainerState;
 use skiff_tasks::offload::in_place;
@@ -189,7 +189,7 @@ impl Worker {
         self.stops.insert(name, task.abort_handle());
     }
 
-    pub(super) fn image(&mut self, name: String, image: Option<String>, result: Result<Source, Missing>) {
+    pub(super) fn image(&mut self, name: String, image: Option<String>, result: Result<Source, PullFailure>) {
         // The container's image may have changed meanwhile; the new one is already being pulled.
         let wanted = self
             .container(&name)

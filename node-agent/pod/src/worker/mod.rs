@@ -18,8 +18,7 @@ use skiff_pod_spec::{
     pod::{self, Kind},
 };
 use skiff_runtime::supervisor::ContainerState;
-use skiff_volume as volume;
-use skiff_volume::Mounted;
+use skiff_volume::{self as volume, Mounted};
 use tokio::{
     sync::{mpsc, watch},
     task::AbortHandle,
@@ -31,14 +30,13 @@ use crate::{
     cleanup, container,
     context::Context,
     handle::Handle,
+    message::Msg,
     model::{self, Hold, Sandbox, Step, View},
     plan::{self, Action, Plan},
     publish::{self, DesiredStatus},
-    resize, restore, saved, status,
-};
-use crate::{
-    message::Msg,
+    resize, restore, saved,
     shared::{PodState, PodWorker},
+    status,
 };
 
 /// Starts the worker of a pod from the `view` that an earlier agent saved, or an empty one. `done` gets the uid when nothing of the pod is left.

@@ -3,8 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use skiff_node_client::NodeContext;
-use skiff_pod::refused;
-use skiff_pod::{PodState, model::Sandbox};
+use skiff_pod::{PodState, model::Sandbox, refused};
 use skiff_pod_spec::pod;
 use skiff_streaming::{Destination, NodeError};
 use skiff_traffic::Traffic;

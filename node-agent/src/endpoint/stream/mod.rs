@@ -11,10 +11,8 @@ use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use skiff_error_chain::chain;
 use skiff_node_client::NodeContext;
-use skiff_pod::Handle;
-use skiff_pod::exec;
 use skiff_pod::{
-    PodState, Pods,
+    Handle, PodState, Pods, exec,
     model::{self, Instance, State},
 };
 use skiff_pod_spec::pod;

@@ -3,9 +3,7 @@
 use std::{io, os::fd::OwnedFd, sync::Arc};
 
 use async_trait::async_trait;
-use skiff_pod::Fd;
-use skiff_pod::Handle;
-use skiff_pod::{PodState, model::instance_id};
+use skiff_pod::{Fd, Handle, PodState, model::instance_id};
 use skiff_runtime::supervisor::{Exit, Streams};
 use skiff_streaming::{ExecRequest, NodeError, Session, SessionControl};
 use tokio::{

@@ -14,15 +14,16 @@ use std::{
 };
 
 use skiff_node_client::NodeContext;
-use skiff_pod::pressure::Condition;
 use skiff_pod::{
     PodWorker, Pods,
     model::{Sandbox, View},
+    pressure::Condition,
 };
-use skiff_pod_spec::NodeDirs;
-use skiff_pod_spec::pod;
-use skiff_tasks::Tasks;
-use skiff_tasks::offload::{Lane, blocking, on_path};
+use skiff_pod_spec::{NodeDirs, pod};
+use skiff_tasks::{
+    Tasks,
+    offload::{Lane, blocking, on_path},
+};
 use skiff_volume::usage::{self, Usage};
 use tracing::warn;
 

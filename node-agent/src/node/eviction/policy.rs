@@ -5,9 +5,10 @@ use std::{cmp::Reverse, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_pod::model::NODE_WAS_LOW;
-use skiff_pod_spec::pod;
-use skiff_pod_spec::pod::{is_critical, priority};
-use skiff_pod_spec::resources;
+use skiff_pod_spec::{
+    pod::{self, is_critical, priority},
+    resources,
+};
 
 use super::{pressure::Observation, threshold::Signal};
 

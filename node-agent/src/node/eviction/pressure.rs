@@ -9,8 +9,7 @@ use std::{
 
 use skiff_pod::pressure::Condition;
 
-use super::threshold::Thresholds;
-use super::threshold::{Signal, Threshold};
+use super::threshold::{Signal, Threshold, Thresholds};
 
 /// Bounds of the delay between two measurements. The upper one is the kubelet's fixed interval.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);

@@ -41,8 +41,11 @@ use self::{
     source::Source,
     translate::{Plan, translate},
 };
-use crate::services::Table;
-use crate::{context::Context, relay::ClusterDialer, services::subscription::Services};
+use crate::{
+    context::Context,
+    relay::ClusterDialer,
+    services::{Table, subscription::Services},
+};
 
 /// How long the listeners wait for the Secrets to be read, so that no client sees the fallback certificate after a restart.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -23,10 +23,10 @@ use kube::{
     runtime::watcher,
 };
 use serde_json::json;
-use skiff_names::peer::RELAY_ENDPOINT;
-use skiff_names::peer::TUNNEL_ENDPOINT;
-use skiff_names::peer::TUNNEL_KEY;
-use skiff_names::pki::NODE_KEY;
+use skiff_names::{
+    peer::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY},
+    pki::NODE_KEY,
+};
 use skiff_node_client::retry;
 use skiff_pod_network::{HostAddresses, PodNetwork, TunnelKind};
 use tokio::sync::{oneshot, watch};
@@ -34,8 +34,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use self::{key::Key, roster::Roster};
-use crate::status::NetworkStatus;
-use crate::{context::Context, relay::ClusterDialer};
+use crate::{context::Context, relay::ClusterDialer, status::NetworkStatus};
 
 /// The file of the tunnel's key and port, in the data directory.
 const KEY_FILE: &str = "tunnel.json";
@@ -100,11 +99,11 @@ pub(crate) async fn follow(
                 if open.is_some() {
                     publish_status(&state, &network, &dialer);
                 }
-                if !context.node.look_at_address() {
+                if !context.node.refresh_addresses() {
                     continue;
                 }
                 info!(address = %context.node.host_ip(), "the host's address has changed");
-                network.greet_peers();
+                network.handshake_peers();
                 state.send_modify(|state| state.address = Some(context.node.host_ip()));
                 due = Some(tokio::time::Instant::now());
             },

@@ -5,8 +5,7 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
 use serde::Deserialize;
-use skiff_names::pod_ranges::ANNOTATION;
-use skiff_names::pod_ranges::NAMESPACE;
+use skiff_names::pod_ranges::{ANNOTATION, NAMESPACE};
 use skiff_pod_network::{DualRange, PodNetwork};
 use tracing::{info, warn};
 

@@ -33,7 +33,7 @@ use skiff_netns_proxy::{
     relay::{ByteCounts, MAX_CONNECT_TIME, abort},
     remote::{self, Opener},
 };
-use skiff_node_client::socket::{ReadsAhead, settle};
+use skiff_node_client::socket::{BufferedSocket, settle};
 use skiff_pod_network::{DualRange, PodNetwork, policy::Flow};
 use tokio::{
     io::AsyncReadExt as _,

@@ -14,7 +14,7 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use skiff_node_client::tls::{ServersBy, Shown};
+use skiff_node_client::tls::{PresentedChain, RuleVerifier};
 
 use super::version::Version;
 
@@ -87,7 +87,7 @@ impl Identity {
         let (common_name, key) = (format!("{NODE_PREFIX}{node}"), key.map(str::to_owned));
         let inner = Arc::clone(&self.verifier);
         // Nodes have only client certificates, so the server's is verified as one.
-        let verifier = ServersBy::new(Arc::clone(&self.provider), move |shown: Shown<'_>| {
+        let verifier = RuleVerifier::new(Arc::clone(&self.provider), move |shown: PresentedChain<'_>| {
             if self::common_name(shown.certificate).as_deref() != Some(common_name.as_str())
                 || (key.is_some() && key_of(shown.certificate) != key)
             {

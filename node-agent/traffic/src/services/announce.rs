@@ -31,8 +31,10 @@ use kube::{
 use skiff_error_chain::chain;
 use skiff_names::load_balancer::LEASE_PREFIX;
 use skiff_pod_network::PodNetwork;
-use tokio::sync::oneshot;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 

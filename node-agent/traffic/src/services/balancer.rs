@@ -17,8 +17,7 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_names::load_balancer::LOWEST_PORT;
-use skiff_names::load_balancer::SERVED;
+use skiff_names::load_balancer::{LOWEST_PORT, SERVED};
 use skiff_netns_proxy::{Port, Protocol, Proxy};
 use tokio::sync::watch;
 use tracing::warn;

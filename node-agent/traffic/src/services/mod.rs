@@ -28,17 +28,14 @@ use kube::{
 };
 use parking_lot::RwLock;
 use serde_json::json;
-use skiff_names::endpoint_slice::SERVICE_NAME;
-use skiff_names::load_balancer::EXCLUDED;
-use skiff_names::topology::ZONE;
+use skiff_names::{endpoint_slice::SERVICE_NAME, load_balancer::EXCLUDED, topology::ZONE};
 use skiff_netns_proxy::{
     Claimant, PortGuard as _, PortReport, Protocol, Proxy,
     dns::{Dns, ServiceRecord},
 };
 use skiff_pod_network::HostAddresses;
 use skiff_pod_spec::pod;
-use tokio::sync::oneshot;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
 use self::{
@@ -169,7 +166,7 @@ async fn run(
         .location
         .node_port_addresses
         .clone_from(&context.config.node_port_addresses);
-    cache.location.server = context.node.server_here();
+    cache.location.server = context.node.local_server();
     cache.location.address = Some(context.node.host_ip());
     cache.location.addresses = own_addresses();
     let mut listing_services: BTreeMap<String, Arc<Service>> = BTreeMap::new();

@@ -26,8 +26,7 @@ use super::{
     fence::{Binding, Verdict},
     files::{make_dir, read, sync_dir, write},
 };
-use crate::fs::entries;
-use crate::{holds::Hold, usage::Usage};
+use crate::{fs::entries, holds::Hold, usage::Usage};
 
 const INFO: &str = "volume.json";
 pub(crate) const DATA: &str = "data";

@@ -12,9 +12,11 @@ use tar::{Builder, EntryType, Header};
 use tempfile::TempDir;
 
 use super::{Info, Owner, Store, StoreError, Volume, fence::Binding};
-use crate::fs::entries;
-use crate::holds::Hold;
-use crate::provisioned::{is_stored_on, monitor::is_to_be_deleted};
+use crate::{
+    fs::entries,
+    holds::Hold,
+    provisioned::{is_stored_on, monitor::is_to_be_deleted},
+};
 
 const NAME: &str = "pvc-1";
 

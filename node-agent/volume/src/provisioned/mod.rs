@@ -15,14 +15,14 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_names::local_volume::CREATED;
-use skiff_names::local_volume::FINALIZER;
-use skiff_names::local_volume::NODE_LABEL;
+use skiff_names::local_volume::{CREATED, FINALIZER, NODE_LABEL};
 
-use crate::context::Context;
-use crate::error::Error;
-use crate::fs::unblock;
-use crate::local::{Info, StoreError, store};
+use crate::{
+    context::Context,
+    error::Error,
+    fs::unblock,
+    local::{Info, StoreError, store},
+};
 
 /// Whether the provisioner created this volume for this node. Any other `local` volume is mounted by its path and never deleted.
 pub(super) fn is_stored_on(volume: &PersistentVolume, node: &str) -> bool {

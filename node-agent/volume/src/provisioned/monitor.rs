@@ -21,13 +21,15 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use super::{CREATED, FINALIZER, NODE_LABEL, home, info, patch_volume};
-use crate::context::Context;
-use crate::error::Error;
-use crate::fs::unblock;
-use crate::local::{
-    Info, StoreError, Volume,
-    fence::{Binding, Verdict},
-    stats::Sample,
+use crate::{
+    context::Context,
+    error::Error,
+    fs::unblock,
+    local::{
+        Info, StoreError, Volume,
+        fence::{Binding, Verdict},
+        stats::Sample,
+    },
 };
 
 /// The shortest time between two measurements of a volume that is in use.
@@ -117,7 +119,7 @@ async fn try_record(context: &Context, volume: &PersistentVolume) -> bool {
             context
                 .node
                 .events
-                .happened(volume.object_ref(&()), true, "VolumeRetained", message);
+                .record(volume.object_ref(&()), true, "VolumeRetained", message);
             return true;
         }
         _ => warn!(
@@ -220,7 +222,7 @@ fn report_failed_delete(context: &Context, volume: &PersistentVolume, error: &Er
     context
         .node
         .events
-        .happened(volume.object_ref(&()), true, "VolumeFailedDelete", message);
+        .record(volume.object_ref(&()), true, "VolumeFailedDelete", message);
 }
 
 /// Updates the volume's metrics, and warns its claim if it is over its size. Returns how long that took.
@@ -256,7 +258,7 @@ async fn measure(context: &Context, volume: &PersistentVolume) -> Duration {
         context
             .node
             .events
-            .happened(claim, true, "VolumeOverCapacity", message);
+            .record(claim, true, "VolumeOverCapacity", message);
     }
     context.stats.set(&name, sample);
     began.elapsed()

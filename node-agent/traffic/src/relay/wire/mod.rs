@@ -28,7 +28,7 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-use super::ReadsAhead;
+use super::BufferedSocket;
 
 const OPEN: u8 = b'O';
 const PREDIAL: u8 = b'P';
@@ -44,7 +44,7 @@ const MAX_DATA_BYTES: usize = 64 * 1024 - HEADER_BYTES;
 const MAX_LINE_BYTES: usize = 256;
 
 /// A connection between two agents.
-pub(super) type Connection = TlsStream<ReadsAhead>;
+pub(super) type Connection = TlsStream<BufferedSocket>;
 
 /// The transport of frames: a [`Connection`], or any byte stream in tests.
 pub(super) trait Wire: AsyncRead + AsyncWrite + Unpin {}

@@ -25,8 +25,7 @@ use tracing::warn;
 
 use self::rules::{Claims, OwnPort, Purpose, Rules};
 use super::{API_SERVICE, ServiceCache, balancer::lowest_port};
-use crate::config::Config;
-use crate::{context::Context, peers};
+use crate::{config::Config, context::Context, peers};
 
 /// Reserved on every node, because a server may be started beside it at any time.
 const DEFAULT_API_PORT: u16 = 6443;
@@ -169,7 +168,7 @@ impl Reservations {
         fixed.extend(
             context
                 .node
-                .server_here()
+                .local_server()
                 .map(|server| tcp(None, server.port(), Purpose::Api)),
         );
         let file = config.data_dir.join(FILE);
