@@ -50,7 +50,7 @@ impl Confirmed {
         self.records
     }
 
-    /// Stores the number of fsynced records. A failure only weakens the detection; it undoes nothing.
+    /// Stores the number of fsynced records, but never lowers it below the count found at open. A failure only weakens the detection.
     pub fn note(&self, records: u64) {
         if records > self.records
             && let Err(error) = self.file.write_all_at(&encode(records), 0)

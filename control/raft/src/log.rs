@@ -163,7 +163,7 @@ impl Log {
         Ok(())
     }
 
-    /// Deletes the files whose entries are compacted. The engine may rewrite their remaining live data.
+    /// Deletes the files that hold only compacted entries. The engine may first rewrite live data that remains in old files.
     fn purge(&self) -> Result<(), LogError> {
         self.health.take_no_space();
         self.outcome(|| self.engine.purge_expired_files())

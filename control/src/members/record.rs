@@ -173,7 +173,7 @@ pub async fn add(store: &Store, applicant: &Applicant) -> Result<Record, AddErro
     };
     loop {
         store.read_barrier().await?;
-        // Read before the reads that they guard.
+        // Take the conditions before the reads that they guard.
         let mut compare = vec![unchanged(store, NEXT), unchanged(store, format::KEY)];
         if is_removed(store, &applicant.key) {
             return Err(AddError::Removed);

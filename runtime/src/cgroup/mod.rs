@@ -144,8 +144,8 @@ fn can_limit(controller: &str) -> bool {
 }
 
 /// Whether containers get their own cgroups in this v1 hierarchy. They do wherever there is a controller, even one that limits
-/// nothing. In a named hierarchy, systemd would treat a container as part of the service that created it; without systemd, named
-/// hierarchies are unused.
+/// nothing. They also do in `name=systemd` if systemd runs, which would otherwise treat a container as part of the service that
+/// created it. Without systemd, named hierarchies are unused.
 fn is_ours(hierarchy: &Hierarchy, systemd_runs: impl FnOnce() -> bool) -> bool {
     match hierarchy.controllers.first().map(String::as_str) {
         None => false,

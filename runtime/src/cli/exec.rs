@@ -157,7 +157,7 @@ fn process(args: &args::Exec, own: Option<&Process>, warnings: &mut Vec<String>)
     }
     let mut env = process.env().clone().unwrap_or_default();
     for pair in &args.env {
-        // If a variable is set twice, the first value wins.
+        // `--env` replaces an earlier value of the variable.
         let name = pair.split_once('=').map_or(pair.as_str(), |(name, _)| name);
         env.retain(|old| old.split_once('=').is_none_or(|(old, _)| old != name));
         env.push(pair.clone());

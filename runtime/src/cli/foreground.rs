@@ -22,7 +22,7 @@ use super::{
 };
 use crate::error::Context;
 
-/// Queues signals for the future process from the moment it is created.
+/// Queues signals from its own creation on, for a process that may not exist yet.
 #[derive(Debug)]
 pub(super) struct Watch {
     signals: SignalFd,

@@ -168,7 +168,7 @@ pub(super) fn capabilities(
 pub(crate) const AMBIENT_NOTE_PREFIX: &str = "can't raise ambient capability";
 
 /// Drops all capabilities, confines this process to the directory `root`, and makes it non-dumpable, so that inspecting it takes the
-/// right to trace every process on the host. The process has its own mount namespace.
+/// right to trace every process on the host. The caller must be in its own mount namespace.
 pub(crate) fn drop_all_privileges(root: &Path) -> io::Result<()> {
     hide()?;
     Root::mount(&RootFs::Dir(root.to_owned()), root, None)?.enter(true, None, false)?;

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Fails all pending proposals without waiting for their timeout, because space may never be freed.
+    /// Fails all pending proposals without waiting for their timeout, because there is no telling when space will be freed.
     pub(super) fn give_up_on_a_full_disk(&mut self) {
         let reason = || {
             Error::Unavailable(format!(
