@@ -1,4 +1,4 @@
-//! `skiff snapshot`: all API objects in one file.
+//! `skiff snapshot`: the cluster's whole store in one file.
 
 use std::{
     fs::File,

@@ -37,7 +37,7 @@ pub(crate) struct Payload<'a> {
     pub(crate) subresource: &'a str,
     /// The name of the parent object.
     pub(crate) name: &'a str,
-    /// Its group, version and kind.
+    /// The group, version and kind of the body.
     pub(crate) kind: (&'a str, &'a str, &'a str),
 }
 

@@ -186,7 +186,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Returns the verdict of the first matching rule, if any.
+    /// Returns the verdict of the first matching rule. If none matches, nothing is logged.
     pub(super) fn judge(&self, user: &User, info: &RequestInfo) -> Verdict {
         let Some(rule) = self.rules.iter().find(|rule| rule.matches(user, info)) else {
             return Verdict {

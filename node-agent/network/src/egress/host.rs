@@ -116,7 +116,7 @@ fn one_way(own: IpAddr) -> Table<'static> {
 }
 
 /// Routes these ranges of one family from the calling thread's namespace, the host's, to the node. If another cluster or network
-/// has one of them, it keeps both: otherwise replies from a service in the other range would be lost.
+/// has one of them, neither is routed here: otherwise the replies of that cluster's services would be lost.
 fn route_to_node(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refused> {
     for range in ranges {
         if link::leads_elsewhere(range.network(), index)? {

@@ -85,7 +85,7 @@ pub(crate) struct Egress {
     status: watch::Receiver<Status>,
     /// Watches the host's firewall if `ipv4` is masquerading.
     watcher: Option<AbortOnDropHandle<()>>,
-    /// The families in use, for IPv6 egress.
+    /// The cluster's address families.
     families: &'static [Family],
     /// The names of the link through which root's host reaches the cluster.
     way_in: Option<masquerade::Names>,

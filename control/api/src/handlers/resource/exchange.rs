@@ -58,7 +58,7 @@ pub(super) fn context(call: &Call) -> Result<RequestContext, Status> {
     })
 }
 
-/// Returns the field manager, which must be short and printable.
+/// Checks that the name of a field manager is short and printable.
 fn field_manager(name: &str) -> Result<(), FieldError> {
     let error = |reason, message| {
         Err(FieldError {
