@@ -60,9 +60,8 @@ pub enum Error {
     InUse(String),
     #[error(transparent)]
     Unresponsive(#[from] skiff_tasks::offload::Unresponsive),
-    /// The record of a volume cannot be read, or is of a newer release.
-    #[error(transparent)]
-    Record(skiff_pod_network::versioned::ReadError),
+    #[error("{0}; run the skiff version that wrote it")]
+    NewerRecord(skiff_pod_network::versioned::ReadError),
     /// An unmount or a deletion failed. `ResourceBusy` names a mount point that the agent did not make.
     #[error(transparent)]
     Remove(io::Error),

@@ -1,10 +1,15 @@
 //! The saved record of one volume of one pod: `<data>/pods/<uid>/records/<volume>.json`.
 //!
 //! It is written before the set-up begins, and deleted with the pod's directory after the teardown. It holds no path, so a copy of
-//! the data directory never leads to the original's mounts. It is not synced: no mount or hold of the present plugins outlasts a reboot.
+//! the data directory never leads to the original's mounts.
+//!
+//! The work of the present plugins does not outlast a reboot, and `remove::unmount_all` finds it without a record. So records are not
+//! synced, and one that cannot be written or read is only logged: a full disk must not take the volumes from a running pod. A plugin
+//! that cannot tear down without its record needs both to be strict.
 
 use std::{
-    fs, io,
+    collections::BTreeMap,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -13,7 +18,7 @@ use skiff_atomic_file::AtomicFile;
 use skiff_pod_network::versioned::{self, ReadError};
 use tracing::warn;
 
-use crate::error::Error;
+use crate::{error::Error, fs::entries};
 
 const DIR: &str = "records";
 const EXTENSION: &str = "json";
@@ -51,34 +56,22 @@ impl Record {
             fs::create_dir_all(pod_dir.join(DIR))?;
             AtomicFile::new(&path).unsynced().write(serde_json::to_vec(self)?)
         };
-        write().map_err(Error::io("write", &path))
+        if let Err(error) = write() {
+            warn!(?path, %error, "failed to save the record of a volume");
+        }
+        Ok(())
     }
 
-    /// Reads the records of a pod, with the names of their volumes. Blocks.
-    pub fn all(pod_dir: &Path) -> Result<Vec<(String, Self)>, Error> {
-        let dir = pod_dir.join(DIR);
-        let entries = match fs::read_dir(&dir) {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
-                return Ok(Vec::new());
-            }
-            entries => entries.map_err(Error::io("read", &dir))?,
+    /// Reads the records of a pod, by the names of their volumes. Blocks.
+    pub fn all(pod_dir: &Path) -> BTreeMap<String, Result<Self, Error>> {
+        let record = |path: PathBuf| {
+            path.extension().filter(|extension| *extension == EXTENSION)?;
+            Some((path.file_stem()?.to_str()?.to_owned(), read(&path).transpose()?))
         };
-        let mut records = Vec::new();
-        for entry in entries {
-            let path = entry.map_err(Error::io("read", &dir))?.path();
-            if path.extension().is_some_and(|extension| extension == EXTENSION)
-                && let Some(volume) = path.file_stem().and_then(|stem| stem.to_str())
-            {
-                records.extend(read(&path)?.map(|record| (volume.to_owned(), record)));
-            }
-        }
-        records.sort_by(|(a, _), (b, _)| a.cmp(b));
-        Ok(records)
+        entries(&pod_dir.join(DIR))
+            .into_iter()
+            .filter_map(record)
+            .collect()
     }
 }
 
@@ -86,20 +79,34 @@ fn path(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join(DIR).join(volume).with_added_extension(EXTENSION)
 }
 
-/// Reads one record. One that a power loss has torn counts as absent; one of a newer release is an error.
+/// Reads one record. One that is torn or unreadable counts as absent; one of a newer release is an error.
 fn read(path: &Path) -> Result<Option<Record>, Error> {
     match versioned::read(path, VERSION) {
-        Err(error @ ReadError::Corrupt { .. }) => {
+        Ok(record) => Ok(record),
+        Err(error @ ReadError::Version { .. }) => Err(Error::NewerRecord(error)),
+        Err(error) => {
             warn!(%error, "ignoring the record of a volume");
             Ok(None)
         }
-        read => read.map_err(Error::Record),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn all(pod_dir: &Path) -> Vec<(String, Record)> {
+        let records = Record::all(pod_dir).into_iter();
+        records.map(|(name, record)| (name, record.unwrap())).collect()
+    }
+
+    #[test]
+    fn a_record_that_cannot_be_written_does_not_fail_the_set_up() {
+        let pod = tempfile::tempdir().unwrap();
+        fs::write(pod.path().join(DIR), "not a directory").unwrap();
+        Record::new("emptyDir", None).save(pod.path(), "data").unwrap();
+        assert_eq!(all(pod.path()), []);
+    }
 
     #[test]
     fn version_1_is_written_and_read() {
@@ -108,7 +115,7 @@ mod tests {
         record.save(pod.path(), "data").unwrap();
         let text = fs::read_to_string(pod.path().join("records/data.json")).unwrap();
         assert_eq!(text, r#"{"version":1,"plugin":"claim","handle":"pv-1"}"#);
-        assert_eq!(Record::all(pod.path()).unwrap(), [("data".to_owned(), record)]);
+        assert_eq!(all(pod.path()), [("data".to_owned(), record)]);
     }
 
     #[test]
@@ -117,10 +124,7 @@ mod tests {
         for handle in [None, Some("pv-1"), None] {
             Record::new("claim", handle).save(pod.path(), "data").unwrap();
         }
-        assert_eq!(
-            Record::all(pod.path()).unwrap()[0].1.handle.as_deref(),
-            Some("pv-1")
-        );
+        assert_eq!(all(pod.path())[0].1.handle.as_deref(), Some("pv-1"));
     }
 
     #[test]
@@ -133,8 +137,8 @@ mod tests {
             r#"{"version":1,"plugin":"image"}"#,
         )
         .unwrap();
-        assert_eq!(Record::all(pod.path()).unwrap(), []);
+        assert_eq!(all(pod.path()), []);
         Record::new("emptyDir", None).save(pod.path(), "data").unwrap();
-        assert_eq!(Record::all(pod.path()).unwrap().len(), 1);
+        assert_eq!(all(pod.path()).len(), 1);
     }
 }

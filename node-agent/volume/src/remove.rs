@@ -30,13 +30,9 @@ pub async fn tear_down(dirs: &PodDirs) -> Result<(), Error> {
     // A volume update that has begun goes on after its task was aborted.
     on_path(&dirs.data, || ()).await;
     let recorded = tear_down_recorded(&dirs.data, &dirs.run).await;
-    let (data, run) = (dirs.data.clone(), dirs.run.clone());
-    let unmounted = blocking(move || unmount_all(&run)).await;
-    recorded?;
-    blocking(move || delete(&data))
-        .await
-        .and(unmounted)
-        .map_err(Error::Remove)
+    let run = dirs.run.clone();
+    let unmounted = blocking(move || unmount_all(&run)).await.map_err(Error::Remove);
+    delete(&dirs.data, recorded).await.and(unmounted)
 }
 
 /// Tears down the volumes in these data, run or log directories of pods, and deletes the directories. Idempotent. Mounts that the
@@ -53,32 +49,44 @@ pub async fn remove(node: &NodeDirs, dirs: &[PathBuf]) -> Result<(), Error> {
 }
 
 async fn remove_one(node: &NodeDirs, dir: &Path) -> Result<(), Error> {
-    if let Ok(uid) = dir.strip_prefix(node.data.join("pods")) {
-        tear_down_recorded(dir, &node.run.join("pods").join(uid)).await?;
-    }
-    let dir = dir.to_owned();
-    blocking(move || delete(&dir)).await.map_err(Error::Remove)
+    let recorded = match dir.strip_prefix(node.data.join("pods")) {
+        Ok(uid) => tear_down_recorded(dir, &node.run.join("pods").join(uid)).await,
+        Err(_) => Ok(()),
+    };
+    delete(dir, recorded).await
 }
 
 /// Has the plugins tear down the recorded volumes of a pod. Returns the first error after trying all.
 async fn tear_down_recorded(data_dir: &Path, run_dir: &Path) -> Result<(), Error> {
     let dir = data_dir.to_owned();
     let mut outcome = Ok(());
-    for (name, record) in &unblock(move || Record::all(&dir)).await? {
-        let volume = Teardown {
-            data_dir,
-            run_dir,
-            name,
-            record,
+    for (name, record) in unblock(move || Record::all(&dir)).await {
+        let torn_down = match record {
+            Ok(record) => {
+                plugins::tear_down(&Teardown {
+                    data_dir,
+                    run_dir,
+                    name: &name,
+                    record: &record,
+                })
+                .await
+            }
+            Err(error) => Err(error),
         };
-        outcome = outcome.and(plugins::tear_down(&volume).await);
+        outcome = outcome.and(torn_down);
     }
     outcome
 }
 
-/// Deletes a directory of a pod, unless something in it cannot be unmounted. Blocks.
-fn delete(dir: &Path) -> io::Result<()> {
-    unmount_all(dir).and_then(|()| tree::remove(dir))
+/// Unmounts what is left in a directory of a pod. Deletes the directory if that and the teardown of the `recorded` volumes succeeded.
+async fn delete(dir: &Path, recorded: Result<(), Error>) -> Result<(), Error> {
+    let dir = dir.to_owned();
+    unblock(move || {
+        let unmounted = unmount_all(&dir).map_err(Error::Remove);
+        recorded.and(unmounted)?;
+        tree::remove(&dir).map_err(Error::Remove)
+    })
+    .await
 }
 
 /// Undoes all that has no record in a pod's data or run directory: sub-paths, `/dev/shm`, and the volumes of pods that release 0.2.0 or
@@ -229,14 +237,18 @@ pub(super) mod tests {
                 Record::new("emptyDir", None).save(pod, "scratch").unwrap();
             }
             fs::write(pods[0].join("records/new.json"), record).unwrap();
+            let hold = root.path().join("run/pods/a/holds/pv");
+            fs::create_dir_all(&hold).unwrap();
+            Record::new("claim", Some("pv")).save(&pods[0], "other").unwrap();
 
             let error = remove_in(root.path(), &pods).unwrap_err();
 
             assert!(
-                matches!(error, Error::UnsupportedKind(_) | Error::Record(_)),
+                matches!(error, Error::UnsupportedKind(_) | Error::NewerRecord(_)),
                 "{error}"
             );
             assert!(pods[0].join("records/new.json").exists() && !pods[1].exists());
+            assert!(!hold.exists(), "the pod's other volumes are torn down");
         }
     }
 }
