@@ -171,8 +171,8 @@ impl Server {
             };
             ending.run_until_cancelled(work).await;
         });
-        let patience = Duration::from_secs(5);
-        let _ = tokio::time::timeout(patience, ready.wait_for(|r| *r)).await;
+        let ready_timeout = Duration::from_secs(5);
+        let _ = tokio::time::timeout(ready_timeout, ready.wait_for(|r| *r)).await;
         Ok(Self {
             registry,
             extensions,

@@ -1,7 +1,6 @@
 //! The API client, whose certificate is renewed in process. Each request uses the client of the current certificate.
 
 use std::{
-    io::Write as _,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -279,9 +278,9 @@ fn is_due(pem: &str, now: SystemTime) -> anyhow::Result<bool> {
 }
 
 fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
-    // Syncs the file, but not its directory.
-    let file = AtomicFile::new(path).private().unsynced();
-    file.write_with(|file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+    AtomicFile::new(path)
+        .private()
+        .write(text)
         .with_context(|| format!("write {path:?}"))
 }
 
