@@ -3,7 +3,7 @@
 //! Each test runs in a process of its own with one thread. As root the same tests run a second time as an ordinary user
 //! in a user namespace with the range of /etc/subuid; that user is made when there is none. Afterwards nothing may be left: processes, cgroups, mounts.
 //!
-//! `cargo test -p skiff-runtime --test kernel -- [WORDS IN THE NAME] [--root-only|--rootless-only]`
+//! `cargo test --workspace --test kernel -- [WORDS IN THE NAME] [--root-only|--rootless-only]`
 
 mod attributes;
 mod commands;

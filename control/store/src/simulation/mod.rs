@@ -4,7 +4,7 @@
 //! - `world/`: time, network, faults. `member.rs`: the core on a simulated disk (`disk.rs`, `torn.rs`).
 //! - `client.rs`: writes, reads, watches. `truth.rs`: the actual history, and the checks against it.
 //!
-//! `SKIFF_SIM_SEEDS=100000 cargo test -p skiff-store simulation` runs more seeds than by default, `SKIFF_SIM_SEED=7` one.
+//! `SKIFF_SIM_SEEDS=100000 cargo test -p skiff -p skiff-store --lib simulation` runs more seeds than by default, `SKIFF_SIM_SEED=7` one.
 
 mod client;
 mod disk;
