@@ -1,6 +1,6 @@
 //! `pod.json`: the pod and its [`View`], kept in the pod's run directory for the next agent.
 //!
-//! Serde derives the format from the names in [`View`], so renaming one needs `#[serde(rename)]` or a new [`VERSION`].
+//! Serde derives the format from the names in [`View`], so renaming one needs `#[serde(rename)]` or a new `VERSION`.
 
 use std::{
     fs,
