@@ -85,6 +85,22 @@ fn check_digest(digest: &str) -> Result<String, ParseError> {
     }
 }
 
+/// An image on Docker Hub, whose name and address only the parser of references knows.
+pub(crate) fn docker_hub() -> &'static Reference {
+    static HUB: std::sync::LazyLock<Reference> =
+        std::sync::LazyLock::new(|| parse("name").expect("a valid reference"));
+    &HUB
+}
+
+/// Returns the host in lower case, and for each of Docker Hub's host names the one that image names use.
+pub(crate) fn canonical_host(host: &str) -> String {
+    let (host, hub) = (host.to_lowercase(), docker_hub().registry());
+    match host.strip_suffix(hub) {
+        Some("index." | "registry-1.") => hub.to_owned(),
+        _ => host,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};

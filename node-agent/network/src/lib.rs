@@ -25,6 +25,7 @@ mod pod;
 pub mod policy;
 mod policy_file;
 mod routes;
+mod syn;
 mod translate;
 mod tunnel;
 pub mod versioned;

@@ -15,6 +15,7 @@ pub mod monitoring;
 mod portforward;
 mod query;
 mod remote;
+mod response;
 mod server;
 mod spdy;
 pub mod tunnel;

@@ -18,8 +18,6 @@ use crate::{Node, server};
 
 /// The tunnel's `Upgrade` protocol name.
 pub const PROTOCOL: &str = "skiff-tunnel/1";
-/// The `Upgrade` protocol name of a packet stream to another node.
-pub const PACKETS: &str = "skiff-packets/1";
 /// Streams at once: each `kubectl logs -f` or `exec` is one.
 const MAX_STREAMS: usize = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,7 +112,12 @@ async fn serve(config: &Config, node: &Arc<dyn Node>, pause: &mut Duration) -> R
 /// # Errors
 /// `Refused` when that node is not connected to any server; others when ours can't be reached.
 pub async fn packets_to(config: &Config, node: &str) -> Result<impl crate::Duplex + use<>, TunnelError> {
-    upgrade(config, &format!("/skiff/v1/nodes/{node}/packets"), PACKETS).await
+    upgrade(
+        config,
+        &format!("/skiff/v1/nodes/{node}/packets"),
+        server::PACKETS,
+    )
+    .await
 }
 
 async fn upgrade(

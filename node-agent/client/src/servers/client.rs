@@ -17,17 +17,14 @@ use kube::{
     config::{KubeConfigOptions, Kubeconfig},
 };
 use parking_lot::RwLock;
-use rustls::{
-    ClientConfig,
-    pki_types::{CertificateDer, pem::PemObject as _},
-};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use skiff_atomic_file::AtomicFile;
 use skiff_names::pki::AUTHORITY;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::Connector;
+use super::{Connector, TlsSource};
 
 /// How often the certificate's expiry is checked. It is polled because clocks jump, and machines sleep for weeks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,20 +32,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Each concurrent request takes a connection, with its buffers here and on the server, and many pods may start at once.
 const MAX_REQUESTS: usize = 16;
-
-/// The current TLS configuration, which a renewal replaces.
-#[derive(Clone)]
-pub(crate) struct TlsSource(Arc<RwLock<Arc<ClientConfig>>>);
-
-impl TlsSource {
-    pub(super) fn of(config: ClientConfig) -> Self {
-        Self(Arc::new(RwLock::new(Arc::new(config))))
-    }
-
-    pub(crate) fn get(&self) -> Arc<ClientConfig> {
-        self.0.read().clone()
-    }
-}
 
 /// The node's identity, from its kubeconfig. It is renewed before it expires, and when the cluster's CA changes.
 pub(crate) struct NodeIdentity {
@@ -221,7 +204,8 @@ impl NodeIdentity {
         }
         skiff_tasks::offload::in_place(|| write_private(&self.kubeconfig, &text))?;
         let fresh = read(&self.kubeconfig).await?;
-        *self.tls.0.write() = Arc::new(fresh.rustls_client_config().context("TLS of the kubeconfig")?);
+        self.tls
+            .set(fresh.rustls_client_config().context("TLS of the kubeconfig")?);
         *self.current.write() = Some(connector.client(fresh)?);
         self.renewals.send_modify(|count| *count += 1);
         info!("this node's certificate is renewed");

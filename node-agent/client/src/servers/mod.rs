@@ -13,6 +13,7 @@ mod client;
 mod connector;
 mod forward;
 mod probe;
+mod tls_source;
 
 use std::{
     collections::HashMap,
@@ -37,9 +38,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub(crate) use client::{NodeIdentity, TlsSource};
+pub(crate) use client::NodeIdentity;
 pub(crate) use connector::Connector;
 pub(crate) use forward::listen;
+pub(crate) use tls_source::TlsSource;
 
 /// The name that every API server's certificate has.
 const SERVER_NAME: &str = "kubernetes";
@@ -73,7 +75,7 @@ impl Servers {
         listener: std::net::TcpListener,
         first: String,
         cache: PathBuf,
-        tls: client::TlsSource,
+        tls: TlsSource,
         tasks: &Tasks,
     ) -> io::Result<(Arc<Self>, Connector)> {
         listener.set_nonblocking(true)?;

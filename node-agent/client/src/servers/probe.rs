@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{Servers, client::TlsSource};
+use super::{Servers, TlsSource};
 
 /// The shortest interval between two probes of a healthy server.
 const MIN_INTERVAL: Duration = Duration::from_millis(300);

@@ -10,7 +10,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use serde_json::Value;
 
 pub use self::node::node_logins;
-use crate::registry::canonical_host;
+use crate::reference::canonical_host;
 
 /// Registry credentials.
 #[derive(Clone, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::{io::AsyncWriteExt, process::Command};
 
 use super::{Credentials, Keyring, Scope, field, parse_json, text_field};
-use crate::registry::docker_hub;
+use crate::reference::docker_hub;
 
 /// A helper may be waiting for a passphrase that never comes.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use ipnet::IpNet;
 use reqwest::Url;
 
-use crate::Reference;
+use crate::{Reference, reference::canonical_host};
 
 /// One way to reach a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,25 +127,10 @@ pub fn is_mirrored(registry: &str, reference: &Reference) -> bool {
     registry == "*" || Location::parse(registry).is_ok_and(is_same)
 }
 
-/// An image on Docker Hub, whose name and address only the parser of references knows.
-pub fn docker_hub() -> &'static Reference {
-    static HUB: std::sync::LazyLock<Reference> =
-        std::sync::LazyLock::new(|| crate::reference::parse("name").expect("a valid reference"));
-    &HUB
-}
-
-/// Returns the host in lower case, and for each of Docker Hub's host names the one that image names use.
-pub fn canonical_host(host: &str) -> String {
-    let (host, hub) = (host.to_lowercase(), docker_hub().registry());
-    match host.strip_suffix(hub) {
-        Some("index." | "registry-1.") => hub.to_owned(),
-        _ => host,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::reference::docker_hub;
 
     #[test]
     fn loopback_is_told_by_address_not_by_a_prefix_of_the_name() {

@@ -20,7 +20,7 @@ use reqwest::StatusCode;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-pub use self::endpoint::{canonical_host, check_mirror, check_registry, docker_hub};
+pub use self::endpoint::{check_mirror, check_registry};
 use self::{
     endpoint::{Endpoint, Location},
     http::{Http, RequestError},
@@ -31,6 +31,7 @@ use crate::{
     credentials::node_logins,
     index::{Index, Names, Record},
     manifest::{self, Descriptor, ImageConfig, Manifest, Search, Step},
+    reference::canonical_host,
 };
 
 /// Layers fetched and unpacked at once.

@@ -20,9 +20,9 @@ use tracing::warn;
 use super::{TABLE, table};
 use crate::{
     Config, Error,
-    hold::Groups,
     link::{self, Route},
     nftables::{self, BaseChain, Chain, Family, Hook, Rule, Table},
+    syn::Groups,
 };
 
 /// The node namespace's end of the pair.

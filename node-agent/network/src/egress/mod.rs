@@ -36,11 +36,11 @@ use tracing::warn;
 use crate::{
     Config, DualRange, Error, GATEWAY,
     added_ranges::AddedRanges,
-    hold::Groups,
     link::{self, LOOPBACK, Route},
     netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
     policy,
+    syn::Groups,
 };
 
 pub use firewall::Obstacle;

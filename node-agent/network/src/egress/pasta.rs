@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::masquerade::{self, Names};
-use crate::{Config, Error, hold::Groups, link, nftables::Family, node};
+use crate::{Config, Error, link, nftables::Family, node, syn::Groups};
 
 const PROGRAM: &str = "pasta";
 /// The interface that pasta creates in the node namespace.

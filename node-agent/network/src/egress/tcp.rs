@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::{InternalRanges, Relay, set_transparent};
-use crate::{hold::Verdict, nftables::Family, policy};
+use crate::{nftables::Family, policy, syn::Verdict};
 
 static SHED: ShedCounter = ShedCounter::new(
     "skiff_egress_connections_shed_total",

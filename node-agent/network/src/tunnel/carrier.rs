@@ -13,10 +13,7 @@
 
 use std::{
     io,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
@@ -133,13 +130,12 @@ impl Carriers {
     }
 
     /// Registers a stream until the handle is dropped.
-    pub fn attach(self_: &Arc<super::peers::Link>) -> StreamHandle {
+    pub fn attach(&self) -> StreamHandle<'_> {
         let (queue, packets) = mpsc::channel(QUEUE);
-        let carriers = &self_.carriers;
-        let id = carriers.next.fetch_add(1, Ordering::Relaxed);
-        carriers.state.lock().add(id, queue);
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        self.state.lock().add(id, queue);
         StreamHandle {
-            link: Arc::clone(self_),
+            carriers: self,
             id,
             packets,
         }
@@ -147,13 +143,13 @@ impl Carriers {
 }
 
 /// A registered stream of a peer.
-pub(crate) struct StreamHandle {
-    link: Arc<super::peers::Link>,
+pub(crate) struct StreamHandle<'a> {
+    carriers: &'a Carriers,
     id: u64,
     packets: mpsc::Receiver<Vec<u8>>,
 }
 
-impl StreamHandle {
+impl StreamHandle<'_> {
     /// Moves packets until the stream ends, and passes received ones to the callback.
     pub async fn run(
         &mut self,
@@ -178,7 +174,7 @@ impl StreamHandle {
             }
             Ok(())
         };
-        let carriers = &self.link.carriers;
+        let carriers = self.carriers;
         let receiving = async {
             let mut packet = vec![0; usize::from(u16::MAX)];
             loop {
@@ -198,10 +194,9 @@ impl StreamHandle {
     }
 }
 
-impl Drop for StreamHandle {
+impl Drop for StreamHandle<'_> {
     fn drop(&mut self) {
-        self.link
-            .carriers
+        self.carriers
             .state
             .lock()
             .streams
@@ -211,6 +206,8 @@ impl Drop for StreamHandle {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use tokio::io::DuplexStream;
 
     use super::{
@@ -319,7 +316,7 @@ mod tests {
         other: impl FnOnce(DuplexStream) -> F,
     ) -> (io::ErrorKind, Vec<Vec<u8>>) {
         let (near, far) = tokio::io::duplex(room);
-        let mut attached = Carriers::attach(link);
+        let mut attached = link.carriers.attach();
         let mut taken = Vec::new();
         let run = attached.run(near, |packet| taken.push(packet.to_vec()));
         let (ended, ()) = tokio::join!(run, other(far));
@@ -363,7 +360,7 @@ mod tests {
     async fn an_empty_frame_is_a_word_and_no_packet() {
         let link = link();
         let (near, mut far) = tokio::io::duplex(64);
-        let mut attached = Carriers::attach(&link);
+        let mut attached = link.carriers.attach();
         assert!(link.carriers.present().is_some());
         far.write_all(&[frame(b""), frame(b""), frame(b"x")].concat())
             .await

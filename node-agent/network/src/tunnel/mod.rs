@@ -37,7 +37,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::warn;
 
 use self::{
-    carrier::Carriers,
     device::Device,
     merge::Merger,
     peers::{Link, Peers},
@@ -217,7 +216,7 @@ impl Tunnel {
         let shared = Arc::clone(&self.shared);
         let link = shared.peers.read().by_name(name).cloned();
         let link = link.ok_or(io::ErrorKind::NotFound)?;
-        let mut attached = Carriers::attach(&link);
+        let mut attached = link.carriers.attach();
         let mut buffer = [0; HANDSHAKE_BYTES];
         if let TunnResult::WriteToNetwork(packet) = link
             .tunnel(&shared.secret)

@@ -27,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::{
     LogFiles, Node, NodeError,
     query::Query,
-    server::{Body, bad_request},
+    response::{Body, bad_request},
 };
 use follow::Changes;
 use line::Line;

@@ -15,7 +15,7 @@ use crate::{
     NodeError,
     query::Query,
     remote::websocket::{self, PROTOCOLS, Protocol, Socket},
-    server::{Body, bad_request},
+    response::{Body, bad_request},
 };
 
 /// Channels are numbered by a byte.

@@ -17,7 +17,7 @@ use crate::{
     Destination, Duplex, Node, NodeError,
     query::Query,
     remote::{self, websocket},
-    server::{Body, bad_request},
+    response::{Body, bad_request},
     spdy::{Connection, Stream},
 };
 

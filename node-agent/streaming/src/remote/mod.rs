@@ -21,7 +21,7 @@ use tokio::{
 use crate::{
     ExecRequest, NodeError, Session,
     query::Query,
-    server::{Body, bad_request, empty},
+    response::{Body, bad_request, empty},
 };
 
 /// Size of one read from a process.

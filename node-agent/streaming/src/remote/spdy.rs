@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::{Channel, Input, Output, plain_text, run, size, switching};
 use crate::{
     ExecRequest, NodeError, Session,
-    server::{Body, bad_request},
+    response::{Body, bad_request},
     spdy::{self, Stream, Writer},
 };
 

@@ -26,7 +26,7 @@ use tokio_tungstenite::{
 use super::{Channel, Input, Output, plain_text, run, size, switching};
 use crate::{
     ExecRequest, NodeError, Session,
-    server::{Body, bad_request},
+    response::{Body, bad_request},
 };
 
 /// Delay of the first message to a silent v5 client. kubectl 1.30 to 1.33, and other clients built on their library, start

@@ -2,19 +2,21 @@
 
 use std::{convert::Infallible, sync::Arc};
 
-use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use serde_json::json;
 
 use crate::{
-    Duplex, Node, NodeError, logs, monitoring::Report, portforward, query, query::Query, remote, tunnel,
+    Duplex, Node, NodeError, logs,
+    monitoring::Report,
+    portforward, query,
+    query::Query,
+    remote,
+    response::{Body, bad_request, full, json_response, plain, status},
 };
 
-/// A response body.
-pub type Body = BoxBody<Bytes, std::io::Error>;
+/// The `Upgrade` protocol name of a packet stream to another node.
+pub const PACKETS: &str = "skiff-packets/1";
 
 /// Serves one connection to its end.
 pub async fn serve(io: TokioIo<impl Duplex>, node: Arc<dyn Node>) {
@@ -80,16 +82,10 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
 /// Serves a stream of packets from another node.
 fn packets(request: Request<Incoming>, from: &str, node: Arc<dyn Node>) -> Result<Response<Body>, NodeError> {
     let upgrade = request.headers().get(header::UPGRADE);
-    if upgrade.is_none_or(|value| value != tunnel::PACKETS) {
-        return Err(bad_request(format!(
-            "this path needs an upgrade to {}",
-            tunnel::PACKETS
-        )));
+    if upgrade.is_none_or(|value| value != PACKETS) {
+        return Err(bad_request(format!("this path needs an upgrade to {PACKETS}")));
     }
-    let response = remote::switching(&[
-        (header::UPGRADE, tunnel::PACKETS),
-        (header::CONNECTION, "Upgrade"),
-    ])?;
+    let response = remote::switching(&[(header::UPGRADE, PACKETS), (header::CONNECTION, "Upgrade")])?;
     let from = from.to_owned();
     tokio::spawn(async move {
         match hyper::upgrade::on(request).await {
@@ -101,66 +97,6 @@ fn packets(request: Request<Incoming>, from: &str, node: Arc<dyn Node>) -> Resul
         }
     });
     Ok(response)
-}
-
-/// 400.
-pub fn bad_request(message: impl Into<String>) -> NodeError {
-    NodeError {
-        code: 400,
-        message: message.into(),
-    }
-}
-
-/// A body of known content.
-pub fn full(bytes: impl Into<Bytes>) -> Body {
-    Full::new(bytes.into()).map_err(|never| match never {}).boxed()
-}
-
-/// No body.
-pub fn empty() -> Body {
-    full(Bytes::new())
-}
-
-fn text(text: String) -> Response<Body> {
-    let mut response = Response::new(full(text));
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        header::HeaderValue::from_static("text/plain"),
-    );
-    response
-}
-
-fn json_response(code: StatusCode, value: &serde_json::Value) -> Response<Body> {
-    let mut response = Response::new(full(value.to_string()));
-    *response.status_mut() = code;
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        header::HeaderValue::from_static("application/json"),
-    );
-    response
-}
-
-/// An error as text, which is how the kubelet refuses exec and attach: kubectl puts "unable to upgrade connection" before it.
-fn plain(error: &NodeError) -> Response<Body> {
-    let mut response = text(error.message.clone());
-    *response.status_mut() = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    response
-}
-
-/// An error as a `Status` (meta/v1).
-fn status(error: &NodeError) -> Response<Body> {
-    let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let reason = match error.code {
-        400 => "BadRequest",
-        404 => "NotFound",
-        403 => "Forbidden",
-        _ => "InternalError",
-    };
-    let value = json!({
-        "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-        "message": error.message, "reason": reason, "code": code.as_u16(),
-    });
-    json_response(code, &value)
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub(crate) struct Groups {
 
 impl Groups {
     /// Listens to unused groups of the calling thread's namespace, and checks that the kernel supports the rules.
-    pub(super) fn open() -> Result<(Self, Vec<LogSocket>), Refused> {
+    pub fn open() -> Result<(Self, Vec<LogSocket>), Refused> {
         let listen = |range: u16| {
             let first = HELD_SYNS + range * SHARDS;
             let logs = (first..first + SHARDS).map(|group| Log::open(&[group], COPIED_BYTES));
@@ -88,7 +88,7 @@ fn syn() -> Rule {
 
 /// The table that holds SYNs which the node namespace forwards to listeners of hosts. The kernel deletes it when this value's
 /// socket closes, so forwarding never depends on a running agent.
-pub(super) struct ForwardTable {
+pub(crate) struct ForwardTable {
     groups: Groups,
     owner: Netlink,
 }

@@ -18,7 +18,7 @@ pub(super) const ACK: u8 = 0x10;
 
 /// Identifies one call of connect(2): its retransmitted SYNs have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Handshake {
+pub(crate) struct Handshake {
     pub from: SocketAddr,
     pub to: SocketAddr,
     sequence: u32,
@@ -26,7 +26,7 @@ pub(super) struct Handshake {
 
 /// A SYN without IP options and without TCP Fast Open data, which the client sends again after the handshake.
 #[derive(Debug)]
-pub(super) struct Syn {
+pub(crate) struct Syn {
     pub handshake: Handshake,
     /// With its options.
     tcp_header: Box<[u8]>,

@@ -16,9 +16,6 @@
 //! copy, but many kernels lack `nft_queue`, and the kernel drops all queued packets whenever a base chain is deleted, which each change of
 //! network policies does.
 
-mod packet;
-mod rules;
-
 use std::{
     collections::{BTreeSet, HashMap},
     io,
@@ -31,8 +28,7 @@ use std::{
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::{Mutex, RwLock};
 use skiff_netns_proxy::{
-    Predial, Predialer, accept::ShedCounter, exposition::Exposition, netns::Namespace, parking::Ticket,
-    share::SlotLimiter,
+    Predialer, accept::ShedCounter, exposition::Exposition, netns::Namespace, share::SlotLimiter,
 };
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
@@ -49,10 +45,8 @@ use crate::{
     log::Log,
     netlink::Refused,
     nftables::Family,
+    syn::{ForwardTable, Groups, Handshake, Syn, Verdict},
 };
-use packet::{Handshake, Syn};
-use rules::ForwardTable;
-pub(crate) use rules::Groups;
 
 /// Handshakes held at once, of which one source address may have a quarter. Their dials draw on the descriptor budget.
 const MAX_HELD: usize = 16_384;
@@ -77,26 +71,6 @@ pub enum HostAddresses {
     Services,
     /// The other nodes.
     Nodes,
-}
-
-/// The answer to a held SYN.
-pub(crate) enum Verdict {
-    /// Send it on; the ticket keeps the connection that was dialled for it.
-    Release(Option<Ticket>),
-    /// Fail connect(2) as this error of the destination did.
-    Refuse(io::Error),
-    /// Leave it unanswered.
-    Ignore,
-}
-
-impl From<Predial> for Verdict {
-    fn from(predial: Predial) -> Self {
-        match predial {
-            Predial::Proceed(ticket) => Self::Release(ticket),
-            Predial::Refused => Self::Refuse(io::ErrorKind::ConnectionRefused.into()),
-            Predial::NotReady => Self::Ignore,
-        }
-    }
 }
 
 /// Raw sockets of one family in the node namespace. They are two because refusals for a pod that does not answer ARP fill a

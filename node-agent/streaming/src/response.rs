@@ -1,0 +1,71 @@
+//! Response bodies, and errors as responses.
+
+use bytes::Bytes;
+use http::{Response, StatusCode, header};
+use http_body_util::{BodyExt, Full, combinators::BoxBody};
+use serde_json::json;
+
+use crate::NodeError;
+
+/// A response body.
+pub type Body = BoxBody<Bytes, std::io::Error>;
+
+/// 400.
+pub fn bad_request(message: impl Into<String>) -> NodeError {
+    NodeError {
+        code: 400,
+        message: message.into(),
+    }
+}
+
+/// A body of known content.
+pub fn full(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into()).map_err(|never| match never {}).boxed()
+}
+
+/// No body.
+pub fn empty() -> Body {
+    full(Bytes::new())
+}
+
+fn text(text: String) -> Response<Body> {
+    let mut response = Response::new(full(text));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        header::HeaderValue::from_static("text/plain"),
+    );
+    response
+}
+
+pub fn json_response(code: StatusCode, value: &serde_json::Value) -> Response<Body> {
+    let mut response = Response::new(full(value.to_string()));
+    *response.status_mut() = code;
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        header::HeaderValue::from_static("application/json"),
+    );
+    response
+}
+
+/// An error as text, which is how the kubelet refuses exec and attach: kubectl puts "unable to upgrade connection" before it.
+pub fn plain(error: &NodeError) -> Response<Body> {
+    let mut response = text(error.message.clone());
+    *response.status_mut() = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    response
+}
+
+/// An error as a `Status` (meta/v1).
+pub fn status(error: &NodeError) -> Response<Body> {
+    let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let reason = match error.code {
+        400 => "BadRequest",
+        404 => "NotFound",
+        403 => "Forbidden",
+        _ => "InternalError",
+    };
+    let value = json!({
+        "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
+        "message": error.message, "reason": reason, "code": code.as_u16(),
+    });
+    json_response(code, &value)
+}
