@@ -158,7 +158,8 @@ async fn send(
 
 /// Returns whether a pod of the same name has replaced ours.
 fn is_other_uid(answer: &kube::core::Status) -> bool {
-    answer.code == 409 && answer.message.contains("uid")
+    let mut causes = answer.details.iter().flat_map(|details| &details.causes);
+    answer.code == 422 && causes.any(|cause| cause.field == "metadata.uid")
 }
 
 /// Returns whether the observed status contains all of the wanted one.
@@ -301,5 +302,16 @@ mod tests {
             &observed,
             &json!({"phase": "Running", "podIP": "10.0.0.1"})
         ));
+    }
+
+    #[test]
+    fn a_replaced_pod_is_recognized_by_the_refused_field() {
+        let is_replaced = |code: u16, field: &str| {
+            let status = json!({"code": code, "message": "squid", "details": {"causes": [{"field": field}]}});
+            is_other_uid(&serde_json::from_value(status).unwrap())
+        };
+        assert!(is_replaced(422, "metadata.uid"));
+        assert!(!is_replaced(422, "status.podIP"));
+        assert!(!is_replaced(409, ""));
     }
 }

@@ -481,8 +481,8 @@ fn conditions(
     }
     conditions.extend(resize_condition(pod, view, containers, &old, now));
     // A pod that exceeded a limit of its own is no disruption: a Job that ignores disruptions would retry it for ever.
-    if let Some((_, message)) = &view.failure
-        && (message.starts_with(model::NODE_WAS_LOW) || message == model::SHUTDOWN_MESSAGE)
+    if let Some((reason, message)) = &view.failure
+        && (message.starts_with(model::NODE_WAS_LOW) || reason == model::SHUTDOWN_REASON)
     {
         let previous = old.get("DisruptionTarget");
         conditions.push(PodCondition {
