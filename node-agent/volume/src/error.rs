@@ -62,6 +62,8 @@ pub enum Error {
     Unresponsive(#[from] skiff_tasks::offload::Unresponsive),
     #[error("{0}; run the skiff version that wrote it")]
     NewerRecord(skiff_pod_network::versioned::ReadError),
+    #[error("{record:?} names the unknown volume plugin {plugin:?}; run the skiff version that wrote it")]
+    UnknownPlugin { record: PathBuf, plugin: String },
     /// An unmount or a deletion failed. `ResourceBusy` names a mount point that the agent did not make.
     #[error(transparent)]
     Remove(io::Error),

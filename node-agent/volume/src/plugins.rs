@@ -8,6 +8,7 @@ use crate::{
     image::ImageVolume,
     plugin::{Plugin, Ready, Request, Teardown, unsupported},
     projected::Projected,
+    record,
 };
 
 /// All kinds of volume that pods can use.
@@ -25,6 +26,9 @@ pub(crate) async fn set_up(request: &Request<'_>) -> Result<Ready, Error> {
 pub(crate) async fn tear_down(volume: &Teardown<'_>) -> Result<(), Error> {
     let name = &volume.record.plugin;
     let plugin = PLUGINS.into_iter().find(|plugin| plugin.name() == name);
-    let plugin = plugin.ok_or_else(|| Error::UnsupportedKind(name.clone()))?;
+    let plugin = plugin.ok_or_else(|| Error::UnknownPlugin {
+        record: record::path(volume.data_dir, volume.name),
+        plugin: name.clone(),
+    })?;
     plugin.tear_down(volume).await
 }

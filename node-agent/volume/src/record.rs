@@ -5,7 +5,7 @@
 //!
 //! The work of the present plugins does not outlast a reboot, and `remove::unmount_all` finds it without a record. So records are not
 //! synced, and one that cannot be written or read is only logged: a full disk must not take the volumes from a running pod. A plugin
-//! that cannot tear down without its record needs both to be strict.
+//! that cannot tear down without its record needs both to be strict, and a new version, which earlier releases never overwrite.
 
 use std::{
     collections::BTreeMap,
@@ -75,7 +75,8 @@ impl Record {
     }
 }
 
-fn path(pod_dir: &Path, volume: &str) -> PathBuf {
+/// Returns the file of a volume's record.
+pub(crate) fn path(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join(DIR).join(volume).with_added_extension(EXTENSION)
 }
 

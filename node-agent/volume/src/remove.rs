@@ -21,6 +21,8 @@ use crate::{
     record::Record,
 };
 
+const SUBPATHS: &str = "subpaths";
+
 /// Tears down the volumes of a stopped pod, and deletes its data directory. Its logs and its state in the run directory stay.
 /// Idempotent.
 ///
@@ -59,8 +61,11 @@ async fn remove_one(node: &NodeDirs, dir: &Path) -> Result<(), Error> {
 /// Has the plugins tear down the recorded volumes of a pod. Returns the first error after trying all.
 async fn tear_down_recorded(data_dir: &Path, run_dir: &Path) -> Result<(), Error> {
     let dir = data_dir.to_owned();
-    let mut outcome = Ok(());
-    for (name, record) in unblock(move || Record::all(&dir)).await {
+    // A sub-path keeps its volume in use.
+    let (unmounted, records) =
+        unblock(move || (unmount_each(&entries(&dir.join(SUBPATHS))), Record::all(&dir))).await;
+    let mut outcome = unmounted.map_err(Error::Remove);
+    for (name, record) in records {
         let torn_down = match record {
             Ok(record) => {
                 plugins::tear_down(&Teardown {
@@ -93,12 +98,16 @@ async fn delete(dir: &Path, recorded: Result<(), Error>) -> Result<(), Error> {
 /// an earlier one started. Returns the first error after trying all. Blocks.
 pub(crate) fn unmount_all(dir: &Path) -> io::Result<()> {
     let mounts = [
-        entries(&dir.join("subpaths")),
+        entries(&dir.join(SUBPATHS)),
         vec![dir.join(SHM)],
         entries(&dir.join(SCRATCH)),
     ];
-    let mut results: Vec<_> = mounts.iter().flatten().map(|path| unmount(path)).collect();
-    results.push(holds::release_all(dir));
+    unmount_each(&mounts.concat()).and(holds::release_all(dir))
+}
+
+/// Returns the first error after trying all. Blocks.
+fn unmount_each(paths: &[PathBuf]) -> io::Result<()> {
+    let results: Vec<_> = paths.iter().map(|path| unmount(path)).collect();
     results.into_iter().collect()
 }
 
@@ -244,9 +253,10 @@ pub(super) mod tests {
             let error = remove_in(root.path(), &pods).unwrap_err();
 
             assert!(
-                matches!(error, Error::UnsupportedKind(_) | Error::NewerRecord(_)),
+                matches!(error, Error::UnknownPlugin { .. } | Error::NewerRecord(_)),
                 "{error}"
             );
+            assert!(error.to_string().contains("records/new.json"), "{error}");
             assert!(pods[0].join("records/new.json").exists() && !pods[1].exists());
             assert!(!hold.exists(), "the pod's other volumes are torn down");
         }
