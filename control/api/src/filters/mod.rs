@@ -30,6 +30,9 @@ use crate::{
     status::Status,
 };
 
+/// Every log line of a request repeats the fields of its span.
+const MAX_SPAN_FIELD_BYTES: usize = 512;
+
 /// Answers one request, within its span.
 pub(crate) async fn handle(
     app: Arc<App>,
@@ -45,15 +48,20 @@ pub(crate) async fn handle(
 fn request_span<B>(request: &Request<B>) -> Span {
     tracing::info_span!(
         "request",
-        method = %request.method(),
-        path = request.uri().path(),
+        method = %shortened(request.method().as_str()),
+        path = shortened(request.uri().path()),
         user = field::Empty
     )
 }
 
 /// Adds the authenticated user to the current request's span.
 fn record_user(name: &str) {
-    Span::current().record("user", name);
+    Span::current().record("user", shortened(name));
+}
+
+/// Cuts a client's text to [`MAX_SPAN_FIELD_BYTES`].
+fn shortened(text: &str) -> &str {
+    &text[..text.floor_char_boundary(MAX_SPAN_FIELD_BYTES)]
 }
 
 async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &mut Hold) -> Response<Body> {
@@ -224,5 +232,11 @@ mod tests {
         let line = std::fs::read_to_string(log.path()).unwrap();
         let span = r#"request{method=GET path="/api/v1/pods" user="ada"}"#;
         assert!(line.contains(span) && !line.contains("secret"), "{line}");
+    }
+
+    #[test]
+    fn a_long_span_field_is_cut_between_characters() {
+        assert_eq!(shortened("/api"), "/api");
+        assert_eq!(shortened(&"€".repeat(1000)), "€".repeat(MAX_SPAN_FIELD_BYTES / 3));
     }
 }
