@@ -16,6 +16,7 @@ use skiff_api::{
 };
 use skiff_auth::User;
 use skiff_controllers::{Api, ApiError, Binding, PatchKind, ResourceKind, ResourceName, WatchEvent};
+use skiff_json_path::text;
 use skiff_resources::{Part, Resource};
 
 /// One controller's API client, with its own identity.
@@ -204,14 +205,10 @@ impl Api for ControllerApi {
     }
 
     async fn create(&self, r: ResourceName<'_>, object: &Value) -> Result<Arc<Value>, ApiError> {
-        let namespace = object
-            .pointer("/metadata/namespace")
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .to_owned();
+        let namespace = text(object, "metadata.namespace");
         let written = self
             .registry
-            .create(&self.ctx, &*self.row(r)?, &namespace, object.clone())
+            .create(&self.ctx, &*self.row(r)?, namespace, object.clone())
             .await;
         written.map(|w| w.value).map_err(error)
     }
@@ -222,14 +219,12 @@ impl Api for ControllerApi {
         subresource: &str,
         object: &Value,
     ) -> Result<Arc<Value>, ApiError> {
-        let text = |pointer| {
-            object
-                .pointer(pointer)
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-        };
         let row = self.row(r)?;
-        let target = target(&row, text("/metadata/namespace"), text("/metadata/name"));
+        let target = target(
+            &row,
+            text(object, "metadata.namespace"),
+            text(object, "metadata.name"),
+        );
         let written = self
             .registry
             .update(&self.ctx, &target, part(subresource), object.clone())

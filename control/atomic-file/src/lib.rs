@@ -50,7 +50,7 @@ impl<'a> AtomicFile<'a> {
     }
 
     /// Allows several processes to write at once, by naming the temporary file `NAME.PID.tmp`. The one that a killed process leaves
-    /// is not reused by the next write.
+    /// is not reused by the next write. Each process may still have only one writer.
     pub fn shared(self) -> Self {
         Self {
             is_shared: true,

@@ -81,11 +81,6 @@ impl Action {
 /// Returns the JSON patch that gives a Deployment the pod template of one of its ReplicaSets.
 fn template_patch(replica_set: &Value) -> Value {
     let mut template = replica_set.at("spec.template").clone();
-    if let Some(labels) = template
-        .pointer_mut("/metadata/labels")
-        .and_then(Value::as_object_mut)
-    {
-        labels.remove("pod-template-hash");
-    }
+    skiff_json_path::remove(&mut template, "metadata.labels.pod-template-hash");
     json!([{"op": "replace", "path": "/spec/template", "value": template}])
 }

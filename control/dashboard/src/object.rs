@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use serde_json::Value;
+use skiff_names::endpoint_slice::SERVICE_NAME;
 use skiff_quantity::Quantity;
 
 /// Field access by dotted path.
@@ -183,7 +184,7 @@ pub fn event_time(event: &Value) -> Option<Timestamp> {
 
 /// Returns `namespace/name` of the Service that an EndpointSlice belongs to.
 pub fn slice_service(slice: &Value) -> String {
-    let name = plain(&slice.at("metadata.labels")["kubernetes.io/service-name"]);
+    let name = plain(&slice.at("metadata.labels")[SERVICE_NAME]);
     format!("{}/{name}", slice.namespace())
 }
 

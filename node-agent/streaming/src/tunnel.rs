@@ -74,10 +74,8 @@ pub async fn run(config: Config, node: Arc<dyn Node>, stop: CancellationToken) {
         match ended {
             Ok(()) => tracing::info!("the API server closed the tunnel"),
             Err(error) => {
-                let source = std::error::Error::source(&error)
-                    .map(ToString::to_string)
-                    .unwrap_or_default();
-                tracing::debug!(%error, source, pause = ?pause, "no tunnel to the API server");
+                let error = skiff_error_chain::chain(&error);
+                tracing::debug!(error, pause = ?pause, "no tunnel to the API server");
             }
         }
         tokio::select! {

@@ -4,6 +4,7 @@ use std::fmt;
 
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;
+use skiff_names::endpoint_slice::SERVICE_NAME;
 use skiff_resources::value::{list, text};
 
 use super::Remote;
@@ -119,7 +120,7 @@ pub(crate) fn endpoint(
     };
     let slices = slices
         .iter()
-        .filter(|slice| slice["metadata"]["labels"]["kubernetes.io/service-name"] == *name);
+        .filter(|slice| slice["metadata"]["labels"][SERVICE_NAME] == *name);
     let backend = |(endpoint, port): (&Value, u16)| match text(endpoint, "targetRef.kind") {
         "Pod" => Backend::of_pod(
             &*storage.peek("", "pods", namespace, text(endpoint, "targetRef.name"))?,

@@ -9,6 +9,7 @@ use std::{
 use serde_json::{Value, json};
 use skiff_auth::User;
 use skiff_backoff::Backoff;
+use skiff_names::endpoint_slice::SERVICE_NAME;
 use skiff_resources::Part;
 use skiff_store::{Compare, Op, Txn};
 
@@ -185,7 +186,7 @@ impl Registry {
                 .collect();
             let mut slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
                 "metadata": {"name": name, "namespace": "default",
-                    "labels": {"kubernetes.io/service-name": "kubernetes"}},
+                    "labels": {SERVICE_NAME: "kubernetes"}},
                 "addressType": if first.is_ipv4() { "IPv4" } else { "IPv6" },
                 "endpoints": endpoints, "ports": ports(*port)});
             if !authorities.is_empty() {
@@ -222,7 +223,7 @@ impl Registry {
         })?;
         for entry in page.entries.iter().filter(|entry| !wanted.contains(&entry.key)) {
             let Ok(live) = self.parse(entry) else { continue };
-            if live["metadata"]["labels"]["kubernetes.io/service-name"] != "kubernetes" {
+            if live["metadata"]["labels"][SERVICE_NAME] != "kubernetes" {
                 continue;
             }
             let txn = Txn {

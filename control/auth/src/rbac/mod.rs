@@ -348,9 +348,8 @@ fn resolve<'a>(
     let Some(role) = roles.get(name).filter(|_| seen.insert(name)) else {
         return BTreeSet::new();
     };
-    let Some(selectors) = role
-        .pointer("/aggregationRule/clusterRoleSelectors")
-        .and_then(Value::as_array)
+    let Some(selectors) =
+        skiff_json_path::get(role, "aggregationRule.clusterRoleSelectors").and_then(Value::as_array)
     else {
         return rules_of(role).into_iter().collect();
     };

@@ -148,8 +148,10 @@ impl Egress {
         if let Some(names) = &way_in
             && let Err(error) = host::grant_access(config, names, node, host).await
         {
-            let cause = std::error::Error::source(&error).map(ToString::to_string);
-            warn!(%error, cause, "the host's own processes do not reach all pods and services");
+            warn!(
+                error = skiff_error_chain::chain(&error),
+                "the host's own processes do not reach all pods and services"
+            );
         }
         Ok(Self {
             ipv4,
@@ -175,8 +177,10 @@ impl Egress {
         if let Some(names) = &self.way_in
             && let Err(error) = host::update_ranges(config, names, &self.relay.host, wanted, gone).await
         {
-            let cause = std::error::Error::source(&error).map(ToString::to_string);
-            warn!(%error, cause, "the host's own processes do not reach the added pod ranges");
+            warn!(
+                error = skiff_error_chain::chain(&error),
+                "the host's own processes do not reach the added pod ranges"
+            );
         }
         Ok(())
     }
@@ -276,8 +280,10 @@ impl Ipv4Egress {
             match started {
                 Ok(egress) => return Ok((egress, obstacle)),
                 Err(error) => {
-                    let cause = std::error::Error::source(&error).map(ToString::to_string);
-                    warn!(%error, cause, "failed to set up egress through {way}");
+                    warn!(
+                        error = skiff_error_chain::chain(&error),
+                        "failed to set up egress through {way}"
+                    );
                     first.get_or_insert(error);
                 }
             }
@@ -339,8 +345,10 @@ impl Relay {
             .map_err(at("listen for outbound UDP datagrams"))?;
         let echo = icmp::start(family, self).await.inspect_err(|error| {
             // Everything but ping works without it.
-            let cause = std::error::Error::source(error).map(ToString::to_string);
-            warn!(%error, cause, "pods cannot ping external hosts");
+            warn!(
+                error = skiff_error_chain::chain(error),
+                "pods cannot ping external hosts"
+            );
         });
         let taken = Listeners {
             tcp: tcp_port,

@@ -203,8 +203,10 @@ impl Launcher {
                 match self.launch().await {
                     Ok(running) => break running,
                     Err(error) => {
-                        let cause = std::error::Error::source(&error).map(ToString::to_string);
-                        warn!(%error, cause, "failed to restart pasta");
+                        warn!(
+                            error = skiff_error_chain::chain(&error),
+                            "failed to restart pasta"
+                        );
                     }
                 }
             };
