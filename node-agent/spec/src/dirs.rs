@@ -9,6 +9,9 @@ use crate::pod;
 /// Directory in the pod's run directory that its containers have as `/dev/shm`.
 pub const SHM: &str = "shm";
 
+/// The directory in a pod's data directory with the bind mounts of its sub-paths.
+pub const SUBPATHS: &str = "subpaths";
+
 /// The directory in a pod's data directory with the volumes that are deleted with the pod.
 pub const SCRATCH: &str = "volumes";
 

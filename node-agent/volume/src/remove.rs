@@ -7,7 +7,7 @@ use std::{
 
 use skiff_pod_spec::{
     NodeDirs, PodDirs,
-    dirs::{SCRATCH, SHM},
+    dirs::{SCRATCH, SHM, SUBPATHS},
 };
 use skiff_sys::tree;
 use skiff_tasks::offload::{blocking, on_path};
@@ -20,8 +20,6 @@ use crate::{
     plugins,
     record::Record,
 };
-
-const SUBPATHS: &str = "subpaths";
 
 /// Tears down the volumes of a stopped pod, and deletes its data directory. Its logs and its state in the run directory stay.
 /// Idempotent.

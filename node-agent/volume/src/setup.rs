@@ -58,7 +58,7 @@ pub(crate) async fn set_up(
         })?;
     Ok(Mounted {
         volumes,
-        subpaths: dirs.data.join("subpaths"),
+        subpaths: dirs.data.join(skiff_pod_spec::dirs::SUBPATHS),
     })
 }
 
