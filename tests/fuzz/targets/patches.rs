@@ -18,10 +18,12 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let pod = lookup("v1", "Pod").unwrap();
 
     let _ = json_patch(&object, &patch);
-    let diff = serde_json::to_value(json_patch::diff(&object, &patch)).unwrap();
-    match json_patch(&object, &diff) {
+    // Only an object can replace the root.
+    let (from, to) = (json!({"spec": object}), json!({"spec": patch}));
+    let diff = serde_json::to_value(json_patch::diff(&from, &to)).unwrap();
+    match json_patch(&from, &diff) {
         Err(PatchError::Invalid(reason)) if reason.contains("levels deep") => {}
-        patched => assert_eq!(patched.as_ref(), Ok(&patch)),
+        patched => assert_eq!(patched, Ok(to)),
     }
 
     let merged = merge_patch(&object, &patch);

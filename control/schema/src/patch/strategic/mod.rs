@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
-use super::Budget;
+use super::budget::Budget;
 use crate::facts::{Field, MERGE, REPLACE, Shape};
 use crate::{PatchError, Type};
 
