@@ -35,6 +35,8 @@ fn normalize(value: &mut Value, shape: Shape) {
                 .values_mut()
                 .for_each(|entry| normalize(entry, map.values));
         }
+        // Releases up to 0.2.0 stored a null value of a Secret as it was sent.
+        (Shape::Bytes, value @ Value::Null) => *value = zero(shape),
         _ => {}
     }
 }
@@ -68,6 +70,7 @@ fn is_normal(value: &Value, shape: Shape) -> bool {
         (Shape::Map(map), Value::Object(entries)) => {
             entries.values().all(|entry| is_normal(entry, map.values))
         }
+        (Shape::Bytes, Value::Null) => false,
         _ => true,
     }
 }
@@ -183,5 +186,11 @@ mod tests {
                 verify(once.to_string().as_bytes(), Some(ty)).unwrap();
             }
         }
+    }
+
+    #[test]
+    fn a_stored_null_in_a_secret_equals_an_empty_value() {
+        let secret = json!({"metadata": {}, "data": {"a": null}});
+        assert_eq!(canonical("v1", "Secret", secret)["data"], json!({"a": ""}));
     }
 }

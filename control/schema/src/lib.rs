@@ -26,7 +26,7 @@ mod verify;
 
 pub use apply::{apply, merge_configuration, track};
 pub use canonical::{canonicalize, is_canonical};
-pub use decode::{decode, double, prune};
+pub use decode::{decode, decode_base64, double, prune};
 pub use layout::{Layout, Schema};
 pub use literal::{Literal, parse_json};
 pub use patch::{json_patch, merge_patch, strategic_merge_patch};

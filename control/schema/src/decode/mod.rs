@@ -3,7 +3,10 @@
 
 use std::fmt;
 
-use base64::Engine as _;
+use base64::{
+    Engine as _, alphabet,
+    engine::general_purpose::{GeneralPurpose, PAD, STANDARD},
+};
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -211,24 +214,32 @@ impl Seed<'_> {
         Value::String(if printed == text { text } else { printed })
     }
 
-    fn bytes(self, mut text: String) -> Value {
-        // Go skips line breaks when decoding and writes none.
-        if text.contains(['\n', '\r']) {
-            text.retain(|c| c != '\n' && c != '\r');
+    fn bytes(self, text: String) -> Value {
+        match decode_base64(&text) {
+            Ok(bytes) => STANDARD.encode(bytes).into(),
+            Err(error) => {
+                let at = match error {
+                    base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLength(at) => at,
+                    _ => text.len() / 4 * 4,
+                };
+                self.findings
+                    .mismatch(|| format!("illegal base64 data at input byte {at}"));
+                Value::Null
+            }
         }
-        if let Err(error) = base64::engine::general_purpose::STANDARD.decode(&text) {
-            let at = match error {
-                base64::DecodeError::InvalidByte(at, _) => at,
-                base64::DecodeError::InvalidLastSymbol { offset, .. } => offset,
-                base64::DecodeError::InvalidLength(at) => at,
-                _ => text.len(),
-            };
-            self.findings
-                .mismatch(|| format!("illegal base64 data at input byte {at}"));
-            return Value::Null;
-        }
-        Value::String(text)
     }
+}
+
+/// Decodes base64 as Go does: line breaks and the spare bits of the last character are ignored.
+///
+/// # Errors
+/// For any other character outside the alphabet, and for wrong padding.
+pub fn decode_base64(text: &str) -> Result<Vec<u8>, base64::DecodeError> {
+    const LENIENT: GeneralPurpose =
+        GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+    LENIENT
+        .decode(text)
+        .or_else(|_| LENIENT.decode(text.replace(['\n', '\r'], "")))
 }
 
 /// Returns a `float64` as Go encodes it: a whole number has no fraction. Null if it is not finite.
@@ -243,14 +254,12 @@ pub fn double(number: f64) -> Value {
 /// Returns Go's value for a null element of a list or map.
 pub(crate) fn zero(shape: Shape) -> Value {
     match shape {
-        Shape::String => "".into(),
+        Shape::String | Shape::Bytes => "".into(),
         Shape::Bool => false.into(),
         Shape::Int32 | Shape::Int64 | Shape::Number | Shape::IntOrString => 0.into(),
         Shape::Quantity => "0".into(),
         Shape::Object(_) | Shape::Granular(_) => Value::Object(Map::new()),
-        Shape::Any(_) | Shape::Bytes | Shape::Time | Shape::MicroTime | Shape::List(_) | Shape::Map(_) => {
-            Value::Null
-        }
+        Shape::Any(_) | Shape::Time | Shape::MicroTime | Shape::List(_) | Shape::Map(_) => Value::Null,
     }
 }
 

@@ -269,3 +269,17 @@ mod properties {
         }
     }
 }
+
+#[test]
+fn base64_is_stored_as_go_encodes_it_again() {
+    let secret =
+        json!({"data": {"spare": "aGl=", "placeholder": "xxxxxx==", "wrapped": "aG\r\nk=\n", "none": null}});
+    let (decoded, _) = decode(secret.to_string().as_bytes(), crate::lookup("v1", "Secret")).unwrap();
+    assert_eq!(
+        decoded["data"],
+        json!({"spare": "aGk=", "placeholder": "xxxxxw==", "wrapped": "aGk=", "none": ""})
+    );
+    for invalid in ["aGk", "a===", "aGk=aGk=", "aG k="] {
+        assert!(decode_base64(invalid).is_err(), "{invalid}");
+    }
+}

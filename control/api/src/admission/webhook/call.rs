@@ -1,6 +1,5 @@
 //! Sends one AdmissionReview and interprets its response.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use skiff_resources::value::{int, list, text};
 
@@ -78,7 +77,7 @@ pub(super) async fn call(
     let undecodable = |why: &dyn std::fmt::Display| {
         Failure::Unanswered(format!("received undecodable patch in webhook response: {why}"))
     };
-    let patch = STANDARD.decode(patch).map_err(|error| undecodable(&error))?;
+    let patch = skiff_schema::decode_base64(patch).map_err(|error| undecodable(&error))?;
     let patch = MAX_RESPONSE.parse(&patch).map_err(|error| undecodable(&error))?;
     if patch.is_null() || patch.as_array().is_some_and(Vec::is_empty) {
         return Ok(None);
