@@ -184,9 +184,8 @@ def zero_flag(schema, go):
     if go is None or go.pointer:
         return None
     if "$ref" in schema:
-        # Go ignores `omitempty` on structs. Zero times and raw JSON are null.
-        is_null = SPECIAL.get(target(schema)) in ("Time", "MicroTime", "Any")
-        return None if is_null or go.omitzero else "ALWAYS"
+        # Go ignores `omitempty` on structs. Zero raw JSON is null.
+        return None if SPECIAL.get(target(schema)) == "Any" or go.omitzero else "ALWAYS"
     if base_type(schema) in ("array", "object") or schema.get("format") in ("byte", "date-time"):
         return None
     return "OMIT_ZERO" if go.omitempty or go.omitzero else "ALWAYS"

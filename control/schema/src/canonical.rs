@@ -1,7 +1,7 @@
 //! Canonical form: the JSON that results when Kubernetes decodes an object into its Go type and encodes it again.
 //!
-//! Two objects that a Go client cannot tell apart have the same canonical form. Where Go writes `null`, the field is
-//! absent. See `docs/internals/canonical-form.md`.
+//! Two objects that a Go client cannot tell apart have the same canonical form. Where Go writes `null` for anything
+//! but a time, the field is absent. See `docs/internals/canonical-form.md`.
 
 use serde_json::{Map, Value};
 
@@ -79,10 +79,11 @@ fn always_present(of: &Struct) -> impl Iterator<Item = &'static Field> {
     of.fields.iter().filter(|field| field.flags & ALWAYS != 0)
 }
 
-/// Whether Go leaves the field out, or writes `null`, when it has this value.
+/// Whether a field with this value counts as not sent.
 fn is_omitted(field: &Field, value: &Value) -> bool {
     let omits_zero = field.flags & OMIT_ZERO != 0;
     match (field.shape, value) {
+        (Shape::Time | Shape::MicroTime, Value::Null) => field.flags & ALWAYS == 0,
         (_, Value::Null) => true,
         // Kubernetes stores protobuf, which has no empty list or map: with or without `omitempty` they are lost.
         (Shape::List(_), Value::Array(items)) => items.is_empty(),
@@ -192,5 +193,21 @@ mod tests {
     fn a_stored_null_in_a_secret_equals_an_empty_value() {
         let secret = json!({"metadata": {}, "data": {"a": null}});
         assert_eq!(canonical("v1", "Secret", secret)["data"], json!({"a": ""}));
+    }
+
+    #[test]
+    fn unset_times_are_null_unless_they_are_pointers_or_have_omitzero() {
+        let event = canonical("v1", "Event", json!({"lastTimestamp": ZERO_TIMES[0]}));
+        for field in ["firstTimestamp", "lastTimestamp", "eventTime"] {
+            assert_eq!(event.get(field), Some(&Value::Null), "{field}");
+        }
+        let pod = canonical(
+            "v1",
+            "Pod",
+            json!({"metadata": {"creationTimestamp": null}, "status": {"startTime": null, "conditions": [{}]}}),
+        );
+        let condition = json!({"type": "", "status": "", "lastProbeTime": null, "lastTransitionTime": null});
+        assert_eq!(pod["status"], json!({"conditions": [condition]}));
+        assert_eq!(pod["metadata"], json!({}));
     }
 }

@@ -392,7 +392,7 @@ static APPS_V1_DAEMON_SET: S = S {
 static APPS_V1_DAEMON_SET_CONDITION: S = S {
     name: "io.k8s.api.apps.v1.DaemonSetCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: ALWAYS, merge_key: "" },
@@ -459,8 +459,8 @@ static APPS_V1_DEPLOYMENT: S = S {
 static APPS_V1_DEPLOYMENT_CONDITION: S = S {
     name: "io.k8s.api.apps.v1.DeploymentCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "lastUpdateTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
+    F { name: "lastUpdateTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: ALWAYS, merge_key: "" },
@@ -529,7 +529,7 @@ static APPS_V1_REPLICA_SET: S = S {
 static APPS_V1_REPLICA_SET_CONDITION: S = S {
     name: "io.k8s.api.apps.v1.ReplicaSetCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: ALWAYS, merge_key: "" },
@@ -608,7 +608,7 @@ static APPS_V1_STATEFUL_SET: S = S {
 static APPS_V1_STATEFUL_SET_CONDITION: S = S {
     name: "io.k8s.api.apps.v1.StatefulSetCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: ALWAYS, merge_key: "" },
@@ -733,7 +733,7 @@ static AUTHENTICATION_V1_TOKEN_REQUEST_SPEC: S = S {
 static AUTHENTICATION_V1_TOKEN_REQUEST_STATUS: S = S {
     name: "io.k8s.api.authentication.v1.TokenRequestStatus", atomic: false,
     fields: &[
-    F { name: "expirationTimestamp", shape: Time, flags: 0, merge_key: "" },
+    F { name: "expirationTimestamp", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "token", shape: String, flags: ALWAYS, merge_key: "" },
     ],
 };
@@ -1086,7 +1086,7 @@ static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_BEHAVIOR: S = S {
 static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_CONDITION: S = S {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "observedGeneration", shape: Int64, flags: 0, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -1287,8 +1287,8 @@ static BATCH_V1_JOB: S = S {
 static BATCH_V1_JOB_CONDITION: S = S {
     name: "io.k8s.api.batch.v1.JobCondition", atomic: false,
     fields: &[
-    F { name: "lastProbeTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastProbeTime", shape: Time, flags: ALWAYS, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
@@ -1434,8 +1434,8 @@ static CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST: S = S {
 static CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_CONDITION: S = S {
     name: "io.k8s.api.certificates.v1.CertificateSigningRequestCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "lastUpdateTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
+    F { name: "lastUpdateTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
@@ -2063,7 +2063,7 @@ static CORE_V1_CONTAINER_STATE: S = S {
 static CORE_V1_CONTAINER_STATE_RUNNING: S = S {
     name: "io.k8s.api.core.v1.ContainerStateRunning", atomic: false,
     fields: &[
-    F { name: "startedAt", shape: Time, flags: 0, merge_key: "" },
+    F { name: "startedAt", shape: Time, flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2072,11 +2072,11 @@ static CORE_V1_CONTAINER_STATE_TERMINATED: S = S {
     fields: &[
     F { name: "containerID", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "exitCode", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "finishedAt", shape: Time, flags: 0, merge_key: "" },
+    F { name: "finishedAt", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "signal", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "startedAt", shape: Time, flags: 0, merge_key: "" },
+    F { name: "startedAt", shape: Time, flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2282,11 +2282,11 @@ static CORE_V1_EVENT: S = S {
     F { name: "action", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "count", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "eventTime", shape: MicroTime, flags: 0, merge_key: "" },
-    F { name: "firstTimestamp", shape: Time, flags: 0, merge_key: "" },
+    F { name: "eventTime", shape: MicroTime, flags: ALWAYS, merge_key: "" },
+    F { name: "firstTimestamp", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "involvedObject", shape: Object(&CORE_V1_OBJECT_REFERENCE), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "lastTimestamp", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTimestamp", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -2313,7 +2313,7 @@ static CORE_V1_EVENT_SERIES: S = S {
     name: "io.k8s.api.core.v1.EventSeries", atomic: false,
     fields: &[
     F { name: "count", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "lastObservedTime", shape: MicroTime, flags: 0, merge_key: "" },
+    F { name: "lastObservedTime", shape: MicroTime, flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -2670,7 +2670,7 @@ static CORE_V1_NAMESPACE: S = S {
 static CORE_V1_NAMESPACE_CONDITION: S = S {
     name: "io.k8s.api.core.v1.NamespaceCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
@@ -2760,8 +2760,8 @@ static CORE_V1_NODE_ALLOCATABLE_RESOURCE_CLAIM_STATUS: S = S {
 static CORE_V1_NODE_CONDITION: S = S {
     name: "io.k8s.api.core.v1.NodeCondition", atomic: false,
     fields: &[
-    F { name: "lastHeartbeatTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastHeartbeatTime", shape: Time, flags: ALWAYS, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
@@ -2962,8 +2962,8 @@ static CORE_V1_PERSISTENT_VOLUME_CLAIM: S = S {
 static CORE_V1_PERSISTENT_VOLUME_CLAIM_CONDITION: S = S {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimCondition", atomic: false,
     fields: &[
-    F { name: "lastProbeTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastProbeTime", shape: Time, flags: ALWAYS, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
@@ -3148,8 +3148,8 @@ static CORE_V1_POD_CERTIFICATE_PROJECTION: S = S {
 static CORE_V1_POD_CONDITION: S = S {
     name: "io.k8s.api.core.v1.PodCondition", atomic: false,
     fields: &[
-    F { name: "lastProbeTime", shape: Time, flags: 0, merge_key: "" },
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastProbeTime", shape: Time, flags: ALWAYS, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -3483,7 +3483,7 @@ static CORE_V1_REPLICATION_CONTROLLER: S = S {
 static CORE_V1_REPLICATION_CONTROLLER_CONDITION: S = S {
     name: "io.k8s.api.core.v1.ReplicationControllerCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
@@ -4208,10 +4208,10 @@ static EVENTS_V1_EVENT: S = S {
     F { name: "action", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "deprecatedCount", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "deprecatedFirstTimestamp", shape: Time, flags: 0, merge_key: "" },
-    F { name: "deprecatedLastTimestamp", shape: Time, flags: 0, merge_key: "" },
+    F { name: "deprecatedFirstTimestamp", shape: Time, flags: ALWAYS, merge_key: "" },
+    F { name: "deprecatedLastTimestamp", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "deprecatedSource", shape: Object(&CORE_V1_EVENT_SOURCE), flags: ALWAYS, merge_key: "" },
-    F { name: "eventTime", shape: MicroTime, flags: REQUIRED, merge_key: "" },
+    F { name: "eventTime", shape: MicroTime, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
     F { name: "note", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -4239,7 +4239,7 @@ static EVENTS_V1_EVENT_SERIES: S = S {
     name: "io.k8s.api.events.v1.EventSeries", atomic: false,
     fields: &[
     F { name: "count", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "lastObservedTime", shape: MicroTime, flags: REQUIRED, merge_key: "" },
+    F { name: "lastObservedTime", shape: MicroTime, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
 
@@ -4272,7 +4272,7 @@ static FLOWCONTROL_V1_FLOW_SCHEMA: S = S {
 static FLOWCONTROL_V1_FLOW_SCHEMA_CONDITION: S = S {
     name: "io.k8s.api.flowcontrol.v1.FlowSchemaCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -4363,7 +4363,7 @@ static FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION: S = S {
 static FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_CONDITION: S = S {
     name: "io.k8s.api.flowcontrol.v1.PriorityLevelConfigurationCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -5777,7 +5777,7 @@ static STORAGE_V1_VOLUME_ERROR: S = S {
     fields: &[
     F { name: "errorCode", shape: Int32, flags: 0, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "time", shape: Time, flags: 0, merge_key: "" },
+    F { name: "time", shape: Time, flags: ALWAYS, merge_key: "" },
     ],
 };
 
@@ -5894,7 +5894,7 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION: S = S {
 static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_CONDITION: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -6156,7 +6156,7 @@ static META_V1_API_VERSIONS: S = S {
 static META_V1_CONDITION: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.Condition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: REQUIRED, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
@@ -6377,7 +6377,7 @@ static APIREGISTRATION_V1_API_SERVICE: S = S {
 static APIREGISTRATION_V1_API_SERVICE_CONDITION: S = S {
     name: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIServiceCondition", atomic: false,
     fields: &[
-    F { name: "lastTransitionTime", shape: Time, flags: 0, merge_key: "" },
+    F { name: "lastTransitionTime", shape: Time, flags: ALWAYS, merge_key: "" },
     F { name: "message", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "reason", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "status", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },

@@ -15,7 +15,7 @@ pub(crate) const RETAIN: u8 = 4;
 pub(crate) const REPLACE: u8 = 8;
 /// A string, number or boolean that is no pointer in Go and has `omitempty`: zero means absent.
 pub(crate) const OMIT_ZERO: u8 = 16;
-/// A struct that is no pointer in Go, or such a scalar without `omitempty`: absent means zero.
+/// A struct that is no pointer in Go, or such a scalar without `omitempty`: absent means zero. A zero time is null.
 pub(crate) const ALWAYS: u8 = 32;
 
 /// The type of a value.
