@@ -19,6 +19,7 @@ pub use configuration::merge_configuration;
 use managers::{Entry, Operation};
 use set::FieldSet;
 use topology::Shape;
+use walk::Emptied;
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The manager whose annotation of client-side apply is honoured and kept up to date.
@@ -304,14 +305,19 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<
     let everything = all(&merged);
     // Remove all previously applied fields, then restore those with an owner, then those that were never applied but were removed with a
     // parent.
-    let bare = left(walk::remove(&merged, &last, shape));
+    let bare = left(walk::remove(&merged, &last, shape, Emptied::Null));
     let mut unowned = everything.clone();
     unowned.subtract(&all(&bare));
     unowned.subtract(&held);
-    let owned = left(walk::remove(&merged, &unowned, shape));
+    let owned = left(walk::remove(&merged, &unowned, shape, Emptied::Null));
     let mut gone = everything;
     gone.subtract(&all(&owned));
-    left(walk::remove(&merged, &gone.intersection(&last), shape))
+    left(walk::remove(
+        &merged,
+        &gone.intersection(&last),
+        shape,
+        Emptied::Removed,
+    ))
 }
 
 /// Returns the fields that differ once `merged` is in canonical form. A zero value that is stored as an absent field

@@ -59,6 +59,18 @@ fn conflicts(result: Result<Value, PatchError>) -> Vec<(String, String)> {
 }
 
 #[test]
+fn a_struct_that_is_applied_empty_keeps_its_defaults() {
+    let volume = |secret: Value| {
+        deployment(json!({"template": {"spec": {"volumes": [{"name": "v", "secret": secret}]}}}))
+    };
+    let time = "2024-01-01T00:00:00Z";
+    let mut live = apply_as(None, &volume(json!({"secretName": "a"})), "me", time).unwrap();
+    live["spec"]["template"]["spec"]["volumes"][0]["secret"]["defaultMode"] = json!(420);
+    let emptied = apply_as(Some(&live), &volume(json!({})), "me", time).unwrap();
+    assert_eq!(emptied["spec"], volume(json!({"defaultMode": 420}))["spec"]);
+}
+
+#[test]
 fn applying_to_nothing_owns_what_was_applied() {
     let applied = json!({"apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": "web", "labels": {"app": "web"}, "finalizers": ["a/b"]},

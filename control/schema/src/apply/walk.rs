@@ -323,8 +323,16 @@ fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
     Value::Array(merged)
 }
 
+/// The fate of a member that [`remove`] empties.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Emptied {
+    /// It becomes null, and so still counts as a field of its parent.
+    Null,
+    Removed,
+}
+
 /// `value` without the members and items in `doomed`; `None`: nothing is left.
-pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape<'_>) -> Option<Value> {
+pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape<'_>, emptied: Emptied) -> Option<Value> {
     match (shape.node(value), value) {
         (Node::Object, Value::Object(object)) => {
             let mut left = Map::new();
@@ -332,7 +340,8 @@ pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape<'_>) -> Opti
                 let kept = match doomed.children.get(&field_edge(name)) {
                     None => Some(value.clone()),
                     Some(below) if below.member => None,
-                    Some(below) => remove(value, below, shape.member(name).0),
+                    Some(below) => remove(value, below, shape.member(name).0, emptied)
+                        .or((emptied == Emptied::Null).then_some(Value::Null)),
                 };
                 if let Some(kept) = kept {
                     left.insert(name.clone(), kept);
@@ -349,7 +358,7 @@ pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape<'_>) -> Opti
                 {
                     None => left.push(item.clone()),
                     Some(below) if below.member => {}
-                    Some(below) => left.extend(remove(item, below, list.items)),
+                    Some(below) => left.extend(remove(item, below, list.items, emptied)),
                 }
             }
             (!left.is_empty()).then_some(Value::Array(left))
