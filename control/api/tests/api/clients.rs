@@ -260,3 +260,16 @@ async fn secrets_hold_a_mebibyte_and_no_more() -> anyhow::Result<()> {
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_may_change_generate_name() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let patch = json!({"metadata": {"generateName": "x"}});
+    let patched = cluster
+        .admin()?
+        .patch("/api/v1/namespaces/default", "merge-patch+json", &patch)
+        .await?;
+    assert_eq!(patched.json()["metadata"]["generateName"], "x");
+    cluster.stop().await;
+    Ok(())
+}

@@ -106,6 +106,11 @@ pub(crate) fn decode(bytes: &[u8], api_version: &str, kind: &str) -> Result<Valu
     }
     let or = |given: String, asked: &str| if given.is_empty() { asked.to_owned() } else { given };
     let (api_version, kind) = (or(given_version, api_version), or(given_kind, kind));
+    // Kubernetes still accepts this version, which has the same fields.
+    let api_version = match (&*api_version, &*kind) {
+        ("policy/v1beta1", "Eviction") => "policy/v1".to_owned(),
+        _ => api_version,
+    };
     let message = find(&api_version, &kind).ok_or_else(|| Error::Kind(kind.clone()))?;
     let mut object = Map::new();
     object.insert("apiVersion".into(), json!(api_version));

@@ -69,3 +69,12 @@ fn broken_bodies_are_errors() {
         Err(Error::Kind(_))
     ));
 }
+
+#[test]
+fn an_eviction_may_be_v1beta1() {
+    let body = envelope("policy/v1beta1", "Eviction", &bytes(1, &bytes(1, b"pod")));
+    assert_eq!(
+        decode(&body, "policy/v1", "Eviction").unwrap()["metadata"]["name"],
+        "pod"
+    );
+}
