@@ -12,6 +12,7 @@ mod keys;
 mod member;
 mod renewable;
 mod requested;
+mod sec1;
 mod serving;
 
 use std::{
@@ -219,7 +220,7 @@ impl Pki {
         let certificate = params.signed_by(&key, &keyring.issuer).map_err(failed)?;
         Ok(Identity {
             certificate_pem: keyring.with_cross(&certificate.pem()),
-            key_pem: key.serialize_pem(),
+            key_pem: sec1::to_pem(&key).map_err(failed)?,
         })
     }
 
