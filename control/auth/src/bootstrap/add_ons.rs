@@ -74,7 +74,7 @@ const CLUSTER_ROLES: Roles = &[
     ),
 ];
 
-/// The roles of controllers that need not run here. They have no bindings.
+/// The roles of controllers that skiff lacks, for a kube-controller-manager that runs them.
 const OTHER_CONTROLLERS: Roles = &[
     (
         "attachdetach-controller",
@@ -231,12 +231,10 @@ pub(super) fn objects() -> Vec<Value> {
     }
     for (name, rules) in OTHER_CONTROLLERS {
         if !CONTROLLERS.iter().any(|(own, _)| own == name) {
-            objects.push(role(
-                "ClusterRole",
-                "",
-                &format!("system:controller:{name}"),
-                rules,
-            ));
+            let role_name = format!("system:controller:{name}");
+            let account = subject(&format!("ServiceAccount/{name}"));
+            objects.push(role("ClusterRole", "", &role_name, rules));
+            objects.push(binding(&role_name, &role_name, vec![account]));
         }
     }
     for (name, rules) in KUBE_SYSTEM_ROLES {

@@ -659,4 +659,19 @@ mod tests {
             json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]})
         );
     }
+
+    #[test]
+    fn every_controller_role_is_bound_to_its_service_account() {
+        let objects = objects();
+        for role in objects.iter().filter(|object| object["kind"] == "ClusterRole") {
+            let name = role["metadata"]["name"].as_str().unwrap();
+            if let Some(account) = name.strip_prefix("system:controller:") {
+                let subjects =
+                    json!([{"kind": "ServiceAccount", "namespace": "kube-system", "name": account}]);
+                let binds =
+                    |object: &Value| object["roleRef"]["name"] == name && object["subjects"] == subjects;
+                assert!(objects.iter().any(binds), "{name}");
+            }
+        }
+    }
 }
