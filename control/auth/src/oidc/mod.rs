@@ -109,18 +109,10 @@ impl Rules {
         if !strings(&claims["aud"]).is_some_and(|audiences| audiences.contains(&self.client_id.as_str())) {
             return Err(wrong("aud", "does not contain --oidc-client-id"));
         }
-        if claims["exp"]
-            .as_f64()
-            .ok_or_else(|| wrong("exp", "is missing or not a number"))?
-            <= now
-        {
+        if seconds(&claims["exp"]).ok_or_else(|| wrong("exp", "is missing or not a number"))? <= now {
             return Err(OidcError::Expired);
         }
-        if !claims["nbf"].is_null()
-            && claims["nbf"]
-                .as_f64()
-                .is_none_or(|start| start > now + CLOCK_SKEW)
-        {
+        if !claims["nbf"].is_null() && seconds(&claims["nbf"]).is_none_or(|start| start > now + CLOCK_SKEW) {
             return Err(wrong("nbf", "is in the future or not a number"));
         }
         Ok(())
@@ -181,11 +173,21 @@ fn wrong(claim: &str, fault: &'static str) -> OidcError {
     }
 }
 
-/// Reads a claim that is absent, a string or a list of strings.
+/// Reads a time, which Kubernetes also accepts as a JSON number in a string.
+fn seconds(claim: &Value) -> Option<f64> {
+    claim
+        .as_f64()
+        .or_else(|| serde_json::from_str(claim.as_str()?).ok())
+}
+
+/// Reads a claim that is absent, a string or a list of strings. As in Go, a null item is the empty string.
 fn strings(claim: &Value) -> Option<Vec<&str>> {
     match claim {
         Value::Null => Some(Vec::new()),
-        Value::Array(items) => items.iter().map(Value::as_str).collect(),
+        Value::Array(items) => items
+            .iter()
+            .map(|item| if item.is_null() { Some("") } else { item.as_str() })
+            .collect(),
         one => Some(vec![one.as_str()?]),
     }
 }
