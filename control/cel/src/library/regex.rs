@@ -6,10 +6,10 @@ use std::sync::{Arc, LazyLock};
 use cel::ExecutionError;
 use cel::common::value::CowVal;
 use parking_lot::RwLock;
-use regex::{Regex, RegexBuilder};
 
 use super::{Overload, global, method};
 use crate::cost;
+use crate::pattern::Pattern;
 use crate::value::{Outcome, as_str, boolean, failure, string, strings};
 
 /// The sizes that a compiled expression is tried at, each with its weight in cost and in the cache.
@@ -24,11 +24,7 @@ pub(super) const FUNCTIONS: &[Overload] = &[
     global("matches", 2, matches),
     method("find", 1, |a| {
         let text = as_str(&*a[0])?;
-        string(
-            compiled(as_str(&*a[1])?, text)?
-                .find(text)
-                .map_or("", |found| found.as_str()),
-        )
+        string(compiled(as_str(&*a[1])?, text)?.with_matches(text, |found| found.next().unwrap_or_default()))
     }),
     method("findAll", 1, find_all),
     method("findAll", 2, find_all),
@@ -42,19 +38,25 @@ fn matches<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
 fn find_all<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     let text = as_str(&*args[0])?;
     let regex = compiled(as_str(&*args[1])?, text)?;
-    let found = regex.find_iter(text).take(super::strings::limit(args.get(2))?);
+    let limit = super::strings::limit(args.get(2))?;
     // Each search may scan the rest of the text, which only the timeout can bound.
-    strings(found.map_while(|found| cost::charge_iteration(1).ok().map(|()| found.as_str())))
+    regex.with_matches(text, |found| {
+        strings(
+            found
+                .take(limit)
+                .take_while(|_| cost::charge_iteration(1).is_ok()),
+        )
+    })
 }
 
 #[derive(Default)]
 struct Cache {
-    entries: HashMap<String, (Arc<Regex>, u64)>,
+    entries: HashMap<String, (Arc<Pattern>, u64)>,
     weight: u64,
 }
 
 /// Compiles `pattern` or finds it in the cache, and charges for a search of `text`.
-pub(super) fn compiled(pattern: &str, text: &str) -> Result<Arc<Regex>, ExecutionError> {
+pub(super) fn compiled(pattern: &str, text: &str) -> Result<Arc<Pattern>, ExecutionError> {
     static CACHE: LazyLock<RwLock<Cache>> = LazyLock::new(RwLock::default);
     let cached = CACHE.read().entries.get(pattern).cloned();
     let (regex, weight) = match cached {
@@ -74,17 +76,12 @@ pub(super) fn compiled(pattern: &str, text: &str) -> Result<Arc<Regex>, Executio
     Ok(regex)
 }
 
-fn compile(pattern: &str) -> Result<(Arc<Regex>, u64), ExecutionError> {
+fn compile(pattern: &str) -> Result<(Arc<Pattern>, u64), ExecutionError> {
     cost::charge(pattern.len() as u64 * 8)?;
     check(pattern).map_err(failure)?;
-    let translated = crate::pattern::translate(pattern);
     for (size, weight) in SIZES {
         cost::charge(COMPILE_COST * weight)?;
-        if let Ok(regex) = RegexBuilder::new(&translated)
-            .size_limit(size)
-            .dfa_size_limit(size)
-            .build()
-        {
+        if let Ok(regex) = Pattern::new(pattern, size) {
             return Ok((Arc::new(regex), weight));
         }
     }

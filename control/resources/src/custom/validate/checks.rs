@@ -2,8 +2,8 @@
 
 use std::sync::OnceLock;
 
-use regex::Regex;
 use serde_json::{Map, Value};
+use skiff_cel::pattern::{self, Pattern};
 use skiff_schema::structural::Node;
 
 use super::{Validator, formats};
@@ -19,7 +19,7 @@ pub(super) enum Check {
     /// The name of a string format, and its test.
     Format(String, fn(&str) -> bool),
     /// Compiled at its first use: most patterns of a large schema never have one.
-    Pattern(String, OnceLock<Result<Regex, String>>),
+    Pattern(String, OnceLock<Result<Pattern, pattern::Error>>),
     Bound {
         limit: f64,
         is_maximum: bool,
@@ -160,7 +160,7 @@ impl Check {
                 );
             }
             (Self::Pattern(source, compiled), Value::String(text)) => {
-                match compiled.get_or_init(|| skiff_cel::pattern::compile(source)) {
+                match compiled.get_or_init(|| pattern::compile(source)) {
                     Ok(regex) if regex.is_match(text) => {}
                     Ok(_) => should(errors, value.clone(), format!("match '{source}'")),
                     Err(why) => should(

@@ -1,27 +1,8 @@
-//! Patterns in Go's RE2 syntax, which differs from that of the `regex` crate in small ways.
-
-use regex::Regex;
-
-/// Compiles a pattern.
-pub fn compile(pattern: &str) -> Result<Regex, String> {
-    Regex::new(&translate(pattern)).map_err(|error| last_line(&error))
-}
-
-/// Checks the syntax of a pattern, which costs far less than compiling it.
-pub fn check(pattern: &str) -> Result<(), String> {
-    regex_syntax::parse(&translate(pattern))
-        .map(drop)
-        .map_err(|error| last_line(&error))
-}
-
-/// The lines before the last one draw the translated pattern.
-fn last_line(error: &impl ToString) -> String {
-    error.to_string().lines().last().unwrap_or_default().to_owned()
-}
+//! Translates Go's RE2 syntax into that of the `regex` crate.
 
 /// In Go, Perl classes are ASCII, classes have neither nesting nor set operators, a brace that starts no repetition is literal, and
 /// `\Q…\E` quotes.
-pub(crate) fn translate(pattern: &str) -> String {
+pub(super) fn translate(pattern: &str) -> String {
     let (mut out, mut rest) = (String::with_capacity(pattern.len()), pattern);
     while let Some(c) = next(&mut rest) {
         match c {
@@ -69,12 +50,30 @@ fn escape(out: &mut String, rest: &mut &str) -> bool {
         's' => out.push_str(r"[\t\n\f\r ]"),
         'S' => out.push_str(r"[^\t\n\f\r ]"),
         'b' | 'B' => out.push_str(&format!(r"(?-u:\{c})")),
+        // A single digit other than 0 is a backreference, which both syntaxes refuse.
+        '0'..='7' if c == '0' || rest.starts_with(|c: char| c.is_digit(8)) => {
+            let length = rest.chars().take(2).take_while(|c| c.is_digit(8)).count();
+            let digits = [c]
+                .into_iter()
+                .chain(rest[..length].chars())
+                .filter_map(|c| c.to_digit(8));
+            out.push_str(&format!(
+                r"\x{{{:x}}}",
+                digits.fold(0, |code, digit| code * 8 + digit)
+            ));
+            *rest = &rest[length..];
+        }
+        'p' if rest.starts_with("{^") => out.push_str(r"\P"),
+        'P' if rest.starts_with("{^") => out.push_str(r"\p"),
         '<' | '>' => out.push(c),
         _ => out.extend(['\\', c]),
     }
     if "pPx".contains(c) && rest.starts_with('{') {
         let end = rest.find('}').map_or(rest.len(), |end| end + 1);
-        out.push_str(&rest[..end]);
+        match rest[..end].strip_prefix("{^").filter(|_| c != 'x') {
+            Some(name) => out.extend(["{", name]),
+            None => out.push_str(&rest[..end]),
+        }
         *rest = &rest[end..];
     }
     !"dDwWsSpP".contains(c)
@@ -116,32 +115,5 @@ fn class(out: &mut String, rest: &mut &str) {
             }
         };
         (is_first, can_start_range, in_range) = (false, is_single && !in_range, false);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn patterns_mean_what_they_mean_in_go() {
-        for (pattern, matching, other) in [
-            (r"^\d+$", "12", "١٢"),
-            (r"^[\w-.]+$", "a-b.c", "é"),
-            (r"^[a-z-_]+$", "a-_", "A"),
-            (r"^[^][]+$", "a", "["),
-            (r"^[a&&b~~]$", "&", "c"),
-            (r"^[+--]$", ",", "."),
-            (r"^[[:alpha:]-]+$", "a-", "1"),
-            (r"^{{.*}}a{2}b{,1}$", "{{x}}aab{,1}", "{{x}}aab"),
-            (r"^\Qa.b\E\<\/$", "a.b</", "axb</"),
-            (r"^\p{Lu}\x{41}\b", "ÉA", "éA"),
-        ] {
-            let regex = compile(pattern).unwrap();
-            assert!(regex.is_match(matching) && !regex.is_match(other), "{pattern}");
-        }
-        for invalid in ["(", "[a", "(?=a)", r"(a)\1", "a\\"] {
-            assert!(check(invalid).is_err(), "{invalid}");
-        }
     }
 }
