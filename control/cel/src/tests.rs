@@ -62,6 +62,7 @@ fn json_values_behave_like_cel_values() {
 fn kubernetes_libraries_are_available() {
     let lines = r#"
         self.s.matches(r'^\p{L}{1,255}$') && self.s.findAll(r'\pL{2}') == ['hé', 'll']
+        'abc'.indexOf('x', 10) == -1 && 'abc'.lastIndexOf('c', 3) == -1 && 'abc'.indexOf('', 10) == 10
         self.s.indexOf('l') == 2 && self.s.lastIndexOf('l') == 3 && self.s.indexOf('l', 3) == 3
         self.s.lastIndexOf('l', 2) == 2 && self.s.indexOf('z') == -1 && self.s.substring(1, 3) == 'él'
         'a,b,c'.split(',', 2) == ['a', 'b,c'] && 'abc'.split('', 2) == ['a', 'bc'] && ['a', 'b'].join('-') == 'a-b'

@@ -45,11 +45,15 @@ fn index_of<'b, 'v>(args: &[CowVal<'b, 'v>], last: bool) -> Outcome<'b, 'v> {
     let start = match args.get(2) {
         Some(offset) => {
             let offset = as_int(&**offset)?;
-            let mut boundaries = text.char_indices().map(|(at, _)| at).chain([text.len()]);
-            let start = usize::try_from(offset)
-                .ok()
-                .and_then(|offset| boundaries.nth(offset));
-            start.ok_or_else(|| failure(format!("index out of range: {offset}")))?
+            if wanted.is_empty() {
+                return int(offset);
+            }
+            let offset =
+                usize::try_from(offset).map_err(|_| failure(format!("index out of range: {offset}")))?;
+            let Some((start, _)) = text.char_indices().nth(offset) else {
+                return index(None);
+            };
+            start
         }
         None if last => text.len(),
         None => 0,
