@@ -82,6 +82,22 @@ pub(super) async fn request(
     Ok(request)
 }
 
+/// Builds the `AdmissionRequest` of the mutating phase. Kubernetes gives a new object its uid and creation time only after it, and
+/// webhooks recognize a new object by their absence.
+pub(super) async fn mutating_request(
+    attributes: &Attributes<'_>,
+    matched: &Resource,
+    object: &Value,
+) -> Result<Value, Status> {
+    let mut request = request(attributes, matched, object).await?;
+    if attributes.operation == Operation::Create && attributes.payload.is_none() {
+        let metadata = meta::metadata(&mut request["object"]);
+        metadata.remove("uid");
+        metadata.remove("creationTimestamp");
+    }
+    Ok(request)
+}
+
 fn options(attributes: &Attributes<'_>) -> Value {
     let kind = match attributes.operation {
         Operation::Create => "CreateOptions",

@@ -145,7 +145,7 @@ async fn mutate(
     let Invocation {
         resource, namespace, ..
     } = invocation;
-    let mut request = review::request(attributes, resource, object)
+    let mut request = review::mutating_request(attributes, resource, object)
         .await
         .map_err(|status| status.message)?;
     let mut changed = None;
@@ -175,7 +175,7 @@ async fn mutate(
             match mutated {
                 Ok(mutated) if mutated != *object => {
                     (*object, changed) = (mutated, Some(true));
-                    request = review::request(attributes, resource, object)
+                    request = review::mutating_request(attributes, resource, object)
                         .await
                         .map_err(|status| status.message)?;
                 }

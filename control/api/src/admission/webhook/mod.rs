@@ -73,7 +73,11 @@ impl Webhook {
         let Some(matched) = self.matcher.matched(attributes, object)? else {
             return Ok(None);
         };
-        let request = review::request(attributes, &matched, object).await?;
+        let request = if mutating {
+            review::mutating_request(attributes, &matched, object).await?
+        } else {
+            review::request(attributes, &matched, object).await?
+        };
         let input = Input {
             attributes,
             request: &request,

@@ -84,6 +84,12 @@ async fn webhooks_mutate_in_order_are_reinvoked_and_judge_the_final_object_once(
         seen.iter().map(|(path, _)| path).collect::<Vec<_>>(),
         ["count", "add", "count", "judge"]
     );
+    for (path, request) in &seen {
+        for field in ["uid", "creationTimestamp"] {
+            let expected = (path == "judge").then(|| &created["metadata"][field]);
+            assert_eq!(request["object"]["metadata"].get(field), expected, "{path}");
+        }
+    }
     assert_eq!(seen[3].1["object"]["data"], created["data"]);
     assert_eq!(
         seen[3].1["resource"],
