@@ -12,15 +12,18 @@ use std::{
 
 use bytes::Bytes;
 use serde_json::Value;
+use skiff_auth::User;
 use skiff_resources::{
-    Resource,
+    Part, Resource,
     kinds::pod::resources::to_value,
     quota::{self, Evaluator},
 };
 use skiff_store::{Committed, Compare, Entry, Error, Op, Range, Txn};
 use tokio::{sync::Mutex, time::Instant};
 
+use super::{Attributes, Chain};
 use crate::{
+    request::RequestContext,
     status::Status,
     storage::{Storage, key, meta, prefix},
 };
@@ -47,10 +50,18 @@ impl Locks {
     }
 }
 
+/// A quota before and after a write.
+struct Charge {
+    entry: Entry,
+    old: Arc<Value>,
+    new: Value,
+}
+
 /// A create (no `old`) or an update, as quotas see it.
 pub(crate) struct Write<'a> {
     pub(crate) storage: &'a Storage,
     pub(crate) locks: &'a Locks,
+    pub(crate) admission: &'a Chain,
     pub(crate) resource: &'a Resource,
     pub(crate) new: &'a Value,
     pub(crate) old: Option<&'a Value>,
@@ -65,11 +76,12 @@ impl Write<'_> {
     /// Commits the write's transaction together with its charges. The transaction of a create must be conditional on the Namespace.
     ///
     /// # Errors
-    /// The outer one is 403 when a quota refuses the write. The inner one is the store's, and never a conflict on a charged quota.
+    /// The outer one is the refusal of a quota, or of a webhook or policy on its status. The inner one is the store's, and never a
+    /// conflict on a charged quota.
     pub(crate) async fn commit(&self, mut txn: Txn) -> Result<Result<Committed, Error>, Status> {
         self.fence(&mut txn)?;
         let result = match self.storage.retry_if_stale(|| self.charges()).await {
-            Ok(charges) if charges.ops.is_empty() => return Ok(self.storage.store().commit(txn).await),
+            Ok(charges) if charges.is_empty() => return Ok(self.storage.store().commit(txn).await),
             Ok(_) => self.commit_charged(&txn).await,
             Err(refusal) => Err(refusal),
         };
@@ -84,7 +96,8 @@ impl Write<'_> {
         let held = tokio::time::timeout_at(deadline, lock.lock()).await;
         let _held = held.map_err(|_| timed_out())?;
         while Instant::now() < deadline {
-            let charges = self.charges()?;
+            let admitted = tokio::time::timeout_at(deadline, Box::pin(self.admit(self.charges()?))).await;
+            let charges = admitted.map_err(|_| timed_out())??;
             let joined = Txn {
                 compare: [&txn.compare[..], &charges.compare].concat(),
                 ops: [&txn.ops[..], &charges.ops].concat(),
@@ -161,11 +174,25 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// The updates of the quotas whose usage this write raises.
-    fn charges(&self) -> Result<Txn, Status> {
+    /// Shows charges to the validating policies and webhooks of `resourcequotas/status`, and returns their transaction. Operators
+    /// enforce quotas that span namespaces by refusing such an update.
+    async fn admit(&self, charges: Vec<Charge>) -> Result<Txn, Status> {
+        let user = User::authenticated("system:apiserver", &["system:masters"]);
+        let (ctx, quotas) = (RequestContext::internal(user, ""), self.core(QUOTAS)?);
         let mut txn = Txn::default();
+        for Charge { entry, old, new } in charges {
+            let attributes = Attributes::update(self.storage, &ctx, quotas, Part::Status, &old);
+            self.admission.validate(&attributes, &new).await?;
+            self.rewrite(&mut txn, quotas, &entry, &new)?;
+        }
+        Ok(txn)
+    }
+
+    /// The updates of the quotas whose usage this write raises.
+    fn charges(&self) -> Result<Vec<Charge>, Status> {
+        let mut charges = Vec::new();
         let Some(evaluator) = self.evaluator() else {
-            return Ok(txn);
+            return Ok(charges);
         };
         let forbidden = |why: String| Status::forbidden(self.resource, meta::name(self.new), &why);
         let quotas = self.core(QUOTAS)?;
@@ -192,9 +219,13 @@ impl Write<'_> {
             let used = quota::charge(&quota, &used, &requested).map_err(forbidden)?;
             let mut charged = (*quota).clone();
             meta::child(&mut charged, "status").insert("used".into(), to_value(&used));
-            self.rewrite(&mut txn, quotas, &entry, &charged)?;
+            charges.push(Charge {
+                entry,
+                old: quota,
+                new: charged,
+            });
         }
-        Ok(txn)
+        Ok(charges)
     }
 
     fn core(&self, plural: &str) -> Result<&Resource, Status> {

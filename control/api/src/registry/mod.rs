@@ -92,6 +92,7 @@ impl Registry {
         quota::Write {
             storage: &self.storage,
             locks: &self.quota_locks,
+            admission: &self.admission,
             resource,
             new,
             old,

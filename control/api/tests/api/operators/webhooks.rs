@@ -312,3 +312,31 @@ async fn a_conversion_webhook_serves_reads_writes_watches_and_equivalent_matches
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_webhook_on_quota_status_refuses_the_write_that_raises_the_usage() -> anyhow::Result<()> {
+    let (cluster, admin, _controllers) = cluster().await?;
+    let server = WebhookServer::start(|_, request| {
+        let allowed = request["object"]["status"]["used"]["secrets"] != "2";
+        json!({"allowed": allowed, "status": {"code": 403}})
+    })
+    .await?;
+    configure(
+        &admin,
+        "validating",
+        &[webhook(&server, "tree", &["resourcequotas/status"])],
+    )
+    .await?;
+    let path = |rest: &str| format!("/api/v1/namespaces/default/{rest}");
+    let quota = json!({"metadata": hooked("q")["metadata"], "spec": {"hard": {"secrets": "10"}}});
+    create(&admin, &path("resourcequotas"), quota).await?;
+
+    create(&admin, &path("secrets"), hooked("first")).await?;
+    assert_eq!(admin.post(&path("secrets"), &hooked("second")).await?.code, 403);
+
+    assert_eq!(admin.get(&path("secrets/second")).await?.code, 404);
+    let quota = admin.get(&path("resourcequotas/q")).await?.json();
+    assert_eq!(quota["status"]["used"]["secrets"], "1");
+    cluster.stop().await;
+    Ok(())
+}
