@@ -5,6 +5,7 @@
 
 mod answer;
 mod get;
+mod lenient_eof;
 mod pool;
 mod port_forward;
 pub(crate) mod resolve;
