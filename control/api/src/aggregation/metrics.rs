@@ -1,5 +1,7 @@
 //! Reads the metrics APIs for the autoscaler, from an extension API server or else from the built-in ones.
 
+use std::time::Duration;
+
 use http::Method;
 use percent_encoding::utf8_percent_encode;
 use serde_json::Value;
@@ -7,12 +9,15 @@ use skiff_auth::User;
 
 use super::{
     Extensions,
-    client::{ESCAPED, TIMEOUT, push_segment, read, timed_out},
+    client::{ESCAPED, push_segment, read, timed_out},
 };
 use crate::{
     request::{RequestInfo, query::Query},
     status::Status,
 };
+
+/// Adapters query other systems, which may be slow. kube-apiserver allows a request this long.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Best first. The fields that the autoscaler reads are the same in all.
 const VERSIONS: [&str; 3] = ["v1", "v1beta2", "v1beta1"];

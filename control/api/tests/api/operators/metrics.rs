@@ -244,10 +244,15 @@ async fn a_slow_external_metric_does_not_fail_the_others() -> anyhow::Result<()>
         ..Default::default()
     };
     let extensions = cluster.server.extensions();
+    let began = std::time::Instant::now();
     let slow = extensions
         .metrics(&user, group, &["hangs.example.com"], &[])
         .await;
     assert!(format!("{slow:?}").contains("timed out"), "{slow:?}");
+    assert!(
+        began.elapsed().as_secs() >= 60,
+        "an adapter gets as long as in Kubernetes"
+    );
     let other = extensions.metrics(&user, group, &["other"], &[]).await;
     assert!(other.is_ok(), "{other:?}");
     cluster.stop().await;
