@@ -43,6 +43,9 @@ const GOAWAY_GRACE: Duration = Duration::from_secs(1);
 const STREAM_WINDOW: u32 = 512 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 
+/// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a shared deadline expires.
+const MAX_STREAMS: u32 = 200;
+
 type BoxError = Box<dyn Error + Send + Sync>;
 
 pub(crate) struct Client {
@@ -197,6 +200,8 @@ pub(crate) fn http_builder() -> Builder<TokioExecutor> {
         .max_buf_size(MAX_HEADER_BYTES);
     builder
         .http2()
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_header_list_size(MAX_HEADER_BYTES as u32);

@@ -43,6 +43,8 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
 const HTTP1_BUFFER: usize = 128 << 10;
 /// Limit on the path, query and headers of an HTTP/2 request: as much as HTTP/1 takes.
 const HTTP2_HEADERS: u32 = HTTP1_BUFFER as u32;
+/// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a shared deadline expires.
+const HTTP2_STREAMS: u32 = 250;
 /// Limit on unsent TLS records, which connections cannot share. Half the size costs 10 % more CPU on large responses; more saves nothing.
 const TLS_BUFFER: usize = 64 << 10;
 /// Pause after an accept that failed, or found too few descriptors.
@@ -166,7 +168,8 @@ async fn serve(tls: Box<TlsStream<TcpStream>>, remote: Arc<Peer>, slot: Slot, ap
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(250)
+        .max_concurrent_streams(HTTP2_STREAMS)
+        .max_pending_accept_reset_streams(HTTP2_STREAMS as usize)
         .max_header_list_size(HTTP2_HEADERS)
         .keep_alive_interval(Duration::from_secs(30));
     // The socket keeps the connection's place in its tenant's budget, also once it is upgraded.

@@ -204,3 +204,32 @@ async fn a_body_must_arrive_in_time_and_be_small_without_credentials() -> anyhow
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_cancelled_requests_leaves_the_connection_open() -> anyhow::Result<()> {
+    const HEADERS: u8 = 1;
+    const GOAWAY: u8 = 7;
+    const LAST: u8 = 201;
+    // `GET https://x/` in HPACK, and a RST_STREAM with the code CANCEL.
+    let request = |stream: u8| [0, 0, 6, HEADERS, 5, 0, 0, 0, stream, 0x82, 0x87, 0x84, 1, 1, b'x'];
+    let cancel = |stream: u8| [0, 0, 4, 3, 0, 0, 0, 0, stream, 0, 0, 0, 8];
+    let cluster = Cluster::start().await?;
+    let mut connection = cluster.admin()?.handshake().await?;
+    let mut burst = PREFACE.to_vec();
+    for stream in (1..LAST).step_by(2) {
+        burst.extend(request(stream).into_iter().chain(cancel(stream)));
+    }
+    burst.extend(request(LAST));
+    connection.write_all(&burst).await?;
+    connection.flush().await?;
+    let mut head = [0; 9];
+    while (head[3], head[8]) != (HEADERS, LAST) {
+        timeout(DEADLINE, connection.read_exact(&mut head)).await??;
+        assert_ne!(head[3], GOAWAY);
+        let length = u16::from_be_bytes([head[1], head[2]]);
+        connection.read_exact(&mut vec![0; length.into()]).await?;
+    }
+    drop(connection);
+    cluster.stop().await;
+    Ok(())
+}
