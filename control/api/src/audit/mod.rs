@@ -97,7 +97,7 @@ impl Audit {
             id: crate::registry::meta::new_uid(),
             received: now(),
             known: Mutex::default(),
-            body: Tap::default(),
+            tapped: Arc::default(),
             annotations: AuditAnnotations::collecting(),
             end: Some(json!({
                 "metadata": {}, "status": "Failure",
@@ -107,13 +107,42 @@ impl Audit {
     }
 }
 
-/// Receives the body of a request, if the policy logs it.
-#[derive(Clone, Default)]
-pub(crate) struct Tap(Arc<Mutex<Option<Bytes>>>);
+/// No valid name is longer. A refused request must not fill the log at the level `Metadata`.
+const MAX_REFERENCE_BYTES: usize = 512;
+
+/// Receives the body of a request, and keeps as much as the policy logs.
+#[derive(Clone)]
+pub(crate) struct Tap {
+    keeps_body: bool,
+    tapped: Arc<Mutex<Tapped>>,
+}
+
+#[derive(Default)]
+struct Tapped {
+    body: Option<Bytes>,
+    /// The fields of `objectRef` that come from the body.
+    reference: serde_json::Map<String, Value>,
+}
 
 impl Tap {
     pub(crate) fn leave(&self, body: &Bytes) {
-        *self.0.lock() = Some(body.clone());
+        self.tapped.lock().body = self.keeps_body.then(|| body.clone());
+    }
+
+    /// Records the identity of the decoded object, since the path of a create has no name. Source: `LogRequestObject` in Kubernetes.
+    pub(crate) fn decoded(&self, object: &Value) {
+        let reference = ["name", "uid", "resourceVersion"]
+            .into_iter()
+            .filter_map(|field| {
+                let text = object["metadata"][field]
+                    .as_str()
+                    .filter(|text| !text.is_empty())?;
+                Some((
+                    field.to_owned(),
+                    text[..text.floor_char_boundary(MAX_REFERENCE_BYTES)].into(),
+                ))
+            });
+        self.tapped.lock().reference = reference.collect();
     }
 }
 
@@ -134,7 +163,7 @@ pub(crate) struct Trail {
     id: String,
     received: String,
     known: Mutex<Option<UserAudit>>,
-    body: Tap,
+    tapped: Arc<Mutex<Tapped>>,
     annotations: AuditAnnotations,
     /// The outcome to log if the trail is dropped; `None` once it is logged.
     end: Option<Value>,
@@ -151,7 +180,7 @@ impl Trail {
         self.annotations.clone()
     }
 
-    /// Records the authenticated user. Returns the receiver of the body, if the policy logs it.
+    /// Records the authenticated user. Returns the receiver of the body, if the policy logs the request.
     pub(crate) fn identified(&self, user: &User) -> Option<Tap> {
         let known = self.audit_of(user, value(user));
         if known.verdict.wants("RequestReceived") {
@@ -160,7 +189,10 @@ impl Trail {
         }
         let level = known.verdict.level;
         *self.known.lock() = Some(known);
-        (level >= Level::Request).then(|| self.body.clone())
+        (level >= Level::Metadata).then(|| Tap {
+            keeps_body: level >= Level::Request,
+            tapped: self.tapped.clone(),
+        })
     }
 
     /// Records an authorized impersonation.
@@ -249,7 +281,7 @@ impl Trail {
             "requestReceivedTimestamp": self.received, "stageTimestamp": now(),
         });
         if known.verdict.level >= Level::Request
-            && let Some(body) = &*self.body.0.lock()
+            && let Some(body) = &self.tapped.lock().body
             && let Some(object) = parse(body)
         {
             event["requestObject"] = known.verdict.trimmed(object);
@@ -261,7 +293,7 @@ impl Trail {
             event["impersonatedUser"] = user.clone();
         }
         if self.info.is_resource {
-            let mut object = serde_json::Map::new();
+            let mut object = self.tapped.lock().reference.clone();
             for (field, text) in [
                 ("resource", &self.info.resource),
                 ("namespace", &self.info.namespace),
@@ -331,6 +363,8 @@ omitStages: [RequestReceived]
 rules:
 - level: Request
   users: [jane]
+- level: Metadata
+  users: [mary]
 ";
 
     fn begin(path: &str) -> (Trail, Receiver<Value>) {
@@ -377,6 +411,21 @@ rules:
                 assert_eq!(event["user"]["username"], "jane");
                 assert_eq!(event["impersonatedUser"]["username"], "john");
             }
+        }
+    }
+
+    #[test]
+    fn the_body_names_an_object_that_the_path_does_not() {
+        for (path, name) in [("secrets", "sent"), ("secrets/addressed", "addressed")] {
+            let (trail, events) = begin(&format!("/api/v1/namespaces/a/{path}"));
+            let tap = trail.identified(&User::authenticated("mary", &[])).unwrap();
+            let secret = json!({"metadata": {"name": "sent"}, "data": {"password": "aGk="}});
+            tap.leave(&secret.to_string().into());
+            tap.decoded(&secret);
+            drop(trail);
+            let event = events.try_recv().unwrap();
+            assert_eq!(event["objectRef"]["name"], name);
+            assert_eq!(event.get("requestObject"), None);
         }
     }
 }

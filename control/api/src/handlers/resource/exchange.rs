@@ -123,6 +123,7 @@ pub(super) struct Parts {
     pub(super) query: Query,
     pub(super) accepted: Accepted,
     view: View,
+    tap: Option<audit::Tap>,
     _reservation: Reservation,
 }
 
@@ -161,7 +162,8 @@ pub(super) async fn split(call: Call, resource: &Resource) -> Result<(Parts, Byt
     let (accepted, view) = view(&call, resource)?;
     let (head, incoming) = call.request.into_parts();
     let bytes = body::read(incoming).await?;
-    if let Some(tap) = head.extensions.get::<audit::Tap>() {
+    let tap = head.extensions.get::<audit::Tap>().cloned();
+    if let Some(tap) = &tap {
         tap.leave(&bytes);
     }
     let is_json = body::media_type(&head.headers).ends_with("json");
@@ -171,6 +173,7 @@ pub(super) async fn split(call: Call, resource: &Resource) -> Result<(Parts, Byt
         .await?;
     let parts = Parts {
         _reservation: reservation,
+        tap,
         headers: head.headers,
         query: call.query,
         accepted,
@@ -183,18 +186,22 @@ pub(super) async fn split(call: Call, resource: &Resource) -> Result<(Parts, Byt
 pub(super) fn parse(
     ctx: &RequestContext,
     resource: &Resource,
-    headers: &http::HeaderMap,
+    parts: &Parts,
     bytes: &[u8],
 ) -> Result<(Value, Vec<String>), Status> {
-    let syntax = Syntax::of(body::media_type(headers))?;
-    body::parse(
+    let syntax = Syntax::of(body::media_type(&parts.headers))?;
+    let (object, warnings) = body::parse(
         bytes,
         syntax,
         resource.schema.layout(),
         &api_version_of(resource),
         &resource.kind,
         ctx.field_validation,
-    )
+    )?;
+    if let Some(tap) = &parts.tap {
+        tap.decoded(&object);
+    }
+    Ok((object, warnings))
 }
 
 /// Parses the body of a sub-resource, which has a type of its own; an empty body is an empty object.

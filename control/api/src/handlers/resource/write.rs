@@ -18,7 +18,7 @@ pub(super) async fn create(app: &App, call: Call, resource: &Resource) -> Result
     let info = call.info.clone();
     let namespace = target(&info, resource).namespace;
     let (parts, bytes) = split(call, resource).await?;
-    let (object, warnings) = parse(&ctx, resource, &parts.headers, &bytes)?;
+    let (object, warnings) = parse(&ctx, resource, &parts, &bytes)?;
     drop(bytes);
     let done = app.registry.create(&ctx, resource, namespace, object).await?;
     Ok(written(&parts, resource, done, warnings))
@@ -34,7 +34,7 @@ pub(super) async fn update(
     let info = call.info.clone();
     let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
-    let (object, warnings) = parse(&ctx, resource, &parts.headers, &bytes)?;
+    let (object, warnings) = parse(&ctx, resource, &parts, &bytes)?;
     drop(bytes);
     let done = app.registry.update(&ctx, &target, part, object).await?;
     Ok(written(&parts, resource, done, warnings))
@@ -126,7 +126,7 @@ pub(super) async fn review_answer(
     let ctx = context(&call)?;
     let namespace = call.info.namespace.clone();
     let (parts, bytes) = split(call, resource).await?;
-    let (object, warnings) = parse(&ctx, resource, &parts.headers, &bytes)?;
+    let (object, warnings) = parse(&ctx, resource, &parts, &bytes)?;
     let value = review::answer(app, &ctx.user, resource, &namespace, object).await?;
     let mut answer = Answer::new(201, value.to_string(), parts.accepted);
     answer.warnings = warnings;
