@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use crate::{
-    ExecRequest, NodeError, Session,
+    ExecRequest, NodeError, Session, SessionControl,
     query::Query,
     response::{Body, bad_request, empty},
 };
@@ -28,6 +28,8 @@ use crate::{
 const CHUNK: usize = 16 * 1024;
 /// An exited process may have left children that hold its output open. They are abandoned after this much silence.
 const DRAIN: Duration = Duration::from_secs(2);
+/// How long a process may take to read the input of a client that has left.
+const INPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Input from a client.
 pub(crate) enum Input {
@@ -53,6 +55,20 @@ pub(crate) trait Output: Send {
     async fn write(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()>;
     /// Sends the exit `Status` and closes.
     async fn finish(&mut self, status: &Value) -> io::Result<()>;
+}
+
+/// The output of a session whose client has left.
+struct Discard;
+
+#[async_trait]
+impl Output for Discard {
+    async fn write(&mut self, _: Channel, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    async fn finish(&mut self, _: &Value) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Parses the query's options (core/v1 PodExecOptions).
@@ -130,15 +146,16 @@ pub fn switching(headers: &[(header::HeaderName, &str)]) -> Result<Response<Body
 pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut output: impl Output) {
     let Session {
         stdin,
-        stdout,
-        stderr,
+        mut stdout,
+        mut stderr,
         control,
     } = session;
     let from_client = async {
-        let mut stdin = stdin;
+        let (mut stdin, mut has_sent) = (stdin, false);
         while let Some(input) = inputs.recv().await {
             match input {
                 Input::Stdin(bytes) => {
+                    has_sent = true;
                     // A process that stops reading may still write, so the session continues.
                     if let Some(pipe) = &mut stdin
                         && (pipe.write_all(&bytes).await.is_err() || pipe.flush().await.is_err())
@@ -152,21 +169,37 @@ pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut
         }
         // The client is gone.
         close(stdin.take()).await;
+        has_sent
     };
     let to_client = async {
-        // Output that can't be sent: the client is gone.
-        let Ok(exit) = copy_out(stdout, stderr, control.wait(), &mut output).await else {
+        let Ok(exit) = copy_out(&mut stdout, &mut stderr, control.wait(), &mut output).await else {
+            // The client is gone, but its input may still be queued. The process must not block on its output meanwhile.
+            discard(&mut stdout, &mut stderr, &*control).await;
             return;
         };
         if let Err(error) = output.finish(&outcome(&exit)).await {
             tracing::debug!(%error, "the client left before the end");
         }
     };
-    tokio::select! {
-        () = to_client => {}
-        () = from_client => {}
-    }
+    let may_have_unread_input = tokio::select! {
+        () = to_client => false,
+        has_sent = from_client => has_sent,
+    };
     control.close();
+    drop(output);
+    if may_have_unread_input {
+        // Closing its output now would end the process with SIGPIPE.
+        discard(&mut stdout, &mut stderr, &*control).await;
+    }
+}
+
+/// Discards the output of a process until it exits, for at most [`INPUT_TIMEOUT`].
+async fn discard(stdout: &mut Source, stderr: &mut Source, control: &dyn SessionControl) {
+    let _ = tokio::time::timeout(
+        INPUT_TIMEOUT,
+        copy_out(stdout, stderr, control.wait(), &mut Discard),
+    )
+    .await;
 }
 
 async fn close(stdin: Option<Box<dyn AsyncWrite + Send + Unpin>>) {
@@ -180,8 +213,8 @@ type Source = Option<Box<dyn AsyncRead + Send + Unpin>>;
 /// Copies both outputs until both have ended, or the process has exited and no more output comes; returns the exit result. The
 /// client may be slow: only reads are ever cancelled.
 async fn copy_out<T>(
-    mut stdout: Source,
-    mut stderr: Source,
+    stdout: &mut Source,
+    stderr: &mut Source,
     exit: impl Future<Output = T>,
     output: &mut impl Output,
 ) -> io::Result<T> {
@@ -196,14 +229,14 @@ async fn copy_out<T>(
                 ended = Some(exit);
                 continue;
             }
-            read = read(&mut stderr, &mut err) => (Channel::Stderr, read),
-            read = read(&mut stdout, &mut out) => (Channel::Stdout, read),
+            read = read(stderr, &mut err) => (Channel::Stderr, read),
+            read = read(stdout, &mut out) => (Channel::Stdout, read),
             () = tokio::time::sleep(DRAIN), if ended.is_some() => break,
         };
         // A terminal reports its end as an error (EIO).
         match (channel, read.unwrap_or(0)) {
-            (Channel::Stdout, 0) => stdout = None,
-            (Channel::Stderr, 0) => stderr = None,
+            (Channel::Stdout, 0) => *stdout = None,
+            (Channel::Stderr, 0) => *stderr = None,
             (Channel::Stdout, length) => output.write(channel, &out[..length]).await?,
             (Channel::Stderr, length) => output.write(channel, &err[..length]).await?,
         }

@@ -3,7 +3,6 @@ use std::sync::{Arc, Mutex};
 use tokio::io::duplex;
 
 use super::*;
-use crate::SessionControl;
 
 /// A process that exits with 3 once `end` is called, and records its calls.
 #[derive(Default)]
@@ -128,8 +127,11 @@ async fn errors_overtake_output_that_is_there_as_well() {
     // A random order would sometimes be the right one.
     for _ in 0..20 {
         let mut order = Order(Vec::new());
-        let [stdout, stderr]: [Source; 2] = [b"out", b"err"].map(|text| Some(Box::new(&text[..]) as _));
-        copy_out(stdout, stderr, async {}, &mut order).await.unwrap();
+        let [mut stdout, mut stderr]: [Source; 2] =
+            [b"out", b"err"].map(|text| Some(Box::new(&text[..]) as _));
+        copy_out(&mut stdout, &mut stderr, async {}, &mut order)
+            .await
+            .unwrap();
         assert_eq!(order.0, [Channel::Stderr, Channel::Stdout]);
     }
 }
@@ -165,4 +167,39 @@ fn the_query_of_the_kubelet_and_of_the_api_ask_for_the_same() {
     ));
     assert!(size(b"{}").is_none());
     assert!(size(br#"{"$serde_json::private::RawValue":"{\"Width\":80,\"Height\":24}"}"#).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_input_of_a_client_that_has_left_is_delivered_within_the_timeout() {
+    struct Closed;
+
+    #[async_trait]
+    impl Output for Closed {
+        async fn write(&mut self, _: Channel, _: &[u8]) -> io::Result<()> {
+            Err(io::ErrorKind::BrokenPipe.into())
+        }
+
+        async fn finish(&mut self, _: &Value) -> io::Result<()> {
+            Err(io::ErrorKind::BrokenPipe.into())
+        }
+    }
+
+    for (pause, delivered) in [(INPUT_TIMEOUT / 2, 1000), (INPUT_TIMEOUT * 2, 64)] {
+        let (mut stdout, their_stdout) = duplex(64);
+        let (their_stdin, mut stdin) = duplex(64);
+        let session = Session {
+            stdin: Some(Box::new(their_stdin)),
+            stdout: Some(Box::new(their_stdout)),
+            stderr: None,
+            control: Box::new(Arc::new(Process::default())),
+        };
+        let (sender, inputs) = mpsc::channel(4);
+        sender.send(Input::Stdin(vec![0; 1000].into())).await.unwrap();
+        drop(sender);
+        let running = tokio::spawn(run(session, inputs, Closed));
+        stdout.write_all(&[0; 1000]).await.unwrap();
+        tokio::time::sleep(pause).await;
+        assert_eq!(stdin.read_to_end(&mut Vec::new()).await.unwrap(), delivered);
+        running.await.unwrap();
+    }
 }

@@ -164,11 +164,8 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
     if protocol.has_close {
         let _ = tokio::time::timeout(FIRST_MESSAGE_DELAY, first).await;
     }
-    if output.send(greeting, &[]).await.is_err() {
-        session.control.close();
-        reader.abort();
-        return;
-    }
+    // A client that has closed already may have sent input, which the session still delivers.
+    let _ = output.send(greeting, &[]).await;
     run(session, inputs, output).await;
     // The client closes the connection when it has read everything. Dropping it before would reset it, and data in transit would
     // be lost.

@@ -3,12 +3,12 @@
 use std::{fs, path::PathBuf, process::Command, sync::OnceLock};
 
 use anyhow::Result;
-use skiff_tests::{Cluster, UnmetNeed, shell_pod};
+use skiff_tests::{Cluster, UnmetNeed, eventually, shell_pod};
 
-use crate::has;
+use crate::{has, same};
 
 skiff_tests::cases! {
-    shared: the_python_client_lists_watches_patches_and_executes;
+    shared: the_python_client_lists_watches_patches_and_executes, input_arrives_although_the_client_closes_at_once;
 }
 
 const SCRIPT: &str = r#"
@@ -46,6 +46,20 @@ except client.ApiException as error:
     print("error", error.status, error.reason)
 apps = client.AppsV1Api()
 print("apps", len(apps.list_namespaced_deployment(namespace).items), client.VersionApi().get_code().major)
+"#;
+
+/// Copies into a pod as Ansible's `k8s_cp` does.
+const COPY_SCRIPT: &str = r#"
+import sys
+from kubernetes import client, config
+from kubernetes.stream import stream
+
+config.load_kube_config()
+for size in [1, 200_000] * 5:
+    copy = stream(client.CoreV1Api().connect_get_namespaced_pod_exec, "p", sys.argv[1], stdin=True, stdout=True,
+                  command=["sh", "-c", "tee -a /dev/shm/copied"], _preload_content=False)
+    copy.write_stdin("x" * size)
+    copy.close()
 "#;
 
 /// Returns a Python with the client installed, created once and cached in Cargo's target directory.
@@ -97,4 +111,21 @@ fn the_python_client_lists_watches_patches_and_executes(cluster: &Cluster) -> Re
             "apps 0 1\n",
         ],
     )
+}
+
+fn input_arrives_although_the_client_closes_at_once(cluster: &Cluster) -> Result<()> {
+    let mut command = Command::new(python()?);
+    let ns = cluster.namespace()?;
+    ns.apply(&[shell_pod("p", &cluster.image("v1")?, "sleep 1000")])?;
+    ns.wait_ready("p")?;
+    command
+        .args(["-c", COPY_SCRIPT, ns.name()])
+        .env("KUBECONFIG", cluster.kubeconfig());
+    skiff_tests::run(&mut command)?.ok()?;
+    eventually("all input", || {
+        same(
+            ns.kubectl("exec p -- wc -c /dev/shm/copied").ok()?.trim(),
+            "1000005 /dev/shm/copied",
+        )
+    })
 }

@@ -176,14 +176,24 @@ pub(crate) async fn relay(
         let closed = to_client.shutdown().await;
         copied.and(closed)
     };
-    let (mut down, mut up) = (std::pin::pin!(down), std::pin::pin!(up));
-    tokio::select! {
-        ended = &mut down => {
-            let _ = tokio::time::timeout(CLOSE_TIMEOUT, up).await;
-            ended
+    let mut up = std::pin::pin!(up);
+    let ended = {
+        let mut down = std::pin::pin!(down);
+        tokio::select! {
+            ended = &mut down => ended,
+            () = &mut up => return down.await,
         }
-        () = &mut up => down.await,
+    };
+    // If the client has left, a process that cannot write would stop reading the rest of its input.
+    let discard = async {
+        let _ = tokio::io::copy(&mut from_node, &mut tokio::io::sink()).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        _ = tokio::time::timeout(CLOSE_TIMEOUT, up) => {}
+        () = discard => {}
     }
+    ended
 }
 
 #[cfg(test)]
@@ -218,5 +228,19 @@ mod tests {
         let ended = tokio::time::timeout(2 * CLOSE_TIMEOUT, relaying).await;
         let _ = ended.unwrap().unwrap();
         assert!(client.write_all(b"a ping").await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_echoes_gets_all_input_of_a_client_that_has_left() {
+        let (mut client, near) = duplex(100_000);
+        let (far, mut node) = duplex(16);
+        client.write_all(&[b'x'; 100_000]).await.unwrap();
+        drop(client);
+        tokio::spawn(relay(near, far));
+        for _ in 0..100 {
+            let mut piece = [0; 1000];
+            node.read_exact(&mut piece).await.unwrap();
+            let _ = node.write_all(&piece).await;
+        }
     }
 }
