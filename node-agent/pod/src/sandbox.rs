@@ -24,6 +24,8 @@ use crate::{
 pub(crate) enum SandboxError {
     #[error(transparent)]
     RuntimeClass(#[from] runtime_class::Error),
+    #[error("resourceClaims are not supported by skiff")]
+    ResourceClaims,
     #[error("start the supervisor")]
     StartSupervisor(#[source] io::Error),
     #[error(transparent)]
@@ -49,6 +51,10 @@ pub(crate) async fn create(
     runtime_class::check(&context.node.client, pod).await?;
     let dirs = context.config.dirs.pod(pod);
     let spec = pod.spec.clone().unwrap_or_default();
+    // skiff's scheduler leaves such a pod pending, but `nodeName` or another scheduler can place it.
+    if spec.resource_claims.iter().flatten().next().is_some() {
+        return Err(SandboxError::ResourceClaims);
+    }
     if let Some(message) = cgroup::unenforced_warning(pod, &context.config.cgroups) {
         context
             .node

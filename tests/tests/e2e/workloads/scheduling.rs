@@ -8,7 +8,8 @@ use skiff_tests::{Cluster, Namespace, User, eventually, has_condition, shell_pod
 use crate::{has, has_columns, same};
 
 skiff_tests::cases! {
-    shared: a_runtime_class_is_applied_and_an_unknown_handler_never_runs, a_static_volume_is_bound_for_its_first_pod;
+    shared: a_runtime_class_is_applied_and_an_unknown_handler_never_runs, a_static_volume_is_bound_for_its_first_pod,
+        a_pod_with_a_resource_claim_does_not_start_on_a_named_node;
     ordinary: a_higher_priority_preempts_and_takes_the_room;
 }
 
@@ -188,4 +189,15 @@ fn a_static_volume_is_bound_for_its_first_pod(cluster: &Cluster) -> Result<()> {
     ))
     .ok()?;
     Ok(())
+}
+
+fn a_pod_with_a_resource_claim_does_not_start_on_a_named_node(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    let mut pod = shell_pod("p", &cluster.image("v1")?, "echo ran");
+    pod["spec"]["nodeName"] = field(&ns, "nodes", "{.items[0].metadata.name}")?.into();
+    pod["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": "absent"}]);
+    ns.apply(&[pod])?;
+    wait_for_event(&ns, "p", &["resourceClaims are not supported"])?;
+    same(field(&ns, "pod/p", "{.status.phase}")?.as_str(), "Pending")?;
+    ns.kubectl("delete pod p").ok().map(drop)
 }
