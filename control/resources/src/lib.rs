@@ -6,7 +6,7 @@
 //!
 //! The order of a write: decode → [`Strategy::to_storage`] → [`Strategy::default`] → admission →
 //! [`Strategy::prepare_create`] or [`Strategy::prepare_update`] → [`Strategy::validate`] or
-//! [`Strategy::validate_update`] → store. An answer goes through [`Strategy::from_storage`].
+//! [`Resource::validate_update`] → store. An answer goes through [`Strategy::from_storage`].
 
 pub mod age;
 pub mod custom;

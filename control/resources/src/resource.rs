@@ -5,7 +5,7 @@ use std::{borrow::Cow, sync::Arc};
 use serde_json::Value;
 use skiff_schema::Schema;
 
-use crate::{Part, Strategy, custom::Custom};
+use crate::{FieldError, Part, Strategy, custom::Custom, validate::ratchet};
 
 /// One served kind in one version. It owns everything that it describes, so that kinds can come and go at run time.
 #[derive(Clone)]
@@ -54,6 +54,15 @@ impl Resource {
     /// The key segments under which objects are stored.
     pub fn storage(&self) -> (&str, &str) {
         (&self.storage_group, &self.plural)
+    }
+
+    /// Validates an update, and tolerates the invalid values that it leaves as they are stored.
+    pub fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
+        if self.custom.is_some() {
+            // Custom resources ratchet by their schema, and a transition rule may refuse an unchanged value.
+            return self.strategy.validate_update(part, new, old);
+        }
+        ratchet::update(&*self.strategy, part, new, old)
     }
 
     /// Returns the warnings for a write of `part` of an object in the stored shape.

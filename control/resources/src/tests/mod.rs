@@ -4,6 +4,7 @@ mod columns;
 mod declared;
 mod defaults;
 mod fields;
+mod ratchet;
 mod rows;
 mod updates;
 mod validation;

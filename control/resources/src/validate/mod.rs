@@ -9,6 +9,7 @@ pub mod meta;
 pub mod names;
 mod path;
 pub mod quantity;
+pub(crate) mod ratchet;
 pub(crate) mod webhook;
 
 use serde_json::Value;
