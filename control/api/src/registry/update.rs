@@ -226,13 +226,7 @@ impl Registry {
         self.admission.mutate(&attributes, new).await?;
         strategy.prepare_update(part, new, old);
         canonical::normalize(new);
-        let mut errors = strategy.validate_update(part, new, old);
-        // Releases up to 0.2.0 stored seccomp profile paths unchecked. Such an object must still be able to lose its finalizers.
-        let is_path = |error: &FieldError| error.field.ends_with("seccompProfile.localhostProfile");
-        if errors.iter().any(is_path) {
-            let stored = strategy.validate(old);
-            errors.retain(|error| !(is_path(error) && stored.contains(error)));
-        }
+        let errors = resource.validate_update(part, new, old);
         if !errors.is_empty() {
             return Err(Status::invalid(resource, target.name, &errors));
         }
