@@ -26,6 +26,7 @@ mod table;
 mod tests;
 pub mod validate;
 pub mod value;
+mod warn;
 
 pub use kinds::pod::qos_class;
 pub use resource::{Resource, Rules, Subresource};

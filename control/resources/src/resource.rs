@@ -5,7 +5,13 @@ use std::{borrow::Cow, sync::Arc};
 use serde_json::Value;
 use skiff_schema::Schema;
 
-use crate::{FieldError, Part, Strategy, custom::Custom, validate::ratchet};
+use crate::{
+    FieldError, Part, Strategy,
+    custom::Custom,
+    kinds::pod::pull_policy,
+    validate::ratchet,
+    value::{get, get_mut},
+};
 
 /// One served kind in one version. It owns everything that it describes, so that kinds can come and go at run time.
 #[derive(Clone)]
@@ -56,6 +62,30 @@ impl Resource {
         (&self.storage_group, &self.plural)
     }
 
+    /// The path of the pod spec, for the built-in kinds that have one.
+    fn pod_spec(&self) -> Option<&'static str> {
+        match (&*self.group, &*self.kind) {
+            ("", "Pod") => Some("spec"),
+            ("", "PodTemplate") => Some("template.spec"),
+            ("", "ReplicationController")
+            | ("batch", "Job")
+            | ("apps", "DaemonSet" | "Deployment" | "ReplicaSet" | "StatefulSet") => {
+                Some("spec.template.spec")
+            }
+            ("batch", "CronJob") => Some("spec.jobTemplate.spec.template.spec"),
+            _ => None,
+        }
+    }
+
+    /// Before the defaults of an update: keeps the stored values whose default has changed since an earlier release.
+    pub fn keep_former_defaults(&self, new: &mut Value, old: &Value) {
+        if let Some(path) = self.pod_spec()
+            && let (Some(new), Some(old)) = (get_mut(new, path), get(old, path))
+        {
+            pull_policy::keep_stored(new, old);
+        }
+    }
+
     /// Validates an update, and tolerates the invalid values that it leaves as they are stored.
     pub fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         if self.custom.is_some() {
@@ -74,6 +104,16 @@ impl Resource {
                 self.kind
             ));
         }
+        warnings
+    }
+
+    /// Returns the warnings for an update. As in Kubernetes, a pod or workload does not repeat them while its generation stays.
+    pub fn update_warnings(&self, part: Part, new: &Value, old: &Value) -> Vec<String> {
+        if self.pod_spec().is_some() && get(new, "metadata.generation") == get(old, "metadata.generation") {
+            return Vec::new();
+        }
+        let mut warnings = self.warnings(part, new);
+        warnings.retain(|warning| !warning.starts_with("metadata.name:"));
         warnings
     }
 

@@ -68,7 +68,7 @@ pub fn pod(pod: &Pod, path: &str, facts: &Facts) -> Result<String, Error> {
         "metadata.uid" => meta.uid.clone().unwrap_or_default(),
         "metadata.labels" => lines(meta.labels.as_ref()),
         "metadata.annotations" => lines(meta.annotations.as_ref()),
-        "spec.nodeName" => facts.node_name.clone(),
+        "spec.nodeName" | "spec.host" => facts.node_name.clone(),
         "spec.serviceAccountName" => spec
             .and_then(|spec| spec.service_account_name.clone())
             .unwrap_or_default(),

@@ -135,6 +135,9 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
                 "clustertrustbundle",
             );
         }
+        if *source == Default::default() {
+            return Ok(Files::new());
+        }
         Err(Error::UnsupportedProjection)
     });
     let parts: Vec<Files> = futures::future::try_join_all(parts).await?;

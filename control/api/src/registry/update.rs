@@ -215,6 +215,7 @@ impl Registry {
         let resource = target.resource;
         let strategy = &resource.strategy;
         canonical::normalize(new);
+        resource.keep_former_defaults(new, old);
         strategy.default_within_limit(new)?;
         // Before admission, as in Kubernetes: the client does not own what the server adds.
         match update.tracking {
@@ -230,7 +231,7 @@ impl Registry {
         if !errors.is_empty() {
             return Err(Status::invalid(resource, target.name, &errors));
         }
-        let mut warnings = resource.warnings(part, new);
+        let mut warnings = resource.update_warnings(part, new, old);
         warnings.extend(self.admission.validate(&attributes, new).await?);
         Ok(warnings)
     }

@@ -95,9 +95,14 @@ impl<'a> Term<'a> {
             }
             None => {}
         }
+        // A `NotIn` may be the user's own, so it is always added.
+        let merged = merged_keys(&term.label_selector, &term.match_label_keys);
         let keys = |list: &Option<Vec<String>>, operator: &str| {
             let values = list.iter().flatten().filter_map(|key| {
-                let value = owner.labels().get(key)?;
+                let value = owner
+                    .labels()
+                    .get(key)
+                    .filter(|_| operator != "In" || !merged.contains(key))?;
                 Some(LabelSelectorRequirement {
                     key: key.clone(),
                     operator: operator.to_owned(),
@@ -370,6 +375,20 @@ impl Spread<'_> {
     }
 }
 
+/// Returns the keys that a selector with `matchLabelKeys` has a value for. The API server merges them into a new pod, and that value
+/// holds even if the label changes. Pods from releases up to 0.2.0 are merged by the scheduler.
+fn merged_keys<'a>(
+    selector: &'a Option<LabelSelector>,
+    match_label_keys: &Option<Vec<String>>,
+) -> HashSet<&'a String> {
+    let selector = selector.iter().filter(|_| match_label_keys.is_some());
+    selector
+        .flat_map(|selector| selector.match_expressions.iter().flatten())
+        .filter(|e| e.operator == "In" && matches!(e.values.as_deref(), Some([_])))
+        .map(|e| &e.key)
+        .collect()
+}
+
 fn spread<'a>(
     constraint: &'a TopologySpreadConstraint,
     pod: &Pod,
@@ -377,7 +396,13 @@ fn spread<'a>(
     snapshot: &Snapshot,
 ) -> Spread<'a> {
     let mut wanted = constraint.label_selector.clone();
-    for key in constraint.match_label_keys.iter().flatten() {
+    let merged = merged_keys(&constraint.label_selector, &constraint.match_label_keys);
+    for key in constraint
+        .match_label_keys
+        .iter()
+        .flatten()
+        .filter(|key| !merged.contains(key))
+    {
         if let (Some(selector), Some(value)) = (&mut wanted, pod.labels().get(key)) {
             selector
                 .match_expressions

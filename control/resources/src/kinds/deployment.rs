@@ -98,7 +98,10 @@ impl Strategy for Deployment {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        pod::warnings::template(object)
+        super::job::name_warning(object)
+            .into_iter()
+            .chain(pod::warnings::template(object))
+            .collect()
     }
 
     fn columns(&self) -> &'static [Column] {

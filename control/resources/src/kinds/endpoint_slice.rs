@@ -10,11 +10,11 @@ use crate::{
     Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
-        Errors, Path,
+        Errors, Path, fields,
         meta::{self as metadata, Scope},
-        names, port,
+        names,
     },
-    value::{get, int, list, list_mut, set_default, text},
+    value::{get, int, list, list_mut, remove, set_default, text},
 };
 
 pub(crate) struct EndpointSlice;
@@ -28,10 +28,14 @@ impl Strategy for EndpointSlice {
     }
 
     fn prepare_create(&self, object: &mut Value) {
+        drop_topology(object);
         meta::first_generation(object);
     }
 
     fn prepare_update(&self, _part: Part, new: &mut Value, old: &Value) {
+        if get(new, "endpoints") != get(old, "endpoints") {
+            drop_topology(new);
+        }
         meta::count_changes(
             new,
             old,
@@ -60,6 +64,11 @@ impl Strategy for EndpointSlice {
         let mut errors = errors.into_vec();
         errors.extend(self.validate(new));
         errors
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let is_fqdn = text(object, "addressType") == "FQDN";
+        Vec::from_iter(is_fqdn.then(|| "spec.addressType: FQDN endpoints are deprecated".into()))
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -108,6 +117,7 @@ fn unset(text: String) -> String {
 
 const MAX_ENDPOINTS: usize = 1000;
 const MAX_ADDRESSES: usize = 100;
+const MAX_HINTS: usize = 8;
 const MAX_PORTS: usize = 20000;
 
 fn endpoints(errors: &mut Errors, endpoints: &[Value], kind: &str) {
@@ -136,18 +146,20 @@ fn endpoints(errors: &mut Errors, endpoints: &[Value], kind: &str) {
                     errors.invalid(&at, address, "must be a valid IPv6 address");
                 }
                 "IPv4" | "IPv6" => usable_ip(errors, &at, address),
-                "FQDN" => errors.invalid_each(&at, address, names::dns1123_subdomain(address)),
+                "FQDN" => errors.invalid_each(&at, address, domain(address)),
                 _ => {}
             }
         }
-        let host = text(endpoint, "hostname");
-        if !host.is_empty() {
-            errors.invalid_each(&path.field("hostname"), host, names::dns1123_label(host));
-        }
-        let node = text(endpoint, "nodeName");
-        if !node.is_empty() {
-            errors.invalid_each(&path.field("nodeName"), node, names::dns1123_subdomain(node));
-        }
+        fields::optional_name(errors, &path, endpoint, "hostname", names::dns1123_label);
+        fields::optional_name(errors, &path, endpoint, "nodeName", names::dns1123_subdomain);
+        hints(errors, &path, endpoint, "hints.forZones", names::label_value);
+        hints(
+            errors,
+            &path,
+            endpoint,
+            "hints.forNodes",
+            names::dns1123_subdomain,
+        );
     }
 }
 
@@ -167,14 +179,33 @@ fn ports(errors: &mut Errors, ports: &[Value]) {
         if !seen.insert(name) {
             errors.duplicate(&path.field("name"), name);
         }
-        errors.one_of(
-            &path.field("protocol"),
-            text(found, "protocol"),
-            &["SCTP", "TCP", "UDP"],
-            true,
-        );
-        if let Some(number) = int(found, "port") {
-            port(errors, &path.field("port"), number);
-        }
+        fields::optional_choice(errors, &path, found, "protocol", &["SCTP", "TCP", "UDP"]);
+        fields::optional_name(errors, &path, found, "appProtocol", names::qualified_name);
+    }
+}
+
+fn hints(errors: &mut Errors, path: &Path<'_>, endpoint: &Value, field: &str, rule: metadata::NameRule) {
+    if list(endpoint, field).len() > MAX_HINTS {
+        return fields::at_most(errors, path, endpoint, field, MAX_HINTS);
+    }
+    fields::unique(errors, path, endpoint, field, "name");
+    fields::each(errors, path, endpoint, field, |errors, path, hint| {
+        fields::optional_name(errors, path, hint, "name", rule)
+    });
+}
+
+fn domain(name: &str) -> Vec<String> {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let mut wrong = names::dns1123_subdomain(name);
+    if wrong.is_empty() && !name.contains('.') {
+        wrong.push("should be a domain with at least two segments separated by dots".into());
+    }
+    wrong
+}
+
+/// Drops a field that only the removed version `v1beta1` could write.
+fn drop_topology(slice: &mut Value) {
+    for endpoint in list_mut(slice, "endpoints") {
+        remove(endpoint, "deprecatedTopology");
     }
 }

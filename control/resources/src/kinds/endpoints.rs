@@ -8,7 +8,7 @@ use crate::{
     Column, FieldError, Strategy,
     print::{self, AGE, NAME, column},
     validate::{
-        Errors, Path,
+        Errors, Path, fields,
         meta::{self as metadata, Scope},
         names, port,
     },
@@ -40,6 +40,13 @@ impl Strategy for Endpoints {
                 for (i, address) in list(subset, field).iter().enumerate() {
                     let ip = text(address, "ip");
                     usable_ip(&mut errors, &at.index(i).field("ip"), ip);
+                    fields::optional_name(
+                        &mut errors,
+                        &at.index(i),
+                        address,
+                        "nodeName",
+                        names::dns1123_subdomain,
+                    );
                     let host = text(address, "hostname");
                     if !host.is_empty() {
                         errors.invalid_each(&at.index(i).field("hostname"), host, names::dns1123_label(host));
@@ -50,6 +57,7 @@ impl Strategy for Endpoints {
             let at = path.field("ports");
             for (i, found) in ports.iter().enumerate() {
                 let at = at.index(i);
+                fields::optional_name(&mut errors, &at, found, "appProtocol", names::qualified_name);
                 match text(found, "name") {
                     "" if ports.len() > 1 => errors.required(&at.field("name"), ""),
                     "" => {}

@@ -58,11 +58,11 @@ pub fn from_core(event: &mut Value) {
 
 impl Event {
     /// A core/v1 Event is named after its object, which may have any name.
-    fn name_rule(&self) -> metadata::NameRule {
+    fn validate_metadata(&self, errors: &mut Errors, object: &Value) {
         if self.modern {
-            names::dns1123_subdomain
+            metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
         } else {
-            names::path_segment
+            metadata::extension_object(errors, object, Scope::Namespaced, names::path_segment);
         }
     }
 }
@@ -92,7 +92,7 @@ impl Strategy for Event {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, self.name_rule());
+        self.validate_metadata(&mut errors, object);
         about(&mut errors, object);
         if self.modern {
             modern(&mut errors, object);
@@ -102,7 +102,7 @@ impl Strategy for Event {
 
     fn validate_update(&self, _part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::object(&mut errors, new, Scope::Namespaced, self.name_rule());
+        self.validate_metadata(&mut errors, new);
         metadata::update(&mut errors, new, old);
         about(&mut errors, new);
         if self.modern {

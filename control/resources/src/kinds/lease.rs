@@ -18,7 +18,7 @@ pub(crate) struct Lease;
 impl Strategy for Lease {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+        metadata::extension_object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
         let path = Path::root("spec");
         if let Some(seconds) = int(object, "spec.leaseDurationSeconds").filter(|s| *s <= 0) {
             errors.invalid(

@@ -9,13 +9,13 @@ use super::pod::resources;
 use crate::{
     Column, FieldError, Strategy,
     print::{self, PLAIN},
-    quantity::Quantity,
+    quantity::{FORMAT_ERROR, Quantity},
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
         names, quantity,
     },
-    value::{entries, get, get_mut, list, list_mut, make_object, text},
+    value::{entries, get, get_mut, has, list, list_mut, make_object, text},
 };
 
 pub(crate) struct LimitRange;
@@ -76,7 +76,10 @@ fn limits(errors: &mut Errors, limits: &[Value]) {
     for (i, limit) in limits.iter().enumerate() {
         let path = path.index(i);
         let kind = text(limit, "type");
-        if !matches!(kind, "Container" | "Pod" | "PersistentVolumeClaim") && !kind.contains('/') {
+        let malformed = names::qualified_name(kind);
+        if !malformed.is_empty() {
+            errors.invalid_each(&path.field("type"), kind, malformed);
+        } else if !matches!(kind, "Container" | "Pod" | "PersistentVolumeClaim") && !kind.contains('/') {
             errors.invalid(
                 &path.field("type"),
                 kind,
@@ -86,10 +89,23 @@ fn limits(errors: &mut Errors, limits: &[Value]) {
         if !seen.insert(kind) {
             errors.duplicate(&path.field("type"), kind);
         }
+        let rule = match kind {
+            "Container" | "Pod" => quantity::container_resource_name,
+            _ => quantity::resource_name,
+        };
         for field in AMOUNTS {
-            if let Some(amounts) = get(limit, field) {
-                quantity::amounts(errors, &path.field(field), amounts);
+            for (name, amount) in entries(limit, field) {
+                errors.invalid_each(&path.field(field).key(name), name, rule(name));
+                if Quantity::from_value(amount).is_err() {
+                    errors.invalid(&path.field(field).key(name), amount.clone(), FORMAT_ERROR);
+                }
             }
+        }
+        if kind == "PersistentVolumeClaim" && !has(limit, "min.storage") && !has(limit, "max.storage") {
+            errors.required(
+                &path.field("limits"),
+                "either minimum or maximum storage value is required, but neither was provided",
+            );
         }
         if kind == "Pod" {
             for field in ["default", "defaultRequest"] {
@@ -99,6 +115,7 @@ fn limits(errors: &mut Errors, limits: &[Value]) {
             }
         }
         order(errors, &path, limit);
+        ratios(errors, &path, limit);
     }
 }
 
@@ -134,8 +151,44 @@ fn order(errors: &mut Errors, path: &Path<'_>, limit: &Value) {
                 && l > h
             {
                 let detail = what.replace("%l", &l.to_string()).replace("%h", &h.to_string());
-                errors.invalid(&path.field(low).key(name), l.to_string(), &detail);
+                let (field, value) = if low == "min" && high != "max" {
+                    (high, h)
+                } else {
+                    (low, l)
+                };
+                errors.invalid(&path.field(field).key(name), value.to_string(), &detail);
             }
+        }
+    }
+}
+
+/// Requires the ratios of limit to request to be possible.
+fn ratios(errors: &mut Errors, path: &Path<'_>, limit: &Value) {
+    let [max, min, default, request, ratio] = AMOUNTS.map(|field| resources::amounts(get(limit, field)));
+    for (name, ratio) in &ratio {
+        let widest = max.get(name).zip(min.get(name)).map(|(max, min)| max.ratio(*min));
+        let detail = match widest {
+            _ if *ratio < Quantity::units(1) => format!("ratio {ratio} is less than 1"),
+            Some(widest) if ratio.ratio(Quantity::units(1)) > widest => {
+                format!("ratio {ratio} is greater than max/min = {widest:.6}")
+            }
+            _ => continue,
+        };
+        errors.invalid(
+            &path.field("maxLimitRequestRatio").key(name),
+            ratio.to_string(),
+            &detail,
+        );
+    }
+    for (name, request) in request.iter().filter(|(name, _)| !quantity::may_overcommit(name)) {
+        if let Some(default) = default.get(name).filter(|default| *default != request) {
+            let detail =
+                format!("default value {default} must equal to defaultRequest value {request} in {name}");
+            errors.invalid(
+                &path.field("defaultRequest").key(name),
+                request.to_string(),
+                &detail,
+            );
         }
     }
 }

@@ -11,7 +11,8 @@ use crate::{
         meta::{self as metadata, Scope},
         names, port, port_or_name,
     },
-    value::{get, int, list, list_mut, set, set_default_text, text},
+    value::{get, int, list, list_mut, set, set_default, text},
+    warn,
 };
 
 pub(crate) struct NetworkPolicy;
@@ -34,7 +35,7 @@ impl Strategy for NetworkPolicy {
         for (rules, ..) in DIRECTIONS {
             for rule in list_mut(spec, rules) {
                 for port in list_mut(rule, "ports") {
-                    set_default_text(port, "protocol", "TCP");
+                    set_default(port, "protocol", "TCP");
                 }
             }
         }
@@ -83,10 +84,24 @@ impl Strategy for NetworkPolicy {
             return errors.into_vec();
         }
         for (i, kind) in types.iter().enumerate() {
-            let kind = kind.as_str().unwrap_or_default();
-            errors.one_of(&types_path.index(i), kind, &["Egress", "Ingress"], false);
+            errors.enumerated(&types_path.index(i), Some(kind), &["Ingress", "Egress"]);
         }
         errors.into_vec()
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let mut found = Vec::new();
+        for (rules, peers, _) in DIRECTIONS {
+            warn::each(&Path::root("spec"), &object["spec"], rules, |path, rule| {
+                warn::each(path, rule, peers, |path, peer| {
+                    warn::cidr(&mut found, &path.field("ipBlock.cidr"), &peer["ipBlock"]["cidr"]);
+                    warn::each(path, peer, "ipBlock.except", |path, except| {
+                        warn::cidr(&mut found, path, except)
+                    });
+                });
+            });
+        }
+        found
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -108,11 +123,10 @@ impl Strategy for NetworkPolicy {
 }
 
 fn policy_port(errors: &mut Errors, path: &Path<'_>, value: &Value) {
-    errors.one_of(
+    errors.enumerated(
         &path.field("protocol"),
-        text(value, "protocol"),
+        get(value, "protocol"),
         &["SCTP", "TCP", "UDP"],
-        false,
     );
     let (first, last) = (get(value, "port"), int(value, "endPort"));
     if first.is_some() {

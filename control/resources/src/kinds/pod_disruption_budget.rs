@@ -10,7 +10,7 @@ use crate::{
         meta::{self as metadata, Scope},
         names, percent,
     },
-    value::{get, int, set, text},
+    value::{get, int, set},
 };
 
 pub(crate) struct PodDisruptionBudget;
@@ -35,7 +35,7 @@ impl Strategy for PodDisruptionBudget {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
+        metadata::extension_object(&mut errors, object, Scope::Namespaced, names::path_segment);
         let path = Path::root("spec");
         let (least, most) = (
             get(object, "spec.minAvailable"),
@@ -59,11 +59,10 @@ impl Strategy for PodDisruptionBudget {
             }
         }
         labels::selector(&mut errors, &path.field("selector"), get(object, "spec.selector"));
-        errors.one_of(
+        errors.enumerated(
             &path.field("unhealthyPodEvictionPolicy"),
-            text(object, "spec.unhealthyPodEvictionPolicy"),
+            get(object, "spec.unhealthyPodEvictionPolicy"),
             &["AlwaysAllow", "IfHealthyBudget"],
-            false,
         );
         errors.into_vec()
     }

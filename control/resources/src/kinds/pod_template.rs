@@ -40,7 +40,7 @@ impl Strategy for PodTemplate {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        pod::warnings::spec_at(object, "template.spec")
+        pod::warnings::template_at(object, "template")
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -70,7 +70,10 @@ impl Strategy for ReplicaSet {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        pod::warnings::template(object)
+        super::job::name_warning(object)
+            .into_iter()
+            .chain(pod::warnings::template(object))
+            .collect()
     }
 
     fn columns(&self) -> &'static [Column] {

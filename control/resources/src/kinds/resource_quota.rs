@@ -151,7 +151,7 @@ const COUNTS: [&str; 9] = [
 const OPPOSITES: [[&str; 2]; 2] = [["Terminating", "NotTerminating"], ["BestEffort", "NotBestEffort"]];
 
 /// Whether a quota may limit a resource of this name without a domain.
-fn is_standard(name: &str) -> bool {
+pub(crate) fn is_standard(name: &str) -> bool {
     [&COMPUTE[..], &STORAGE, &COUNTS]
         .iter()
         .any(|names| names.contains(&name))

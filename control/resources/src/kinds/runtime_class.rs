@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use super::pod::{validate::toleration, warnings::outdated_label};
+use super::pod::validate::toleration;
 use crate::{
     Column, FieldError, Part, Strategy,
     print::{self, AGE, NAME, column},
@@ -15,6 +15,7 @@ use crate::{
         names, quantity,
     },
     value::{entries, get, get_mut, list, set_default, text},
+    warn,
 };
 
 pub(crate) struct RuntimeClass;
@@ -29,7 +30,7 @@ impl Strategy for RuntimeClass {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
+        metadata::extension_object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
         let handler = text(object, "handler");
         errors.invalid_each(&Path::root("handler"), handler, names::dns1123_label(handler));
         overhead(&mut errors, object);
@@ -47,12 +48,7 @@ impl Strategy for RuntimeClass {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let warning = |(key, _)| {
-            let (since, instead) = outdated_label(key)?;
-            Some(format!(
-                "scheduling.nodeSelector: deprecated since {since}; use {instead:?} instead"
-            ))
-        };
+        let warning = |(key, _)| Some(format!("scheduling.nodeSelector: {}", warn::node_label(key)?));
         entries(object, "scheduling.nodeSelector")
             .filter_map(warning)
             .collect()
@@ -83,10 +79,6 @@ fn overhead(errors: &mut Errors, object: &Value) {
     };
     let path = Path::root("overhead");
     quantity::requirements(errors, &path, &json!({"limits": amounts}));
-    let has = |wanted: fn(&str) -> bool| entries(amounts, "").any(|(name, _)| wanted(name));
-    if has(|name| name.starts_with("hugepages-")) && !has(|name| matches!(name, "cpu" | "memory")) {
-        errors.forbidden(&path, "HugePages require cpu or memory");
-    }
 }
 
 fn scheduling(errors: &mut Errors, object: &Value) {

@@ -57,6 +57,11 @@ impl Strategy for Secret {
         errors
     }
 
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let is_tls = text(object, "type") == "kubernetes.io/tls";
+        Vec::from_iter(is_tls.then(|| key_pair_warning(&object["data"])).flatten())
+    }
+
     fn field(&self, object: &Value, path: &str) -> Option<String> {
         (path == "type").then(|| text(object, path).to_owned())
     }
@@ -106,7 +111,9 @@ fn of_type(errors: &mut Errors, object: &Value) {
         "kubernetes.io/basic-auth" if !has("username") && !has("password") => {
             need(errors, &["username", "password"]);
         }
-        "kubernetes.io/ssh-auth" => need(errors, &["ssh-privatekey"]),
+        "kubernetes.io/ssh-auth" if text(object, "data.ssh-privatekey").is_empty() => {
+            errors.required(&data.key("ssh-privatekey"), "")
+        }
         "kubernetes.io/tls" => need(errors, &["tls.crt", "tls.key"]),
         _ => {}
     }
@@ -121,9 +128,10 @@ fn json_entry(errors: &mut Errors, object: &Value, key: &str) {
         errors.required(&data.key(key), "");
         return;
     };
-    let parses = STANDARD
-        .decode(text)
-        .is_ok_and(|bytes| serde_json::from_slice::<&serde_json::value::RawValue>(&bytes).is_ok());
+    let parses = STANDARD.decode(text).is_ok_and(|bytes| {
+        serde_json::from_slice::<&serde_json::value::RawValue>(&bytes)
+            .is_ok_and(|json| json.get().starts_with('{') || json.get() == "null")
+    });
     if !parses {
         // The value is secret: it stays out of the message.
         errors.invalid(
@@ -132,4 +140,39 @@ fn json_entry(errors: &mut Errors, object: &Value, key: &str) {
             "invalid character in JSON",
         );
     }
+}
+
+/// Returns the first fault in the PEM blocks of a TLS Secret. Does not check that the key fits the certificate.
+fn key_pair_warning(data: &Value) -> Option<String> {
+    const SWITCHED: &str = "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched";
+    let [certificates, keys] = ["tls.crt", "tls.key"].map(|key| {
+        let bytes = STANDARD.decode(text(&data[key], "")).unwrap_or_default();
+        pem::parse_many(bytes).unwrap_or_default()
+    });
+    let is_certificate = |block: &pem::Pem| block.tag() == "CERTIFICATE";
+    let is_key = |block: &pem::Pem| block.tag().ends_with("PRIVATE KEY");
+    let skipped = |wanted: &str, blocks: &[pem::Pem]| {
+        let tags = blocks.iter().map(pem::Pem::tag).collect::<Vec<_>>().join(" ");
+        format!("tls: failed to find {wanted} after skipping PEM blocks of the following types: [{tags}]")
+    };
+    let Some(leaf) = certificates.iter().find(|block| is_certificate(block)) else {
+        return Some(match &certificates[..] {
+            [] => "tls: failed to find any PEM data in certificate input".into(),
+            [only] if is_key(only) => SWITCHED.into(),
+            all => skipped("\"CERTIFICATE\" PEM block in certificate input", all),
+        });
+    };
+    Some(match &keys[..] {
+        [] => "tls: failed to find any PEM data in key input".into(),
+        [only] if is_certificate(only) => {
+            "tls: found a certificate rather than a key in the PEM for the private key".into()
+        }
+        all if !all.iter().any(is_key) => {
+            skipped("PEM block with type ending in \"PRIVATE KEY\" in key input", all)
+        }
+        _ if x509_parser::parse_x509_certificate(leaf.contents()).is_err() => {
+            "x509: malformed certificate".into()
+        }
+        _ => return None,
+    })
 }

@@ -21,6 +21,13 @@ impl Strategy for ServiceAccount {
         errors.into_vec()
     }
 
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        const KEY: &str = "kubernetes.io/enforce-mountable-secrets";
+        let advice = "prefer separate namespaces to isolate access to mounted secrets";
+        let found = object["metadata"]["annotations"].get(KEY);
+        Vec::from_iter(found.map(|_| format!("metadata.annotations[{KEY}]: deprecated in v1.32+; {advice}")))
+    }
+
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[NAME, AGE];
         COLUMNS

@@ -22,6 +22,7 @@ use crate::{
     value::{
         carry, get, get_mut, int, list, list_mut, make_object, same, set, set_default, set_default_text, text,
     },
+    warn,
 };
 
 pub(crate) struct StatefulSet;
@@ -151,6 +152,12 @@ impl Strategy for StatefulSet {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let mut warnings = pod::warnings::template(object);
+        warn::each(
+            &Path::root("spec"),
+            &object["spec"],
+            "volumeClaimTemplates",
+            |path, claim| warn::resources(&mut warnings, path, &claim["spec"]),
+        );
         if int(object, "spec.revisionHistoryLimit").is_some_and(|limit| limit < 0) {
             warnings.push(
                 "spec.revisionHistoryLimit: a negative value retains all historical revisions; a value >= 0 is recommended"

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::pod::warnings::outdated_label;
 use crate::{
     Column, FieldError, Part, Strategy,
     print::{self, AGE, NAME, column},
@@ -14,6 +13,7 @@ use crate::{
         names, required_text,
     },
     value::{entries, flag, get, list, same, set_default, text},
+    warn,
 };
 
 const MAX_PARAMETERS: usize = 512;
@@ -48,12 +48,17 @@ impl Strategy for StorageClass {
             errors.invalid_each(&Path::root("provisioner"), provisioner, problems);
         }
         parameters(&mut errors, object);
-        for (field, supported) in [
-            ("reclaimPolicy", ["Delete", "Retain"]),
-            ("volumeBindingMode", ["Immediate", "WaitForFirstConsumer"]),
-        ] {
-            errors.one_of(&Path::root(field), text(object, field), &supported, true);
-        }
+        errors.one_of(
+            &Path::root("reclaimPolicy"),
+            text(object, "reclaimPolicy"),
+            &["Delete", "Retain"],
+            false,
+        );
+        errors.enumerated(
+            &Path::root("volumeBindingMode"),
+            get(object, "volumeBindingMode"),
+            &["Immediate", "WaitForFirstConsumer"],
+        );
         topologies(&mut errors, object);
         errors.into_vec()
     }
@@ -75,8 +80,8 @@ impl Strategy for StorageClass {
         let mut found = Vec::new();
         for (i, term) in list(object, "allowedTopologies").iter().enumerate() {
             for (j, expression) in list(term, "matchLabelExpressions").iter().enumerate() {
-                found.extend(outdated_label(text(expression, "key")).map(|(since, instead)| {
-                    format!("allowedTopologies[{i}].matchLabelExpressions[{j}].key: deprecated since {since}; use {instead:?} instead")
+                found.extend(warn::node_label(text(expression, "key")).map(|advice| {
+                    format!("allowedTopologies[{i}].matchLabelExpressions[{j}].key: {advice}")
                 }));
             }
         }

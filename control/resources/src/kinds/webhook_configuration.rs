@@ -95,14 +95,14 @@ fn validate_webhook(errors: &mut Errors, path: &Path<'_>, hook: &Value) {
         ("matchPolicy", ["Equivalent", "Exact"]),
         ("reinvocationPolicy", ["IfNeeded", "Never"]),
     ] {
-        errors.one_of(&path.field(field), text(hook, field), &allowed, false);
+        errors.enumerated(&path.field(field), get(hook, field), &allowed);
     }
-    match text(hook, "sideEffects") {
-        "" => errors.required(
+    match get(hook, "sideEffects") {
+        None => errors.required(
             &path.field("sideEffects"),
             "must specify one of None, NoneOnDryRun",
         ),
-        class => errors.one_of(&path.field("sideEffects"), class, &["None", "NoneOnDryRun"], true),
+        class => errors.enumerated(&path.field("sideEffects"), class, &["None", "NoneOnDryRun"]),
     }
     if let Some(seconds) = int(hook, "timeoutSeconds").filter(|seconds| !(1..=30).contains(seconds)) {
         errors.invalid(

@@ -78,9 +78,9 @@ fn a_bad_field_is_named() {
         ),
         (
             "PriorityLevelConfiguration",
-            "spec.type",
-            json!("Exempt"),
-            "spec.limited: Forbidden",
+            "spec",
+            json!({"type": "Exempt"}),
+            "spec.type: Invalid",
         ),
         (
             "ServiceCIDR",

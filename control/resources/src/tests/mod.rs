@@ -5,6 +5,7 @@ mod declared;
 mod defaults;
 mod fields;
 mod ratchet;
+mod recorded;
 mod rows;
 mod updates;
 mod validation;

@@ -83,3 +83,23 @@ fn many_stored_faults_hide_no_new_one() {
     assert!(!accepts(&old, "spec.hostPID", json!(true)));
     assert!(!accepts(&old, "metadata.uid", json!("other")));
 }
+
+#[test]
+fn a_changed_default_pull_policy_starts_no_rollout() {
+    let mut manifest = samples()
+        .into_iter()
+        .find(|object| object["kind"] == "Deployment")
+        .unwrap();
+    let resource = row(&manifest);
+    set(
+        &mut manifest,
+        CONTAINERS,
+        json!([{"name": "c", "image": "<IMAGE>"}]),
+    );
+    let mut old = manifest.clone();
+    old["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+    resource.strategy.default(&mut old);
+    resource.keep_former_defaults(&mut manifest, &old);
+    resource.strategy.default(&mut manifest);
+    assert_eq!(manifest, old);
+}

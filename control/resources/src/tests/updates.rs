@@ -271,3 +271,12 @@ fn fields_that_are_set_for_good() {
         ]
     );
 }
+
+#[test]
+fn a_stored_external_name_with_a_cluster_ip_can_lose_its_finalizers() {
+    let mut old = sample("Service");
+    old["metadata"]["finalizers"] = json!(["foregroundDeletion"]);
+    old["spec"] = json!({"type": "ExternalName", "externalName": "a.test", "clusterIP": "10.96.0.9"});
+    let (_, errors) = update(Part::Main, &old, |new| new["metadata"]["finalizers"] = json!([]));
+    assert_eq!(errors, [""; 0]);
+}

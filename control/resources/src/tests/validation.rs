@@ -399,8 +399,8 @@ fn other_kinds() {
             json!({"cpu": "3"})),
         [
             r#"spec.limits[0].min[cpu]: Invalid value: "3": min value 3 is greater than max value 1"#,
-            r#"spec.limits[0].min[cpu]: Invalid value: "3": min value 3 is greater than default request value 1"#,
-            r#"spec.limits[0].min[cpu]: Invalid value: "3": min value 3 is greater than default value 1"#,
+            r#"spec.limits[0].defaultRequest[cpu]: Invalid value: "1": min value 3 is greater than default request value 1"#,
+            r#"spec.limits[0].default[cpu]: Invalid value: "1": min value 3 is greater than default value 1"#,
         ]
     );
     assert_eq!(
@@ -472,7 +472,7 @@ fn network_policies() {
     assert_eq!(peer(json!({"ipBlock": {"cidr": "ten"}})).len(), 1);
     assert_eq!(
         changed("NetworkPolicy", |o| o["spec"]["policyTypes"][0] = "Both".into()),
-        [r#"spec.policyTypes[0]: Unsupported value: "Both": supported values: "Egress", "Ingress""#]
+        [r#"spec.policyTypes[0]: Unsupported value: "Both": supported values: "Ingress", "Egress""#]
     );
 }
 

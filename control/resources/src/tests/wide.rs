@@ -70,3 +70,16 @@ fn errors_are_bounded_and_do_not_repeat_their_list() {
     quota["spec"]["scopes"] = vec!["x"; 1000].into();
     assert_eq!(errors(quota).len(), 1);
 }
+
+#[test]
+fn collisions_are_warned_about_in_linear_time() {
+    let mut pod = sample("Pod");
+    pod["spec"]["containers"][0]["ports"] =
+        wide(|ip| json!({"containerPort": 1, "hostPort": 1, "hostIP": ip}));
+    let volume = |items| json!({"name": "v", "configMap": {"items": items}});
+    pod["spec"]["volumes"] = json!([
+        volume(wide(|path| json!({"path": path}))),
+        volume(wide(|_| json!({"path": "p"})))
+    ]);
+    assert!((1..MAX_ERRORS).contains(&row(&pod).warnings(Part::Main, &pod).len()));
+}

@@ -141,6 +141,17 @@ impl Errors {
         }
     }
 
+    /// Requires one of a few strings if the field is present. In canonical form an empty string is present only where Kubernetes tells it
+    /// from an absent field, so it is refused like any other.
+    pub fn enumerated(&mut self, path: &Path<'_>, value: Option<&Value>, supported: &[&str]) {
+        if let Some(value) = value
+            .and_then(Value::as_str)
+            .filter(|value| !supported.contains(value))
+        {
+            self.not_supported(path, value, supported);
+        }
+    }
+
     /// Requires a number of at least zero, if there is one.
     pub fn not_negative(&mut self, path: &Path<'_>, value: Option<i64>) {
         if let Some(value) = value.filter(|v| *v < 0) {

@@ -93,3 +93,28 @@ pub(crate) fn conditions(errors: &mut Errors, object: &Value) {
         required_text(errors, path, condition, "type");
     });
 }
+
+/// Requires one of a few strings if the field is present.
+pub(crate) fn optional_choice(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    object: &Value,
+    field: &str,
+    supported: &[&str],
+) {
+    errors.enumerated(&path.field(field), get(object, field), supported);
+}
+
+/// Requires every string of a list to follow `rule`.
+pub(crate) fn each_name(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, rule: NameRule) {
+    each(errors, path, object, field, |errors, path, name| {
+        errors.invalid_each(path, text(name, ""), rule(text(name, "")));
+    });
+}
+
+/// Refuses each of `fields` that is present.
+pub(crate) fn forbid(errors: &mut Errors, path: &Path<'_>, object: &Value, fields: &[&str], detail: &str) {
+    for field in fields.iter().filter(|field| get(object, field).is_some()) {
+        errors.forbidden(&path.field(field), detail);
+    }
+}

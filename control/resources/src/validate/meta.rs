@@ -33,7 +33,7 @@ pub fn object(errors: &mut Errors, object: &Value, scope: Scope, rule: NameRule)
     }
 }
 
-/// `metadata` of a custom object or of a kind that extends the API. Its finalizers may be bare names such as `finalizers.example.com`.
+/// `metadata` of a custom object, or of one of the few built-in kinds whose finalizers may be bare names such as `finalizers.example.com`.
 pub fn extension_object(errors: &mut Errors, object: &Value, scope: Scope, rule: NameRule) {
     let root = Path::root("metadata");
     let metadata = get(object, "metadata").unwrap_or(&Value::Null);
@@ -78,6 +78,17 @@ pub fn attachments(errors: &mut Errors, root: &Path<'_>, metadata: &Value) {
     let (path, finalizers) = (root.field("finalizers"), list(metadata, "finalizers"));
     for name in finalizers.iter().map(|name| name.as_str().unwrap_or_default()) {
         errors.invalid_each(&path, name, names::qualified_name(name));
+    }
+    let opposites = ["orphan", "foregroundDeletion"];
+    if opposites
+        .iter()
+        .all(|name| finalizers.iter().any(|found| found == name))
+    {
+        errors.invalid(
+            &path,
+            opposites.to_vec(),
+            "finalizer orphan and foregroundDeletion cannot be both set",
+        );
     }
 }
 
@@ -124,7 +135,7 @@ fn owners(errors: &mut Errors, path: &Path<'_>, owners: &[Value]) {
     for owner in owners {
         let api_version = text(owner, "apiVersion");
         let version = api_version.rsplit('/').next().unwrap_or_default();
-        if version.is_empty() {
+        if version.is_empty() || api_version.matches('/').count() > 1 {
             errors.invalid(
                 &path.field("apiVersion"),
                 api_version,

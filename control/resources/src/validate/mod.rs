@@ -10,6 +10,7 @@ pub mod names;
 mod path;
 pub mod quantity;
 pub(crate) mod ratchet;
+pub(crate) mod volume_source;
 pub(crate) mod webhook;
 
 use serde_json::Value;

@@ -230,6 +230,30 @@ pub fn config_key(key: &str) -> Vec<String> {
     wrong
 }
 
+/// A subdomain that may end in a dash, like the prefix of a generated name.
+pub fn subdomain_prefix(name: &str) -> Vec<String> {
+    match name.strip_suffix('-') {
+        Some(base) if !base.is_empty() => dns1123_subdomain(&format!("{base}a")),
+        _ => dns1123_subdomain(name),
+    }
+}
+
+/// DNS search domains: the root, or a subdomain that may have underscores and a final dot.
+pub fn search_domain(name: &str) -> Vec<String> {
+    const FORM: &str = "_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
+    let domain = name.strip_suffix('.').unwrap_or(name);
+    let mut wrong = Vec::from_iter((domain.len() > SUBDOMAIN_MAX).then(|| too_long(SUBDOMAIN_MAX)));
+    let is_label = |label: &str| matches_label(&label.strip_prefix('_').unwrap_or(label).replace('_', "-"));
+    if name != "." && !domain.split('.').all(is_label) {
+        wrong.push(rule(
+            "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character",
+            &format!("{FORM}(\\.{FORM})*"),
+            &["example.com"],
+        ));
+    }
+    wrong
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

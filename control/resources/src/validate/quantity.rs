@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::{Errors, Path, names};
 use crate::{
+    kinds::resource_quota,
     quantity::{FORMAT_ERROR, Quantity},
     value::{entries, get},
 };
@@ -26,8 +27,37 @@ pub fn is_standard_for_containers(name: &str) -> bool {
 }
 
 /// Whether requests of this resource may be lower than the limit.
-fn may_overcommit(name: &str) -> bool {
-    matches!(name, "cpu" | "memory" | "ephemeral-storage")
+pub(crate) fn may_overcommit(name: &str) -> bool {
+    !is_extended(name) && !name.starts_with("hugepages-")
+}
+
+/// Whether a resource belongs to a domain other than Kubernetes' own.
+fn is_extended(name: &str) -> bool {
+    name.contains('/') && !name.contains("kubernetes.io/")
+}
+
+/// Checks the name of any resource.
+pub(crate) fn resource_name(name: &str) -> Vec<String> {
+    let mut wrong = names::qualified_name(name);
+    if wrong.is_empty() && !name.contains('/') && name != "storage" && !resource_quota::is_standard(name) {
+        wrong.push("must be a standard resource type or fully qualified".into());
+    }
+    wrong
+}
+
+/// Checks the name of a resource that a container can request.
+pub(crate) fn container_resource_name(name: &str) -> Vec<String> {
+    let mut wrong = resource_name(name);
+    if !name.contains('/') && !is_standard_for_containers(name) {
+        wrong.push("must be a standard resource for containers".into());
+    }
+    // A quota names it with this prefix.
+    if is_extended(name)
+        && (name.starts_with("requests.") || !names::qualified_name(&format!("requests.{name}")).is_empty())
+    {
+        wrong.push("doesn't follow extended resource name standard".into());
+    }
+    wrong
 }
 
 /// `limits` and `requests` of a container: known names, amounts that are quantities, requests within limits.
@@ -60,21 +90,30 @@ pub fn requirements(errors: &mut Errors, path: &Path<'_>, resources: &Value) {
             _ => {}
         }
     }
+    let named = || entries(resources, "limits").chain(entries(resources, "requests"));
+    if named().any(|(name, _)| name.starts_with("hugepages-"))
+        && !named().any(|(name, _)| matches!(name, "cpu" | "memory"))
+    {
+        errors.forbidden(path, "HugePages require cpu or memory");
+    }
 }
 
 fn container_amount(errors: &mut Errors, path: &Path<'_>, name: &str, value: &Value) -> Option<Quantity> {
-    errors.invalid_each(path, name, names::qualified_name(name));
-    if !name.contains('/') && !is_standard_for_containers(name) {
-        if !matches!(
-            name,
-            "pods" | "storage" | "services" | "secrets" | "configmaps" | "requests.cpu" | "limits.cpu"
-        ) {
-            errors.invalid(path, name, "must be a standard resource type or fully qualified");
-        }
-        errors.invalid(path, name, "must be a standard resource for containers");
-    }
+    errors.invalid_each(path, name, container_resource_name(name));
     let quantity = amount(errors, path, value)?;
-    if name.contains('/') && !quantity.is_whole() {
+    if let Some(size) = name.strip_prefix("hugepages-") {
+        let size = Quantity::from_value(&size.into())
+            .ok()
+            .filter(|size| size.is_whole() && *size > Quantity::ZERO);
+        if size.is_none_or(|size| quantity.to_units() % size.to_units() != 0) {
+            errors.invalid(
+                path,
+                quantity.to_string(),
+                &format!("{quantity} is not positive integer multiple of {name}"),
+            );
+        }
+    }
+    if is_extended(name) && !quantity.is_whole() {
         errors.invalid(path, quantity.to_string(), "must be an integer");
     }
     Some(quantity)

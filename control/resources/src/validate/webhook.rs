@@ -1,5 +1,7 @@
 //! Parts that admission webhooks, conversion webhooks and admission policies share.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::{Errors, Path, names};
@@ -91,9 +93,10 @@ pub(crate) fn review_versions(errors: &mut Errors, path: &Path<'_>, versions: &[
     if versions.is_empty() {
         return errors.required(path, "must specify one of v1, v1beta1");
     }
+    let mut seen = HashSet::new();
     for (index, version) in versions.iter().enumerate() {
         let name = version.as_str().unwrap_or_default();
-        if versions[..index].contains(version) {
+        if !seen.insert(name) {
             errors.invalid(&path.index(index), name, "duplicate version");
         }
         errors.invalid_each(&path.index(index), name, names::dns1035_label(name));
@@ -126,12 +129,7 @@ pub(crate) fn rule(errors: &mut Errors, path: &Path<'_>, rule: &Value) {
     }
     for (index, operation) in list(rule, "operations").iter().enumerate() {
         let known = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
-        errors.one_of(
-            &path.field("operations").index(index),
-            operation.as_str().unwrap_or_default(),
-            &known,
-            true,
-        );
+        errors.enumerated(&path.field("operations").index(index), Some(operation), &known);
     }
     for field in ["apiVersions", "resources"] {
         for (index, _) in list(rule, field)
@@ -163,10 +161,30 @@ pub(crate) fn rule(errors: &mut Errors, path: &Path<'_>, rule: &Value) {
             "if '*' is present, must not specify other resources without subresources",
         );
     }
-    errors.one_of(
+    covered_subresources(errors, &at, resources);
+    errors.enumerated(
         &path.field("scope"),
-        text(rule, "scope"),
+        get(rule, "scope"),
         &["*", "Cluster", "Namespaced"],
-        false,
     );
+}
+
+/// Refuses a subresource that an earlier wildcard covers.
+fn covered_subresources(errors: &mut Errors, path: &Path<'_>, resources: &[Value]) {
+    let mut seen = HashSet::new();
+    for (index, name) in resources.iter().map(|name| text(name, "")).enumerate() {
+        let Some((resource, subresource)) = name.split_once('/') else {
+            continue;
+        };
+        for wildcard in [(resource, "*"), ("*", subresource)] {
+            if seen.contains(&wildcard) {
+                let detail = format!(
+                    "if '{}/{}' is present, must not specify {name}",
+                    wildcard.0, wildcard.1
+                );
+                errors.invalid(&path.index(index), name, &detail);
+            }
+        }
+        seen.insert((resource, subresource));
+    }
 }

@@ -185,7 +185,7 @@ impl Registry {
         let held = old.map(ports_of).unwrap_or_default();
         let mut used = ports_of(new);
         let name = meta::name(new).to_owned();
-        for (index, port) in used.iter().filter(|p| !held.contains(p)).enumerate() {
+        for port in used.difference(&held) {
             let range = &self.ranges.node_ports;
             let why = if !range.contains(port) {
                 format!(
@@ -204,6 +204,10 @@ impl Registry {
                 field: if health_port_of(new) == Some(*port) {
                     "spec.healthCheckNodePort".to_owned()
                 } else {
+                    let mut ports = new["spec"]["ports"].as_array().into_iter().flatten();
+                    let index = ports
+                        .position(|found| found["nodePort"] == *port)
+                        .unwrap_or_default();
                     format!("spec.ports[{index}].nodePort")
                 },
                 message: format!("Invalid value: {port}: {why}"),

@@ -137,3 +137,21 @@ async fn services_have_addresses_of_the_families_they_ask_for() -> anyhow::Resul
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_apply_keeps_the_allocated_address_and_port() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let client = cluster.admin()?;
+    let path = format!("{DEFAULT}/services/s?fieldManager=chart");
+    let spec = json!({"type": "LoadBalancer", "clusterIP": "", "ports": [{"port": 80}]});
+    let mut service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"}, "spec": spec});
+    let first = client.patch(&path, "apply-patch+yaml", &service).await?.json();
+    service["spec"]["allocateLoadBalancerNodePorts"] = json!(false);
+    let second = client.patch(&path, "apply-patch+yaml", &service).await?;
+    assert_eq!(second.code, 200, "{:?}", second.body);
+    for field in ["clusterIP", "clusterIPs", "ports"] {
+        assert_eq!(second.json()["spec"][field], first["spec"][field]);
+    }
+    cluster.stop().await;
+    Ok(())
+}

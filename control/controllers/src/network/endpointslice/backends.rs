@@ -6,6 +6,7 @@ use k8s_openapi::{
     api::core::v1::{Pod, Service, ServicePort},
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use skiff_resources::validate::{meta::NameRule, names};
 
 use crate::machinery::{Object, pods};
 
@@ -119,7 +120,7 @@ fn address(pod: &Pod, family: &str) -> Option<String> {
 fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     (spec.subdomain.as_deref() == Some(service.name()))
-        .then(|| spec.hostname.clone())
+        .then(|| if_valid(&spec.hostname, names::dns1123_label))
         .flatten()
 }
 
@@ -147,6 +148,11 @@ fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
         name: port.name.clone().unwrap_or_default(),
         protocol: protocol.to_owned(),
         port: number,
-        app_protocol: port.app_protocol.clone(),
+        app_protocol: if_valid(&port.app_protocol, names::qualified_name),
     })
+}
+
+/// Drops an invalid name that an earlier release stored, because the API server would refuse the whole slice for it.
+pub fn if_valid(name: &Option<String>, rule: NameRule) -> Option<String> {
+    name.clone().filter(|name| rule(name).is_empty())
 }

@@ -9,9 +9,10 @@ use k8s_openapi::api::{
     core::v1::{EndpointAddress, EndpointPort, Endpoints, Service},
     discovery::v1::{Endpoint, EndpointConditions},
 };
+use skiff_resources::validate::names;
 
 use super::{
-    backends::Port,
+    backends::{Port, if_valid},
     carry_out, queue_slices_of,
     slices::{Group, arrange, common},
 };
@@ -98,7 +99,7 @@ fn port(port: &EndpointPort) -> Port {
         name: port.name.clone().unwrap_or_default(),
         protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
         port: port.port,
-        app_protocol: port.app_protocol.clone(),
+        app_protocol: if_valid(&port.app_protocol, names::qualified_name),
     }
 }
 
@@ -109,8 +110,8 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
             ready: Some(ready),
             ..EndpointConditions::default()
         }),
-        hostname: address.hostname.clone(),
-        node_name: address.node_name.clone(),
+        hostname: if_valid(&address.hostname, names::dns1123_label),
+        node_name: if_valid(&address.node_name, names::dns1123_subdomain),
         target_ref: address.target_ref.clone(),
         ..Endpoint::default()
     }

@@ -267,3 +267,10 @@ async fn endpoints_written_by_hand_for_a_service_without_selector_get_slices() {
     assert!(api.all::<EndpointSlice>().is_empty());
     cluster.stop().await;
 }
+
+#[test]
+fn an_invalid_stored_app_protocol_is_left_out_of_slices() {
+    let service = service(|service| service["spec"]["ports"][0]["appProtocol"] = json!("HTTP 1.1"));
+    let plan = planned(service, vec![pod("a", "10.0.0.1", 8080, true)], Vec::new());
+    assert_eq!(plan.create[0].ports.as_ref().unwrap()[0].app_protocol, None);
+}

@@ -346,3 +346,26 @@ async fn sampling_a_large_cluster_uses_every_node_and_honours_preferences() {
     blink().await;
     assert_refused(&cluster, "late", "230 Insufficient cpu");
 }
+
+#[tokio::test(start_paused = true)]
+async fn match_label_keys_count_once_whether_or_not_the_api_server_has_merged_them() {
+    let merged = json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["web"]}]});
+    // The last pod has been relabelled since it was created.
+    for (selector, app, node) in [
+        (json!({}), "web", ""),
+        (json!({}), "other", "n1"),
+        (merged.clone(), "web", ""),
+        (merged, "other", ""),
+    ] {
+        let cluster = cluster(&[("n1", "4")]).await;
+        cluster.api.put::<Pod>(pod("first", "1", json!({})));
+        blink().await;
+        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": selector, "matchLabelKeys": ["app"]});
+        let apart = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+        let mut second = pod("second", "1", json!({"affinity": apart}));
+        second["metadata"]["labels"]["app"] = json!(app);
+        cluster.api.put::<Pod>(second);
+        blink().await;
+        assert_eq!(node_of(&cluster, "second"), node, "{selector} {app}");
+    }
+}

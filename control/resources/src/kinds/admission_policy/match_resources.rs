@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     validate::{Errors, Path, labels, names, webhook},
-    value::{get, get_mut, list, list_mut, set_default, text},
+    value::{get, get_mut, list, list_mut, set_default},
 };
 
 const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
@@ -26,11 +26,10 @@ pub(super) fn default(spec: &mut Value, field: &str) {
 }
 
 pub(super) fn validate(errors: &mut Errors, path: &Path<'_>, resources: &Value, mutating: bool) {
-    errors.one_of(
+    errors.enumerated(
         &path.field("matchPolicy"),
-        text(resources, "matchPolicy"),
+        get(resources, "matchPolicy"),
         &["Equivalent", "Exact"],
-        false,
     );
     for field in ["namespaceSelector", "objectSelector"] {
         labels::selector(errors, &path.field(field), get(resources, field));

@@ -68,11 +68,10 @@ impl Strategy for Policy {
         );
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         let scope = Scope::of_policy(spec);
-        errors.one_of(
+        errors.enumerated(
             &path.field("failurePolicy"),
-            text(spec, "failurePolicy"),
+            get(spec, "failurePolicy"),
             &["Fail", "Ignore"],
-            false,
         );
         if let Some(kind) = get(spec, "paramKind") {
             validate_param_kind(&mut errors, &path.field("paramKind"), kind);

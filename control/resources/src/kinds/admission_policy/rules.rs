@@ -99,7 +99,7 @@ pub(super) fn validations(errors: &mut Errors, path: &Path<'_>, spec: &Value, sc
             }
         }
         let reasons = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
-        errors.one_of(&path.field("reason"), text(validation, "reason"), &reasons, false);
+        errors.enumerated(&path.field("reason"), get(validation, "reason"), &reasons);
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{
     Part,
     custom::validate::{RULES, Validator, rules},
     validate::{Errors, Path},
-    value::{entries, flag, has, list, text},
+    value::{entries, flag, get, has, list, text},
 };
 
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
@@ -225,17 +225,15 @@ fn extensions(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
             &format!("must not be empty if {EMBEDDED} is true without {PRESERVE}"),
         );
     }
-    errors.one_of(
+    errors.enumerated(
         &path.field(MAP_TYPE),
-        text(schema, MAP_TYPE),
+        get(schema, MAP_TYPE),
         &["atomic", "granular"],
-        false,
     );
-    errors.one_of(
+    errors.enumerated(
         &path.field(LIST_TYPE),
-        text(schema, LIST_TYPE),
+        get(schema, LIST_TYPE),
         &["atomic", "set", "map"],
-        false,
     );
     let items = &schema["items"];
     match text(schema, LIST_TYPE) {

@@ -234,7 +234,7 @@ fn printer_column(errors: &mut Errors, path: &Path<'_>, column: &Value) {
         "int64",
         "password",
     ];
-    errors.one_of(&path.field("format"), text(column, "format"), &formats, false);
+    errors.enumerated(&path.field("format"), get(column, "format"), &formats);
     match text(column, "jsonPath") {
         "" => errors.required(&path.field("jsonPath"), ""),
         value if !value.starts_with('.') => errors.invalid(

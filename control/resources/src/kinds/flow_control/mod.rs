@@ -36,7 +36,7 @@ pub(crate) const FLOW_SCHEMA: Declared = Declared {
             set_default_int(spec, "matchingPrecedence", 1000);
         }
     },
-    validate: |errors, object, _| flow_schema(errors, &object["spec"]),
+    validate: |errors, object, _| flow_schema(errors, &object["spec"], text(object, "metadata.name")),
     columns: &[
         NAME,
         column(
@@ -70,7 +70,7 @@ pub(crate) const PRIORITY_LEVEL: Declared = Declared {
     has_generation: true,
     status: Some(fields::conditions),
     defaults: level_defaults,
-    validate: |errors, object, _| priority_level(errors, &object["spec"]),
+    validate: |errors, object, _| priority_level(errors, &object["spec"], text(object, "metadata.name")),
     columns: &[
         NAME,
         column("Type", "string", "Limited or Exempt."),
@@ -103,7 +103,14 @@ pub(crate) const PRIORITY_LEVEL: Declared = Declared {
     ..Declared::CLUSTER
 };
 
-fn flow_schema(errors: &mut Errors, spec: &Value) {
+fn flow_schema(errors: &mut Errors, spec: &Value, name: &str) {
+    if int(spec, "matchingPrecedence") == Some(1) && name != "exempt" {
+        errors.invalid(
+            &SPEC.field("matchingPrecedence"),
+            1,
+            "only the schema named 'exempt' may have matchingPrecedence 1",
+        );
+    }
     errors.within(
         &SPEC.field("matchingPrecedence"),
         int(spec, "matchingPrecedence"),
@@ -145,12 +152,14 @@ fn rule(errors: &mut Errors, path: &Path<'_>, rule: &Value) {
     }
     fields::each(errors, path, rule, "resourceRules", |errors, path, rule| {
         matchers(errors, path, rule, &["verbs", "apiGroups", "resources"]);
-        if !flag(rule, "clusterScope") {
+        fields::each_name(errors, path, rule, "namespaces", namespace_pattern);
+        if !flag(rule, "clusterScope") || has(rule, "namespaces") {
             matchers(errors, path, rule, &["namespaces"]);
         }
     });
     fields::each(errors, path, rule, "nonResourceRules", |errors, path, rule| {
         matchers(errors, path, rule, &["verbs", "nonResourceURLs"]);
+        fields::each_name(errors, path, rule, "nonResourceURLs", url_pattern);
     });
 }
 
@@ -186,6 +195,9 @@ fn subject(errors: &mut Errors, path: &Path<'_>, subject: &Value) {
         if text(subject, "kind") == kind {
             required_text(errors, &at, &subject[field], "name");
             if kind == "ServiceAccount" {
+                if !matches!(text(&subject[field], "name"), "" | "*") {
+                    fields::optional_name(errors, &at, &subject[field], "name", names::dns1123_subdomain);
+                }
                 fields::name(errors, &at, &subject[field], "namespace", names::dns1123_label);
             }
         } else if has(subject, field) {
@@ -212,7 +224,14 @@ fn level_defaults(object: &mut Value) {
     }
 }
 
-fn priority_level(errors: &mut Errors, spec: &Value) {
+fn priority_level(errors: &mut Errors, spec: &Value, name: &str) {
+    if (text(spec, "type") == "Exempt") != (name == "exempt") {
+        errors.invalid(
+            &SPEC.field("type"),
+            text(spec, "type"),
+            "must be 'Exempt' if and only if `name` is 'exempt'",
+        );
+    }
     fields::choice(errors, &SPEC, spec, "type", &["Exempt", "Limited"]);
     if text(spec, "type") == "Limited" && !has(spec, "limited") {
         errors.required(&SPEC.field("limited"), "must not be empty when type is Limited");
@@ -247,6 +266,7 @@ fn limit_response(errors: &mut Errors, path: &Path<'_>, response: &Value) {
             for field in ["queueLengthLimit", "queues", "handSize"] {
                 fields::positive(errors, &at, queuing, field);
             }
+            sharding(errors, &at, queuing);
             if let (Some(hand), Some(queues)) = (int(queuing, "handSize"), int(queuing, "queues"))
                 && hand > queues
             {
@@ -259,4 +279,46 @@ fn limit_response(errors: &mut Errors, path: &Path<'_>, response: &Value) {
         }
         _ => {}
     }
+}
+
+/// Requires that one hash is enough to deal a hand of queues.
+fn sharding(errors: &mut Errors, path: &Path<'_>, queuing: &Value) {
+    const MAX_QUEUES: i64 = 10_000_000;
+    const MAX_BITS: f64 = 60.0;
+    let [queues, hand] = ["queues", "handSize"].map(|field| int(queuing, field).unwrap_or_default());
+    if queues > MAX_QUEUES {
+        errors.invalid(
+            &path.field("queues"),
+            queues,
+            &format!("must not be greater than {MAX_QUEUES}"),
+        );
+    }
+    if hand <= queues && (queues as f64).log2() * hand as f64 > MAX_BITS {
+        let bits = format!("required entropy bits of deckSize {queues} and handSize {hand}");
+        errors.invalid(
+            &path.field("handSize"),
+            hand,
+            &format!("{bits} should not be greater than {MAX_BITS}"),
+        );
+    }
+}
+
+fn namespace_pattern(name: &str) -> Vec<String> {
+    let problems = names::dns1123_label(name).into_iter().filter(|_| name != "*");
+    problems
+        .map(|problem| format!("each member of this list must be '*' or a DNS-1123 label; {problem}"))
+        .collect()
+}
+
+fn url_pattern(url: &str) -> Vec<String> {
+    let problem = match url {
+        "*" => return Vec::new(),
+        "" => "must not be empty",
+        _ if !url.starts_with('/') => "must start with slash",
+        _ if url.contains(' ') => "must not contain white-space",
+        _ if url.contains("//") => "must not contain double slash",
+        _ if url.strip_suffix("/*").unwrap_or(url).contains('*') => "wildcard can only do suffix matching",
+        _ => return Vec::new(),
+    };
+    vec![problem.into()]
 }

@@ -34,6 +34,17 @@ pub(super) fn spec(errors: &mut Errors, spec: &Value) {
         );
     }
     reference(errors, &path.field("scaleTargetRef"), &spec["scaleTargetRef"]);
+    let version = text(spec, "scaleTargetRef.apiVersion");
+    // The only scalable kind of the core group.
+    if text(spec, "scaleTargetRef.kind") != "ReplicationController"
+        && version.split_once('/').is_none_or(|(group, _)| group.is_empty())
+    {
+        errors.invalid(
+            &path.field("scaleTargetRef.apiVersion"),
+            version,
+            "apiVersion must specify API group",
+        );
+    }
     fields::each(errors, &path, spec, "metrics", metric);
     fields::member(errors, &path, spec, "behavior.scaleUp", rules);
     fields::member(errors, &path, spec, "behavior.scaleDown", rules);
@@ -48,6 +59,14 @@ pub(super) fn status(errors: &mut Errors, object: &Value) {
 fn reference(errors: &mut Errors, path: &Path<'_>, reference: &Value) {
     fields::name(errors, path, reference, "kind", names::path_segment);
     fields::name(errors, path, reference, "name", names::path_segment);
+    let version = text(reference, "apiVersion");
+    if version.matches('/').count() > 1 {
+        errors.invalid(
+            &path.field("apiVersion"),
+            version,
+            &format!("unexpected GroupVersion string: {version}"),
+        );
+    }
 }
 
 fn metric(errors: &mut Errors, path: &Path<'_>, metric: &Value) {
@@ -64,7 +83,9 @@ fn metric(errors: &mut Errors, path: &Path<'_>, metric: &Value) {
     if source.is_null() {
         return errors.required(&path, "must populate information for the given metric source");
     }
-    if matches!(field, "resource" | "containerResource") {
+    if field == "containerResource" {
+        fields::name(errors, &path, source, "name", quantity::container_resource_name);
+    } else if field == "resource" {
         required_text(errors, &path, source, "name");
     } else {
         fields::name(errors, &path, source, "metric.name", names::path_segment);

@@ -212,7 +212,7 @@ pub(super) fn wide_cells(job: &Value) -> [Value; 3] {
     [names, images, print::label_selector(get(job, "spec.selector"))].map(Value::from)
 }
 
-/// Warns about a Job or CronJob name that is not a DNS label.
+/// Warns about a workload's name that is not a DNS label.
 pub(super) fn name_warning(object: &Value) -> Option<String> {
     let problems = names::dns1123_label(text(object, "metadata.name"));
     (!problems.is_empty()).then(|| {

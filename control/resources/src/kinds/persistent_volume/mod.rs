@@ -4,11 +4,13 @@ pub(super) mod validate;
 
 use serde_json::{Value, json};
 
-use super::pod::{self, resources, warnings::outdated_label};
+use super::pod::{self, resources};
 use crate::{
     Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME, column, wide},
-    value::{get, get_mut, has, list, set, set_default, set_default_text, text},
+    validate::Path,
+    value::{entries, get, get_mut, has, set, set_default, set_default_text, text},
+    warn,
 };
 
 /// Finalizer that keeps a volume while it is bound.
@@ -64,19 +66,17 @@ impl Strategy for PersistentVolume {
                     .to_owned(),
             );
         }
-        let terms = "spec.nodeAffinity.required.nodeSelectorTerms";
-        for (i, term) in list(object, terms).iter().enumerate() {
-            for (j, expression) in list(term, "matchExpressions").iter().enumerate() {
-                let key = text(expression, "key");
-                found.extend(outdated_label(key).map(|(since, instead)| {
-                    format!("{terms}[{i}].matchExpressions[{j}].key: {key} is deprecated since {since}; use {instead:?} instead")
-                }));
-            }
+        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        warn::each(
+            &path,
+            spec,
+            "nodeAffinity.required.nodeSelectorTerms",
+            |path, term| warn::node_term(&mut found, path, term),
+        );
+        // Kubernetes warns about these two only in pods.
+        for (source, _) in entries(spec, "").filter(|(name, _)| !matches!(*name, "flocker" | "quobyte")) {
+            warn::removed_source(&mut found, &path, source);
         }
-        let removed = REMOVED_SOURCES
-            .iter()
-            .filter(|(name, _)| has(&object["spec"], name));
-        found.extend(removed.map(|(name, note)| format!("spec.{name}: {note}")));
         found
     }
 
@@ -148,16 +148,3 @@ pub(super) fn class_annotation_warning(object: &Value) -> Option<String> {
         format!("metadata.annotations[{CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead")
     })
 }
-
-/// Volume sources that Kubernetes has removed, with its warning.
-const REMOVED_SOURCES: &[(&str, &str)] = &[
-    ("cephfs", "deprecated in v1.28, non-functional in v1.31+"),
-    (
-        "photonPersistentDisk",
-        "deprecated in v1.11, non-functional in v1.16+",
-    ),
-    ("scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
-    ("storageos", "deprecated in v1.22, non-functional in v1.25+"),
-    ("glusterfs", "deprecated in v1.25, non-functional in v1.26+"),
-    ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
-];

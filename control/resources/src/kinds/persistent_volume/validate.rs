@@ -7,9 +7,10 @@ use crate::{
     kinds::pod,
     quantity::{FORMAT_ERROR, Quantity},
     validate::{
-        Errors, Path,
+        Errors, Path, fields,
         meta::{self, Scope},
         names, no_backsteps, required_text,
+        volume_source::{self, Owner},
     },
     value::{entries, get, has, list, same, text},
 };
@@ -31,7 +32,12 @@ const OTHER_FIELDS: &[&str] = &[
 pub(super) fn create(object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::new();
     meta::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
-    volume_spec(&mut errors, &Path::root("spec"), &object["spec"]);
+    volume_spec(
+        &mut errors,
+        &Path::root("spec"),
+        &object["spec"],
+        text(object, "metadata.name"),
+    );
     errors.into_vec()
 }
 
@@ -54,24 +60,7 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
             errors.immutable(&Path::root(field), get(spec, field), get(before, field));
         }
     }
-    with_new_errors(errors, create, new, old)
-}
-
-/// Appends the errors that `validate` finds in `new` but not in `old`.
-///
-/// Release 0.1.0 validated less. An object that it stored must still accept a status and lose its finalizer.
-pub(crate) fn with_new_errors(
-    errors: Errors,
-    validate: fn(&Value) -> Vec<FieldError>,
-    new: &Value,
-    old: &Value,
-) -> Vec<FieldError> {
-    let mut found = validate(new);
-    if !found.is_empty() {
-        let known = validate(old);
-        found.retain(|error| !known.contains(error));
-    }
-    [errors.into_vec(), found].concat()
+    [errors.into_vec(), create(new)].concat()
 }
 
 /// Validates `accessModes`. `missing` is the detail of the error for an empty list.
@@ -129,7 +118,7 @@ fn sources(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
     entries(spec, "").filter(|(name, value)| !OTHER_FIELDS.contains(name) && !value.is_null())
 }
 
-fn volume_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+fn volume_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: &str) {
     access_modes(errors, path, spec, "");
     capacity(errors, &path.field("capacity"), &spec["capacity"]);
     let policy_path = path.field("persistentVolumeReclaimPolicy");
@@ -142,7 +131,7 @@ fn volume_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             None => errors.required(&at, "must specify required node constraints"),
         }
     }
-    source(errors, path, spec);
+    source(errors, path, spec, volume_name);
     let host_path = text(spec, "hostPath.path");
     if policy == "Recycle"
         && !host_path.is_empty()
@@ -181,7 +170,7 @@ fn capacity(errors: &mut Errors, path: &Path<'_>, capacity: &Value) {
     }
 }
 
-fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: &str) {
     let mut sources = sources(spec);
     let Some((name, source)) = sources.next() else {
         return errors.required(path, "must specify a volume type");
@@ -199,7 +188,7 @@ fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                 errors.required(&path.field("nodeAffinity"), "Local volume requires node affinity");
             }
         }
-        _ => {}
+        _ => volume_source::check(errors, path, name, source, Owner::PersistentVolume, volume_name),
     }
     for (extra, _) in sources {
         errors.forbidden(&path.field(extra), "may not specify more than 1 volume type");
@@ -207,20 +196,25 @@ fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
 }
 
 fn csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
-    if required_text(errors, path, source, "driver") {
-        let (at, driver) = (path.field("driver"), text(source, "driver"));
-        if driver.len() > 63 {
-            errors.too_long(&at, 63);
-        }
-        errors.invalid_each(&at, driver, names::dns1123_subdomain(&driver.to_lowercase()));
-    }
+    volume_source::csi_driver(errors, path, source);
     required_text(errors, path, source, "volumeHandle");
     for (field, secret) in entries(source, "") {
-        if field.ends_with("SecretRef") && !secret.is_null() {
-            for part in ["name", "namespace"] {
-                required_text(errors, &path.field(field), secret, part);
-                optional_name(errors, &path.field(field), secret, part);
-            }
+        // Kubernetes does not check the one for staging.
+        if field.ends_with("SecretRef") && field != "nodeStageSecretRef" && !secret.is_null() {
+            fields::name(
+                errors,
+                &path.field(field),
+                secret,
+                "name",
+                names::dns1123_subdomain,
+            );
+            fields::name(
+                errors,
+                &path.field(field),
+                secret,
+                "namespace",
+                names::dns1123_label,
+            );
         }
     }
 }

@@ -14,7 +14,9 @@ use crate::{
     Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME, column, wide},
     quantity::Quantity,
+    validate::Path,
     value::{get, get_mut, has, remove, set, set_default, set_default_text, text},
+    warn,
 };
 
 /// Finalizer that keeps a claim while a pod uses it.
@@ -72,12 +74,7 @@ impl Strategy for PersistentVolumeClaim {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let mut found = Vec::from_iter(class_annotation_warning(object));
-        for field in ["requests", "limits"] {
-            let size = Quantity::from_value(&object["spec"]["resources"][field]["storage"]).ok();
-            found.extend(size.filter(|size| !size.is_whole()).map(|size| {
-                format!("spec.resources.{field}[storage]: fractional byte value \"{size}\" is invalid, must be an integer")
-            }));
-        }
+        warn::resources(&mut found, &Path::root("spec"), &object["spec"]);
         found
     }
 

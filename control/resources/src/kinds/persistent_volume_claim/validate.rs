@@ -7,7 +7,7 @@ use crate::{
     FieldError,
     kinds::persistent_volume::{
         CLASS_ANNOTATION, class_annotation,
-        validate::{access_modes, class_and_mode, optional_name, size, with_new_errors},
+        validate::{access_modes, class_and_mode, optional_name, size},
     },
     quantity::Quantity,
     validate::{
@@ -119,7 +119,7 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         get(new, "spec.volumeMode"),
         get(old, "spec.volumeMode"),
     );
-    with_new_errors(errors, create, new, old)
+    [errors.into_vec(), create(new)].concat()
 }
 
 /// Returns whether `storageClassName` may take its new value: it can be set once, and must then agree with the class annotation. Reports a

@@ -5,7 +5,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::resources;
+use super::{pull_policy, resources};
 use crate::{
     quantity,
     value::{
@@ -21,6 +21,9 @@ pub(crate) fn pod(object: &mut Value) {
     if let Some(spec) = get_mut(object, "spec") {
         pod_spec(spec);
         set_default(spec, "enableServiceLinks", true);
+        if int(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
+            set(spec, "terminationGracePeriodSeconds", 1);
+        }
         if flag(spec, "hostNetwork") {
             for_each_container(spec, &["initContainers", "containers"], |container| {
                 for port in list_mut(container, "ports") {
@@ -101,7 +104,7 @@ fn for_each_container(spec: &mut Value, lists: &[&str], change: impl Fn(&mut Val
 
 fn container(container: &mut Value) {
     let image = text(container, "image").to_owned();
-    set_default_text(container, "imagePullPolicy", pull_policy(&image));
+    set_default_text(container, "imagePullPolicy", pull_policy::default_for(&image));
     set_default_text(container, "terminationMessagePath", "/dev/termination-log");
     set_default_text(container, "terminationMessagePolicy", "File");
     set_default(container, "resources", json!({}));
@@ -125,17 +128,6 @@ fn container(container: &mut Value) {
         if let Some(action) = get_mut(container, hook) {
             handler(action);
         }
-    }
-}
-
-/// Returns `Always` for the explicit or implied tag `latest`, and `IfNotPresent` for other tags and digests.
-fn pull_policy(image: &str) -> &'static str {
-    let last = image.rsplit('/').next().unwrap_or_default();
-    let (name, digest) = last.split_once('@').map_or((last, None), |(n, d)| (n, Some(d)));
-    match (name.split_once(':'), digest) {
-        (Some((_, "latest")), _) | (None, None) if !image.is_empty() => "Always",
-        (None, None) => "Always",
-        _ => "IfNotPresent",
     }
 }
 
@@ -247,7 +239,7 @@ fn volume(volume: &mut Value) {
         quantity::canonicalize(limit);
     }
     if let Some(image) = get_mut(volume, "image") {
-        let policy = pull_policy(text(image, "reference"));
+        let policy = pull_policy::default_for(text(image, "reference"));
         set_default_text(image, "pullPolicy", policy);
     }
     if let Some(claim) = get_mut(volume, "ephemeral.volumeClaimTemplate.spec") {
@@ -337,10 +329,11 @@ mod tests {
             ("localhost:5000/nginx", "Always"),
             ("localhost:5000/a/nginx:1", "IfNotPresent"),
             ("nginx@sha256:abc", "IfNotPresent"),
-            ("nginx:latest@sha256:abc", "Always"),
+            (&format!("nginx:latest@sha256:{}", "a".repeat(64)), "Always"),
+            ("nginx:latest@sha256:abc", "IfNotPresent"),
         ];
         for (image, policy) in cases {
-            assert_eq!(pull_policy(image), policy, "{image}");
+            assert_eq!(pull_policy::default_for(image), policy, "{image}");
         }
     }
 

@@ -1,7 +1,10 @@
 //! Pod.
 
+mod annotations;
 mod columns;
 pub(crate) mod defaults;
+mod label_keys;
+pub(crate) mod pull_policy;
 mod qos;
 pub mod resources;
 mod unsupported;
@@ -14,8 +17,21 @@ pub use qos::qos_class;
 
 use crate::{
     Column, FieldError, Part, Strategy, meta,
+    validate::Path,
     value::{carry, flag, get, get_mut, int, list, make_object, set, text},
+    warn::each,
 };
+
+const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+
+/// Visits all containers of the pod spec at `path`.
+fn each_container<'a>(path: &Path<'_>, spec: &'a Value, mut visit: impl FnMut(&Path<'_>, &'a Value)) {
+    for field in CONTAINER_LISTS {
+        each(path, spec, field, &mut visit);
+    }
+}
 
 pub(crate) struct Pod;
 
@@ -30,6 +46,7 @@ impl Strategy for Pod {
             // Admission may have chosen the service account.
             defaults::service_account(spec);
         }
+        label_keys::merge(object);
         let mut status = json!({"phase": "Pending", "qosClass": qos_class(object)});
         // Set here, because the scheduler ignores a gated pod.
         if !list(object, "spec.schedulingGates").is_empty() {

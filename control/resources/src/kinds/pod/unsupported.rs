@@ -5,7 +5,8 @@ use serde_json::Value;
 use super::defaults::source_names;
 use crate::{
     validate::Path,
-    value::{entries, get, int, list, text},
+    value::{entries, get, int, text},
+    warn::each,
 };
 
 /// The kinds of volume that nodes can mount.
@@ -132,12 +133,5 @@ fn if_set(found: &mut Vec<String>, path: &Path<'_>, object: &Value, fields: &[&s
         if is_set {
             found.push(format!("{}: {effect}", path.field(field)));
         }
-    }
-}
-
-fn each(path: &Path<'_>, object: &Value, field: &str, mut visit: impl FnMut(&Path<'_>, &Value)) {
-    let at = path.field(field);
-    for (i, item) in list(object, field).iter().enumerate() {
-        visit(&at.index(i), item);
     }
 }

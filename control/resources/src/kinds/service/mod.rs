@@ -3,7 +3,10 @@
 mod validate;
 mod warnings;
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    hash::Hash,
+};
 
 use serde_json::{Value, json};
 
@@ -41,7 +44,10 @@ impl Strategy for Service {
         if part == Part::Main {
             keep_allocated(new, old);
             drop_outlived(new, old);
-            addresses(new);
+            // Releases up to 0.2.0 stored an ExternalName Service with only `clusterIP`. The list would make it invalid.
+            if needs_cluster_ip(new) || get(new, "spec.clusterIP") != get(old, "spec.clusterIP") {
+                addresses(new);
+            }
         }
         meta::keep_generation(new, old);
     }
@@ -130,26 +136,20 @@ fn defaults(spec: &mut Value) {
     }
 }
 
-/// Keeps `clusterIP` and `clusterIPs` in agreement. Only the allocator knows the cluster's families.
+/// Defaults `clusterIPs` to `clusterIP`. Only the allocator knows the cluster's families.
 fn addresses(object: &mut Value) {
-    if !needs_cluster_ip(object) {
-        return;
-    }
-    let Some(spec) = get_mut(object, "spec") else {
-        return;
-    };
-    let address = text(spec, "clusterIP").to_owned();
-    if !address.is_empty() && list(spec, "clusterIPs").is_empty() {
-        set(spec, "clusterIPs", vec![address]);
-    } else if address.is_empty()
-        && let Some(first) = list(spec, "clusterIPs").first().cloned()
-    {
-        set(spec, "clusterIP", first);
+    let address = text(object, "spec.clusterIP").to_owned();
+    if !address.is_empty() && list(object, "spec.clusterIPs").is_empty() {
+        set(object, "spec.clusterIPs", vec![address]);
     }
 }
 
 fn needs_cluster_ip(object: &Value) -> bool {
     text(object, "spec.type") != "ExternalName"
+}
+
+fn may_have_node_ports(object: &Value) -> bool {
+    matches!(text(object, "spec.type"), "NodePort" | "LoadBalancer")
 }
 
 fn needs_node_ports(object: &Value) -> bool {
@@ -175,10 +175,12 @@ fn external(object: &Value) -> bool {
 /// Keeps the allocated values that an update omits.
 fn keep_allocated(new: &mut Value, old: &Value) {
     if needs_cluster_ip(new) && needs_cluster_ip(old) {
-        let single = text(new, "spec.clusterIP");
-        let is_as_before = single.is_empty() || single == text(old, "spec.clusterIP");
-        if is_as_before && list(new, "spec.clusterIPs").is_empty() {
+        if text(new, "spec.clusterIP").is_empty() {
             carry("spec.clusterIP", old, new);
+        }
+        if text(new, "spec.clusterIP") == text(old, "spec.clusterIP")
+            && list(new, "spec.clusterIPs").is_empty()
+        {
             carry("spec.clusterIPs", old, new);
         }
         // The client knows only `clusterIP`: the list follows it, and validation reports any error.
@@ -196,24 +198,11 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         }
     }
     if needs_node_ports(new) && needs_node_ports(old) {
-        let key = |port: &Value| (text(port, "protocol").to_owned(), int(port, "port"));
-        let taken: HashSet<i64> = list(new, "spec.ports")
-            .iter()
-            .filter_map(|p| int(p, "nodePort"))
-            .collect();
-        let former: HashMap<_, _> = list(old, "spec.ports")
-            .iter()
-            .rev()
-            .map(|p| (key(p), p))
-            .collect();
-        for port in list_mut(new, "spec.ports") {
-            let before = former.get(&key(port));
-            if let Some(number) = before.and_then(|p| int(p, "nodePort"))
-                && !taken.contains(&number)
-            {
-                set_default_int(port, "nodePort", number);
-            }
-        }
+        keep_node_ports(new, old, |port| text(port, "name").to_owned());
+        // Kubernetes gives a renamed port any free number. Its former one is the least surprising.
+        keep_node_ports(new, old, |port| {
+            (text(port, "protocol").to_owned(), int(port, "port"))
+        });
     }
     if needs_health_port(new)
         && needs_health_port(old)
@@ -223,10 +212,32 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     }
 }
 
+/// Gives each port without a node port that of the stored port with the same `key`, unless another port has it now.
+fn keep_node_ports<Key: Eq + Hash>(new: &mut Value, old: &Value, key: impl Fn(&Value) -> Key) {
+    let taken = node_ports(new);
+    let former: HashMap<Key, i64> = list(old, "spec.ports")
+        .iter()
+        .filter_map(|port| Some((key(port), int(port, "nodePort")?)))
+        .collect();
+    for port in list_mut(new, "spec.ports") {
+        if let Some(number) = former.get(&key(port)).filter(|number| !taken.contains(number)) {
+            set_default_int(port, "nodePort", *number);
+        }
+    }
+}
+
+fn node_ports(object: &Value) -> HashSet<i64> {
+    list(object, "spec.ports")
+        .iter()
+        .filter_map(|port| int(port, "nodePort"))
+        .collect()
+}
+
 /// Drops the fields that only the former type had, unless the client has changed them too.
 fn drop_outlived(new: &mut Value, old: &Value) {
     if needs_cluster_ip(old) && !needs_cluster_ip(new) {
-        if get(new, "spec.clusterIP") == get(old, "spec.clusterIP") {
+        let is_unchanged = |field| !has(new, field) || get(new, field) == get(old, field);
+        if is_unchanged("spec.clusterIP") && is_unchanged("spec.clusterIPs") {
             remove(new, "spec.clusterIP");
             remove(new, "spec.clusterIPs");
         }
@@ -240,16 +251,9 @@ fn drop_outlived(new: &mut Value, old: &Value) {
             }
         }
     }
-    if needs_node_ports(old) && !needs_node_ports(new) {
-        let number = |port: &Value| int(port, "nodePort").filter(|n| *n != 0);
-        let before: HashSet<Option<i64>> = list(old, "spec.ports").iter().map(number).collect();
-        let after: HashSet<Option<i64>> = list(new, "spec.ports").iter().map(number).collect();
-        if before.iter().all(|p| p.is_none() || after.contains(p)) {
-            for port in list_mut(new, "spec.ports") {
-                if before.contains(&number(port)) {
-                    remove(port, "nodePort");
-                }
-            }
+    if may_have_node_ports(old) && !may_have_node_ports(new) && node_ports(new).is_subset(&node_ports(old)) {
+        for port in list_mut(new, "spec.ports") {
+            remove(port, "nodePort");
         }
     }
     if needs_health_port(old)

@@ -6,12 +6,12 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{external, needs_cluster_ip};
+use super::{external, needs_cluster_ip, needs_health_port, warnings::TOPOLOGY};
 use crate::{
     Part,
     kinds::endpoints::usable_ip,
     validate::{
-        Errors, Path, ip, labels,
+        Errors, Path, fields, ip, labels,
         meta::{self, Scope},
         names, port, port_or_name,
     },
@@ -38,6 +38,7 @@ pub(super) fn service(object: &Value) -> Errors {
     addresses(&mut errors, spec, kind);
     ports(&mut errors, spec, kind);
     external_access(&mut errors, object, spec, kind);
+    annotations(&mut errors, object);
     errors
 }
 
@@ -70,6 +71,7 @@ pub(super) fn update(part: Part, new: &Value, old: &Value) -> Errors {
         let (before, after) = (list(old, "spec.ipFamilies"), list(new, "spec.ipFamilies"));
         if let (Some(before), Some(now)) = (before.first(), after.first())
             && before != now
+            && text(new, "spec.clusterIP") != "None"
         {
             errors.invalid(
                 &SPEC.field("ipFamilies").index(0),
@@ -77,6 +79,12 @@ pub(super) fn update(part: Part, new: &Value, old: &Value) -> Errors {
                 "may not change once set",
             );
         }
+    }
+    let health_port = |object| int(object, "spec.healthCheckNodePort").filter(|_| needs_health_port(object));
+    if let (Some(before), Some(now)) = (health_port(old), health_port(new))
+        && before != now
+    {
+        errors.forbidden(&SPEC.field("healthCheckNodePort"), "field is immutable");
     }
     let class = |o| get(o, "spec.loadBalancerClass");
     if text(old, "spec.type") == "LoadBalancer"
@@ -123,7 +131,7 @@ fn addresses(errors: &mut Errors, spec: &Value, kind: &str) {
     let single = text(spec, "clusterIP");
     if kind == "ExternalName" {
         if !addresses.is_empty() {
-            errors.forbidden(&at.index(0), "may not be set for ExternalName services");
+            errors.forbidden(&at, "may not be set for ExternalName services");
         }
         for field in ["ipFamilies", "ipFamilyPolicy"] {
             if has(spec, field) {
@@ -140,7 +148,9 @@ fn addresses(errors: &mut Errors, spec: &Value, kind: &str) {
         return;
     }
     let first = addresses.first().and_then(Value::as_str).unwrap_or(single);
-    if !single.is_empty() && first != single {
+    if single.is_empty() && !addresses.is_empty() {
+        errors.invalid(&at, addresses, "must be empty when `clusterIP` is not specified");
+    } else if first != single {
         errors.invalid(&at, addresses.to_vec(), "first value must match `clusterIP`");
     }
     if first == "None" {
@@ -201,11 +211,10 @@ fn families(errors: &mut Errors, spec: &Value, addresses: &[Value]) {
             );
         }
     }
-    errors.one_of(
+    errors.enumerated(
         &SPEC.field("ipFamilyPolicy"),
-        text(spec, "ipFamilyPolicy"),
+        get(spec, "ipFamilyPolicy"),
         &["PreferDualStack", "RequireDualStack", "SingleStack"],
-        false,
     );
 }
 
@@ -236,6 +245,7 @@ fn ports(errors: &mut Errors, spec: &Value, kind: &str) {
         let protocol = text(found, "protocol");
         errors.one_of(&at.field("protocol"), protocol, &["SCTP", "TCP", "UDP"], true);
         port_or_name(errors, &at.field("targetPort"), get(found, "targetPort"));
+        fields::optional_name(errors, &at, found, "appProtocol", names::qualified_name);
         if !seen_ports.insert((protocol, number)) {
             errors.duplicate(&at, serde_json::json!({"port": number, "protocol": protocol}));
         }
@@ -268,11 +278,10 @@ fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str
     } else if !policy.is_empty() {
         errors.invalid(&at, policy, "may only be set for externally-accessible services");
     }
-    errors.one_of(
+    errors.enumerated(
         &SPEC.field("internalTrafficPolicy"),
-        text(spec, "internalTrafficPolicy"),
+        get(spec, "internalTrafficPolicy"),
         &["Cluster", "Local"],
-        false,
     );
     let health = int(spec, "healthCheckNodePort").unwrap_or_default();
     if health != 0 && !(kind == "LoadBalancer" && policy == "Local") {
@@ -300,28 +309,48 @@ fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str
     } else {
         let at = SPEC.field("loadBalancerSourceRanges");
         for (i, range) in list(spec, "loadBalancerSourceRanges").iter().enumerate() {
-            let range = range.as_str().unwrap_or_default();
-            if range.trim().parse::<ipnet::IpNet>().is_err() {
-                errors.invalid(
-                    &at.index(i),
-                    range,
-                    "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
-                );
-            }
+            source_range(errors, &at.index(i), text(range, ""));
         }
-        let class = text(spec, "loadBalancerClass");
-        if !class.is_empty() {
-            errors.invalid_each(
-                &SPEC.field("loadBalancerClass"),
-                class,
-                names::qualified_name(class),
-            );
+        fields::optional_name(errors, &SPEC, spec, "loadBalancerClass", names::qualified_name);
+    }
+    errors.enumerated(
+        &SPEC.field("trafficDistribution"),
+        get(spec, "trafficDistribution"),
+        &["PreferClose", "PreferSameNode", "PreferSameZone"],
+    );
+}
+
+fn source_range(errors: &mut Errors, path: &Path<'_>, range: &str) {
+    if range.trim().parse::<ipnet::IpNet>().is_err() {
+        errors.invalid(
+            path,
+            range,
+            "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
+        );
+    }
+}
+
+fn annotations(errors: &mut Errors, object: &Value) {
+    const RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+    let path = Path::root("metadata.annotations");
+    let annotation = |key: &str| object["metadata"]["annotations"][key].as_str();
+    if let [Some(mode), Some(hints)] = TOPOLOGY.map(annotation)
+        && mode != hints
+    {
+        let detail = format!("must match annotations[{}] when both are specified", TOPOLOGY[1]);
+        errors.invalid(&path.key(TOPOLOGY[0]), mode, &detail);
+    }
+    if let Some(ranges) = annotation(RANGES)
+        && !has(object, "spec.loadBalancerSourceRanges")
+    {
+        let at = path.key(RANGES);
+        if text(object, "spec.type") != "LoadBalancer" {
+            errors.forbidden(&at, "may only be used when `type` is 'LoadBalancer'");
+        }
+        if !ranges.trim().is_empty() {
+            ranges
+                .split(',')
+                .for_each(|range| source_range(errors, &at, range));
         }
     }
-    errors.one_of(
-        &SPEC.field("trafficDistribution"),
-        text(spec, "trafficDistribution"),
-        &["PreferClose", "PreferSameNode", "PreferSameZone"],
-        false,
-    );
 }

@@ -2,10 +2,14 @@
 
 use serde_json::Value;
 
-use crate::value::{has, list, text};
+use crate::{
+    validate::Path,
+    value::{has, list, text},
+    warn,
+};
 
 /// Annotations that ask for topology hints in proportion to each zone's CPUs.
-const TOPOLOGY: [&str; 2] = [
+pub(super) const TOPOLOGY: [&str; 2] = [
     "service.kubernetes.io/topology-mode",
     "service.kubernetes.io/topology-aware-hints",
 ];
@@ -27,6 +31,18 @@ pub(super) fn service(object: &Value) -> Vec<String> {
             ));
         }
     }
+    let [mode, hints] = TOPOLOGY;
+    if object["metadata"]["annotations"][hints].is_string() {
+        found.push(format!(
+            "annotation {hints} is deprecated, please use {mode} instead"
+        ));
+    }
+    warn::each(
+        &Path::root("spec"),
+        &object["spec"],
+        "loadBalancerSourceRanges",
+        |path, range| warn::cidr(&mut found, path, range),
+    );
     let kind = text(object, "spec.type");
     if kind != "ExternalName" && !text(object, "spec.externalName").is_empty() {
         found.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".into());
@@ -36,11 +52,14 @@ pub(super) fn service(object: &Value) -> Vec<String> {
         found.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".into());
     }
     if text(object, "spec.clusterIP") == "None" {
+        if has(object, "spec.loadBalancerIP") {
+            found.push("spec.loadBalancerIP is ignored for headless services".into());
+        }
         if has_external_ips {
             found.push("spec.externalIPs is ignored for headless services".into());
         }
         if text(object, "spec.sessionAffinity") == "ClientIP" {
-            found.push("spec.sessionAffinity is ignored for headless services".into());
+            found.push("spec.SessionAffinity is ignored for headless services".into());
         }
     }
     // With a class it is for another controller to read.

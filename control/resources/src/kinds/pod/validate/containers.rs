@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{env, probes, restart, spec, volumes::Volumes};
 use crate::{
-    validate::{Errors, Path, local_path, names, no_backsteps, port, quantity},
+    validate::{Errors, Path, fields, local_path, names, port, quantity},
     value::{entries, flag, get, has, int, list, text},
 };
 
@@ -35,11 +35,16 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value, volumes: &
         for (i, container) in list(spec, field).iter().enumerate() {
             let at = at.index(i);
             self::container(errors, &at, container, role, volumes);
+            pod_constraints(errors, &at, container, spec);
+            if role != Role::Main {
+                // Init containers run one at a time, so they may use the same host port.
+                host_ports.clear();
+            }
             ports(
                 errors,
                 &at.field("ports"),
                 container,
-                host_network,
+                host_network && role == Role::Main,
                 &mut host_ports,
             );
             let name = text(container, "name");
@@ -62,15 +67,8 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
         "" => errors.required(&path.field("name"), ""),
         name => errors.invalid_each(&path.field("name"), name, names::dns1123_label(name)),
     }
-    let image = text(container, "image");
-    if image.is_empty() {
+    if text(container, "image").is_empty() {
         errors.required(&path.field("image"), "");
-    } else if image.trim() != image {
-        errors.invalid(
-            &path.field("image"),
-            image,
-            "must not have leading or trailing whitespace",
-        );
     }
     errors.one_of(
         &path.field("terminationMessagePolicy"),
@@ -86,6 +84,7 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
     );
     env::env(errors, path, container, volumes);
     mounts(errors, path, container, volumes);
+    devices(errors, path, container, volumes);
     if let Some(resources) = get(container, "resources") {
         quantity::requirements(errors, &path.field("resources"), resources);
     }
@@ -96,6 +95,15 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
     }
     match role {
         Role::Ephemeral => {
+            fields::each(errors, path, container, "volumeMounts", |errors, path, mount| {
+                fields::forbid(
+                    errors,
+                    path,
+                    mount,
+                    &["subPath", "subPathExpr"],
+                    "cannot be set for an Ephemeral Container",
+                );
+            });
             for field in [
                 "ports",
                 "livenessProbe",
@@ -170,19 +178,20 @@ fn ports(
         }
         if host_network && host_port != 0 && host_port != number {
             errors.invalid(
-                &at.field("containerPort"),
-                number,
-                "must match `hostPort` when `hostNetwork` is true",
+                &at.field("hostPort"),
+                host_port,
+                "must match `containerPort` when `hostNetwork` is true",
             );
         }
     }
 }
 
 fn mounts(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
-    let at = path.field("volumeMounts");
+    // Kubernetes reports some fields of a mount without its index.
+    let all = path.field("volumeMounts");
     let mut seen = BTreeSet::new();
     for (i, mount) in list(container, "volumeMounts").iter().enumerate() {
-        let at = at.index(i);
+        let at = all.index(i);
         match text(mount, "name") {
             "" => errors.required(&at.field("name"), ""),
             name if !volumes.contains(name) => errors.not_found(&at.field("name"), name),
@@ -197,7 +206,7 @@ fn mounts(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Vol
         for field in ["subPath", "subPathExpr"] {
             let inside = text(mount, field);
             if !inside.is_empty() {
-                local_path(errors, &at.field(field), inside);
+                local_path(errors, &all.field(field), inside);
             }
         }
         if !text(mount, "subPath").is_empty() && !text(mount, "subPathExpr").is_empty() {
@@ -216,33 +225,69 @@ fn mounts(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Vol
                 true,
             );
         }
-        let propagation = text(mount, "mountPropagation");
-        errors.one_of(
-            &at.field("mountPropagation"),
-            propagation,
-            &["Bidirectional", "HostToContainer", "None"],
-            false,
+        propagation(errors, &all, mount, flag(container, "securityContext.privileged"));
+    }
+}
+
+fn propagation(errors: &mut Errors, path: &Path<'_>, mount: &Value, is_privileged: bool) {
+    fields::optional_choice(
+        errors,
+        path,
+        mount,
+        "mountPropagation",
+        &["Bidirectional", "HostToContainer", "None"],
+    );
+    let propagation = text(mount, "mountPropagation");
+    if propagation == "Bidirectional" && !is_privileged {
+        errors.forbidden(
+            &path.field("mountPropagation"),
+            "Bidirectional mount propagation is available only to privileged containers",
         );
-        if propagation == "Bidirectional" && !flag(container, "securityContext.privileged") {
-            errors.forbidden(
-                &at.field("mountPropagation"),
-                "Bidirectional mount propagation is available only to privileged containers",
-            );
+    }
+    fields::optional_choice(
+        errors,
+        path,
+        mount,
+        "recursiveReadOnly",
+        &["Disabled", "Enabled", "IfPossible"],
+    );
+    if matches!(text(mount, "recursiveReadOnly"), "Enabled" | "IfPossible") {
+        let at = path.field("recursiveReadOnly");
+        if !flag(mount, "readOnly") {
+            errors.forbidden(&at, "may only be specified when readOnly is true");
         }
-        let recursive = text(mount, "recursiveReadOnly");
-        errors.one_of(
-            &at.field("recursiveReadOnly"),
-            recursive,
-            &["Disabled", "Enabled", "IfPossible"],
-            false,
-        );
-        if matches!(recursive, "Enabled" | "IfPossible") && !flag(mount, "readOnly") {
+        if !matches!(propagation, "" | "None") {
             errors.forbidden(
-                &at.field("recursiveReadOnly"),
-                "may only be specified when readOnly is true",
+                &at,
+                "may only be specified when mountPropagation is None or not specified",
             );
         }
     }
+}
+
+fn devices(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Volumes<'_>) {
+    if !has(container, "volumeDevices") {
+        return;
+    }
+    let (mounts, devices) = (("volumeMounts", "mountPath"), ("volumeDevices", "devicePath"));
+    for ((field, target), (other, other_target)) in [(mounts, devices), (devices, mounts)] {
+        for (key, other_key, role) in [("name", "name", ""), (target, other_target, " as a path")] {
+            let taken: BTreeSet<&str> = list(container, other)
+                .iter()
+                .map(|item| text(item, other_key))
+                .collect();
+            fields::each(errors, path, container, field, |errors, path, item| {
+                if taken.contains(text(item, key)) {
+                    errors.invalid(
+                        &path.field(key),
+                        text(item, key),
+                        &format!("must not already exist{role} in {other}"),
+                    );
+                }
+            });
+        }
+    }
+    let mut seen = BTreeSet::new();
     let at = path.field("volumeDevices");
     for (i, device) in list(container, "volumeDevices").iter().enumerate() {
         let at = at.index(i);
@@ -258,11 +303,16 @@ fn mounts(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Vol
         }
         match text(device, "devicePath") {
             "" => errors.required(&at.field("devicePath"), ""),
-            target => {
-                if seen.contains(target) {
-                    errors.invalid(&at.field("devicePath"), target, "must be unique");
-                }
-                no_backsteps(errors, &at.field("devicePath"), target);
+            target if target.split('/').any(|part| part == "..") => errors.invalid(
+                &at.field("devicePath"),
+                target,
+                "can not contain backsteps ('..')",
+            ),
+            _ => {}
+        }
+        for key in ["name", "devicePath"] {
+            if !seen.insert((key, text(device, key))) {
+                errors.invalid(&at.field(key), text(device, key), "must be unique");
             }
         }
     }
@@ -274,11 +324,10 @@ fn security(errors: &mut Errors, path: &Path<'_>, container: &Value) {
     };
     spec::ids(errors, path, context, &["runAsUser", "runAsGroup"]);
     spec::profile(errors, path, context);
-    errors.one_of(
+    errors.enumerated(
         &path.field("procMount"),
-        text(context, "procMount"),
+        get(context, "procMount"),
         &["Default", "Unmasked"],
-        false,
     );
     if get(context, "allowPrivilegeEscalation").and_then(Value::as_bool) == Some(false) {
         if flag(context, "privileged") {
@@ -296,6 +345,60 @@ fn security(errors: &mut Errors, path: &Path<'_>, container: &Value) {
                 path,
                 context.clone(),
                 "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN",
+            );
+        }
+    }
+}
+
+/// Validates the fields of a container whose range depends on the pod.
+fn pod_constraints(errors: &mut Errors, path: &Path<'_>, container: &Value, spec: &Value) {
+    resize_policy(
+        errors,
+        &path.field("resizePolicy"),
+        list(container, "resizePolicy"),
+        spec,
+    );
+    for field in ["lifecycle.postStart.sleep", "lifecycle.preStop.sleep"] {
+        if let Some(seconds) = get(container, field).and_then(|sleep| int(sleep, "seconds"))
+            && let Some(grace) = int(spec, "terminationGracePeriodSeconds")
+            && !(0..=grace).contains(&seconds)
+        {
+            let detail =
+                format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
+            errors.invalid(&path.field(field), seconds, &detail);
+        }
+    }
+    if spec["hostUsers"] == false {
+        fields::forbid(
+            errors,
+            path,
+            container,
+            &["volumeDevices"],
+            "when `hostUsers` is false",
+        );
+    } else if text(container, "securityContext.procMount") == "Unmasked" {
+        errors.invalid(
+            &path.field("securityContext.procMount"),
+            "Unmasked",
+            "`hostUsers` must be false to use `Unmasked`",
+        );
+    }
+}
+
+fn resize_policy(errors: &mut Errors, path: &Path<'_>, policies: &[Value], spec: &Value) {
+    let mut seen = BTreeSet::new();
+    for (i, policy) in policies.iter().enumerate() {
+        let (resource, restart) = (text(policy, "resourceName"), text(policy, "restartPolicy"));
+        if !seen.insert(resource) {
+            errors.duplicate(&path.index(i), resource);
+        }
+        errors.one_of(path, resource, &["cpu", "memory"], true);
+        errors.one_of(path, restart, &["NotRequired", "RestartContainer"], true);
+        if restart != "NotRequired" && text(spec, "restartPolicy") == "Never" {
+            errors.invalid(
+                path,
+                restart,
+                "must be 'NotRequired' when pod `restartPolicy` is 'Never'",
             );
         }
     }

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::volumes::Volumes;
 use crate::{
-    validate::{Errors, Path, names, no_backsteps, required_text},
+    validate::{Errors, Path, fields, names, no_backsteps, required_text},
     value::{get, has, list, text},
 };
 
@@ -41,13 +41,23 @@ pub(super) fn env(errors: &mut Errors, path: &Path<'_>, container: &Value, volum
             .filter(|f| has(source, f))
             .collect();
         match found.as_slice() {
-            [] => errors.invalid(&at, "", "must specify one of: `configMapRef` or `secretRef`"),
+            [] => errors.invalid(
+                &path.field("envFrom"),
+                "",
+                "must specify one of: `configMapRef` or `secretRef`",
+            ),
             [_] => {}
-            _ => errors.invalid(&at, "", MULTIPLE_SOURCES),
+            _ => errors.invalid(&path.field("envFrom"), "", MULTIPLE_SOURCES),
         }
         for field in found {
             if let Some(reference) = get(source, field) {
-                required_text(errors, &at.field(field), reference, "name");
+                fields::name(
+                    errors,
+                    &at.field(field),
+                    reference,
+                    "name",
+                    names::subdomain_prefix,
+                );
             }
         }
     }
@@ -67,7 +77,8 @@ fn value_from(errors: &mut Errors, path: &Path<'_>, source: &Value, value: &str,
         if let Some(reference) = get(source, field) {
             found += 1;
             let at = path.field(field);
-            required_text(errors, &at, reference, "name");
+            let name = text(reference, "name");
+            errors.invalid_each(&at.field("name"), name, names::dns1123_subdomain(name));
             match text(reference, "key") {
                 "" => errors.required(&at.field("key"), ""),
                 key => errors.invalid_each(&at.field("key"), key, names::config_key(key)),
@@ -163,7 +174,23 @@ pub(super) fn field_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value,
         return;
     }
     let supported = if in_file { FILE_FIELDS } else { ENV_FIELDS };
-    if !supported.contains(&field) {
+    // The former name of the field.
+    let field = if field == "spec.host" {
+        "spec.nodeName"
+    } else {
+        field
+    };
+    let unexposed = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
+    if ![ENV_FIELDS, FILE_FIELDS, &unexposed]
+        .iter()
+        .any(|known| known.contains(&field))
+    {
+        errors.invalid(
+            &at,
+            field,
+            &format!("error converting fieldPath: field label not supported: {field}"),
+        );
+    } else if !supported.contains(&field) {
         errors.not_supported(&at, field, supported);
     }
 }

@@ -1,7 +1,9 @@
 //! Validation of pods and pod templates.
 
+mod claims;
 mod containers;
 mod env;
+mod os;
 mod probes;
 mod restart;
 mod scheduling;
@@ -16,13 +18,14 @@ pub(crate) use scheduling::toleration;
 pub(crate) use spec::spec;
 pub(crate) use volumes::{host_path, nfs};
 
+use super::{annotations, each_container};
 use crate::{
     validate::{
         Errors, Path,
         meta::{self, Scope},
         names,
     },
-    value::{get, list},
+    value::{get, list, text},
 };
 
 const NULL: &Value = &Value::Null;
@@ -30,6 +33,7 @@ const NULL: &Value = &Value::Null;
 /// A new pod.
 pub(super) fn create(pod: &Value) -> Errors {
     let mut errors = whole(pod);
+    annotations::match_fields(&mut errors, &Path::root("spec"), pod);
     if !list(pod, "spec.ephemeralContainers").is_empty() {
         errors.forbidden(&Path::root("spec.ephemeralContainers"), "cannot be set on create");
     }
@@ -42,13 +46,34 @@ fn whole(pod: &Value) -> Errors {
     meta::object(&mut errors, pod, Scope::Namespaced, names::dns1123_subdomain);
     spec(&mut errors, &Path::root("spec"), get(pod, "spec").unwrap_or(NULL));
     volumes::ephemeral_claim_names(&mut errors, pod);
+    annotations::validate(&mut errors, &Path::root("metadata.annotations"), pod);
+    // A template may hold a placeholder that a tool replaces.
+    each_container(&Path::root("spec"), &pod["spec"], |path, container| {
+        let image = text(container, "image");
+        if image.trim() != image {
+            errors.invalid(
+                &path.field("image"),
+                image,
+                "must not have leading or trailing whitespace",
+            );
+        }
+    });
+    if !list(pod, "spec.schedulingGates").is_empty() && !text(pod, "spec.nodeName").is_empty() {
+        errors.forbidden(
+            &Path::root("spec.nodeName"),
+            "cannot be set until all schedulingGates have been cleared",
+        );
+    }
     errors
 }
 
 /// A pod template.
 pub(crate) fn template(errors: &mut Errors, path: &Path<'_>, template: &Value) {
-    meta::labels_and_annotations(errors, &path.field("metadata"), get(template, "metadata"));
+    // Kubernetes leaves `metadata` out of these paths.
+    meta::labels_and_annotations(errors, path, get(template, "metadata"));
+    annotations::validate(errors, &path.field("annotations"), template);
     let at = path.field("spec");
+    annotations::match_fields(errors, &at, template);
     let pod_spec = get(template, "spec").unwrap_or(NULL);
     spec(errors, &at, pod_spec);
     if !list(pod_spec, "ephemeralContainers").is_empty() {

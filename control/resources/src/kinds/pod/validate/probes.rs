@@ -82,12 +82,7 @@ fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]
             &["HTTP", "HTTPS"],
             true,
         );
-        errors.one_of(
-            &at.field("protocol"),
-            text(http, "protocol"),
-            &["HTTP1", "HTTP2"],
-            false,
-        );
+        errors.enumerated(&at.field("protocol"), get(http, "protocol"), &["HTTP1", "HTTP2"]);
         for header in list(http, "httpHeaders") {
             let name = text(header, "name");
             let fits = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
@@ -104,23 +99,15 @@ fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]
         port_or_name(errors, &path.field("tcpSocket").field("port"), get(tcp, "port"));
     }
     if let Some(grpc) = get(handler, "grpc") {
-        errors.one_of(
+        errors.enumerated(
             &path.field("grpc").field("mode"),
-            text(grpc, "mode"),
+            get(grpc, "mode"),
             &["Plaintext", "TLS"],
-            false,
         );
         port(
             errors,
             &path.field("grpc").field("port"),
             int(grpc, "port").unwrap_or_default(),
-        );
-    }
-    if let Some(seconds) = int(handler, "sleep.seconds").filter(|s| *s < 0) {
-        errors.invalid(
-            &path.field("sleep").field("seconds"),
-            seconds,
-            "must be greater than or equal to 0",
         );
     }
 }

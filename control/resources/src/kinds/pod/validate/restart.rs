@@ -21,7 +21,11 @@ pub(super) fn policy(errors: &mut Errors, path: &Path<'_>, container: &Value) {
     if policy.is_empty() && !rules.is_empty() {
         errors.required(&at, "must specify restartPolicy when restart rules are used");
     }
-    errors.one_of(&at, policy, &["Always", "Never", "OnFailure"], false);
+    errors.enumerated(
+        &at,
+        get(container, "restartPolicy"),
+        &["Always", "Never", "OnFailure"],
+    );
     let at = path.field("restartPolicyRules");
     if rules.len() > MAX_RULES {
         errors.too_many(&at, rules.len(), MAX_RULES);

@@ -5,7 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use serde_json::Value;
 
 use crate::{
-    validate::{Errors, Path, labels, names},
+    kinds::pod::{PREFERRED, REQUIRED, label_keys},
+    validate::{Errors, Path, fields, labels, names},
     value::{get, has, int, list, text},
 };
 
@@ -35,12 +36,6 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         if !seen.insert(name) {
             errors.duplicate(&at.index(i), name);
         }
-    }
-    if !gates.is_empty() && !text(spec, "nodeName").is_empty() {
-        errors.forbidden(
-            &path.field("nodeName"),
-            "cannot be set until all schedulingGates have been cleared",
-        );
     }
 }
 
@@ -84,9 +79,6 @@ pub(crate) fn toleration(errors: &mut Errors, path: &Path<'_>, toleration: &Valu
     );
 }
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
-
 /// Validates a NodeSelector.
 pub(crate) fn node_selector(errors: &mut Errors, path: &Path<'_>, selector: &Value) {
     let terms = path.field("nodeSelectorTerms");
@@ -95,6 +87,16 @@ pub(crate) fn node_selector(errors: &mut Errors, path: &Path<'_>, selector: &Val
     }
     for (i, term) in list(selector, "nodeSelectorTerms").iter().enumerate() {
         node_term(errors, &terms.index(i), term);
+        // A preferred term only gets a warning for these.
+        fields::each(
+            errors,
+            &terms.index(i),
+            term,
+            "matchExpressions",
+            |errors, path, expression| {
+                fields::each_name(errors, path, expression, "values", names::label_value);
+            },
+        );
     }
 }
 
@@ -145,10 +147,13 @@ fn weight(errors: &mut Errors, path: &Path<'_>, term: &Value) {
 }
 
 fn node_term(errors: &mut Errors, path: &Path<'_>, term: &Value) {
-    for field in ["matchExpressions", "matchFields"] {
-        let at = path.field(field);
-        for (i, requirement) in list(term, field).iter().enumerate() {
-            let at = at.index(i);
+    fields::each(errors, path, term, "matchFields", node_field);
+    fields::each(
+        errors,
+        path,
+        term,
+        "matchExpressions",
+        |errors, at, requirement| {
             let values = list(requirement, "values").len();
             match text(requirement, "operator") {
                 "In" | "NotIn" if values == 0 => errors.required(
@@ -167,12 +172,23 @@ fn node_term(errors: &mut Errors, path: &Path<'_>, term: &Value) {
                 other => errors.invalid(&at.field("operator"), other, "not a valid selector operator"),
             }
             let key = text(requirement, "key");
-            if field == "matchExpressions" {
-                errors.invalid_each(&at.field("key"), key, names::qualified_name(key));
-            } else if key != "metadata.name" {
-                errors.invalid(&at.field("key"), key, "not a valid field selector key");
-            }
-        }
+            errors.invalid_each(&at.field("key"), key, names::qualified_name(key));
+        },
+    );
+}
+
+fn node_field(errors: &mut Errors, path: &Path<'_>, requirement: &Value) {
+    match text(requirement, "operator") {
+        "In" | "NotIn" if list(requirement, "values").len() == 1 => {}
+        "In" | "NotIn" => errors.required(
+            &path.field("values"),
+            "must be only one value when `operator` is 'In' or 'NotIn' for node field selector",
+        ),
+        other => errors.invalid(&path.field("operator"), other, "not a valid selector operator"),
+    }
+    match text(requirement, "key") {
+        "metadata.name" => fields::each_name(errors, path, requirement, "values", names::dns1123_subdomain),
+        key => errors.invalid(&path.field("key"), key, "not a valid field selector key"),
     }
 }
 
@@ -183,7 +199,8 @@ fn pod_term(errors: &mut Errors, path: &Path<'_>, term: &Value) {
         &path.field("namespaceSelector"),
         get(term, "namespaceSelector"),
     );
-    let at = path.field("namespaces");
+    label_keys::validate(errors, path, term);
+    let at = path.field("namespace");
     for name in list(term, "namespaces").iter().filter_map(Value::as_str) {
         errors.invalid_each(&at, name, names::dns1123_label(name));
     }
@@ -207,10 +224,10 @@ fn spread(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             errors.invalid(&at.field("maxSkew"), skew, "must be greater than zero");
         }
         let key = text(constraint, "topologyKey");
-        match key {
-            "" => errors.required(&at.field("topologyKey"), "can not be empty"),
-            key => errors.invalid_each(&at.field("topologyKey"), key, names::qualified_name(key)),
+        if key.is_empty() {
+            errors.required(&at.field("topologyKey"), "can not be empty");
         }
+        label_keys::validate(errors, &at, constraint);
         let action = text(constraint, "whenUnsatisfiable");
         if !matches!(action, "DoNotSchedule" | "ScheduleAnyway") {
             errors.not_supported(
@@ -239,12 +256,7 @@ fn spread(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             }
         }
         for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            errors.one_of(
-                &at.field(field),
-                text(constraint, field),
-                &["Honor", "Ignore"],
-                false,
-            );
+            errors.enumerated(&at.field(field), get(constraint, field), &["Honor", "Ignore"]);
         }
         labels::selector(
             errors,

@@ -2,13 +2,16 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{containers, scheduling, volumes};
+use super::{claims, containers, os, scheduling, volumes};
 use crate::{
-    validate::{Errors, Path, ip, labels, names, quantity},
+    kinds::pod::resources::{amounts, pod_requests},
+    validate::{Errors, Path, fields, ip, labels, names, quantity},
     value::{entries, flag, get, has, int, list, text},
 };
+
+const MAX_PROFILE_BYTES: usize = 4095;
 
 /// A pod spec, of a pod or a template, after defaults.
 pub(crate) fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
@@ -29,10 +32,7 @@ pub(crate) fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         "priorityClassName",
         "runtimeClassName",
     ] {
-        let name = text(spec, field);
-        if !name.is_empty() {
-            errors.invalid_each(&path.field(field), name, names::dns1123_subdomain(name));
-        }
+        fields::optional_name(errors, path, spec, field, names::dns1123_subdomain);
     }
     for field in ["hostname", "subdomain"] {
         let name = text(spec, field);
@@ -60,37 +60,30 @@ pub(crate) fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         1,
         i64::from(i32::MAX),
     );
-    errors.not_negative(
-        &path.field("terminationGracePeriodSeconds"),
-        int(spec, "terminationGracePeriodSeconds"),
-    );
+
     let at = path.field("hostAliases");
     for (i, alias) in list(spec, "hostAliases").iter().enumerate() {
         let at = at.index(i);
         ip(errors, &at.field("ip"), text(alias, "ip"));
-        for name in list(alias, "hostnames").iter().filter_map(Value::as_str) {
-            errors.invalid_each(&at.field("hostnames"), name, names::dns1123_subdomain(name));
-        }
+        fields::each_name(errors, &at, alias, "hostnames", names::dns1123_subdomain);
     }
-    errors.one_of(
-        &path.field("preemptionPolicy"),
-        text(spec, "preemptionPolicy"),
-        &["Never", "PreemptLowerPriority"],
-        false,
-    );
-    if has(spec, "os") {
-        errors.one_of(
-            &path.field("os").field("name"),
-            text(spec, "os.name"),
-            &["linux", "windows"],
-            true,
+    if has(spec, "preemptionPolicy") {
+        fields::choice(
+            errors,
+            path,
+            spec,
+            "preemptionPolicy",
+            &["PreemptLowerPriority", "Never"],
         );
     }
+    os::all(errors, path, spec);
+    claims::all(errors, path, spec);
     if let Some(overhead) = get(spec, "overhead") {
-        quantity::amounts(errors, &path.field("overhead"), overhead);
+        quantity::requirements(errors, &path.field("overhead"), &json!({"limits": overhead}));
     }
     if let Some(resources) = get(spec, "resources") {
         pod_resources(errors, &path.field("resources"), resources);
+        covers_containers(errors, &path.field("resources"), spec);
     }
     scheduling::all(errors, path, spec);
 }
@@ -112,6 +105,26 @@ fn pod_resources(errors: &mut Errors, path: &Path<'_>, resources: &Value) {
         );
     }
     quantity::requirements(errors, path, resources);
+}
+
+/// Requires the pod-level resources, which are at `path`, to be at least those of the containers.
+fn covers_containers(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    let needed = pod_requests(spec);
+    for (name, request) in amounts(get(spec, "resources.requests")) {
+        if let Some(sum) = needed.get(&name).filter(|sum| **sum > request) {
+            let detail = format!("must be greater than or equal to aggregate container requests of {sum}");
+            errors.invalid(&path.field("requests").key(&name), request.to_string(), &detail);
+        }
+    }
+    let limits = amounts(get(spec, "resources.limits"));
+    fields::each(errors, path, spec, "containers", |errors, path, container| {
+        for (name, own) in amounts(get(container, "resources.limits")) {
+            if let Some(limit) = limits.get(&name).filter(|limit| own > **limit) {
+                let detail = format!("must be less than or equal to pod limits of {limit}");
+                errors.invalid(&path.key(&name).field("limits"), own.to_string(), &detail);
+            }
+        }
+    });
 }
 
 fn dns(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
@@ -156,6 +169,19 @@ fn dns(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             "must not have more than 32 search paths",
         );
     }
+    if searches
+        .iter()
+        .map(|name| text(name, "").len() + 1)
+        .sum::<usize>()
+        > 2048 + 1
+    {
+        errors.invalid(
+            &at.field("searches"),
+            searches.to_vec(),
+            "must not have more than 2048 characters (including spaces) in the search list",
+        );
+    }
+    fields::each_name(errors, path, spec, "dnsConfig.searches", names::search_domain);
     for (i, option) in list(spec, "dnsConfig.options").iter().enumerate() {
         if text(option, "name").is_empty() {
             errors.required(&at.field("options").index(i), "must not be empty");
@@ -173,17 +199,22 @@ fn security(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     for (i, group) in list(context, "supplementalGroups").iter().enumerate() {
         errors.within(&groups.index(i), group.as_i64(), 0, i64::from(i32::MAX));
     }
-    errors.one_of(
+    errors.enumerated(
         &at.field("fsGroupChangePolicy"),
-        text(context, "fsGroupChangePolicy"),
-        &["OnRootMismatch", "Always"],
-        false,
+        get(context, "fsGroupChangePolicy"),
+        &["Always", "OnRootMismatch"],
     );
-    errors.one_of(
+    errors.enumerated(
         &at.field("supplementalGroupsPolicy"),
-        text(context, "supplementalGroupsPolicy"),
+        get(context, "supplementalGroupsPolicy"),
         &["Merge", "Strict"],
-        false,
+    );
+    fields::optional_choice(
+        errors,
+        &at,
+        context,
+        "seLinuxChangePolicy",
+        &["MountOption", "Recursive"],
     );
     profile(errors, &at, context);
     let sysctls = at.field("sysctls");
@@ -202,20 +233,43 @@ fn security(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         } else if !seen.insert(name) {
             errors.duplicate(&at.field("name"), name);
         }
+        if let Some(field) = host_namespace(name).filter(|field| flag(spec, field)) {
+            errors.invalid(
+                &at.field("name"),
+                name,
+                &format!("may not be specified when '{field}' is true"),
+            );
+        }
     }
     if flag(spec, "hostPID") && flag(spec, "shareProcessNamespace") {
         errors.invalid(
-            &path.field("shareProcessNamespace"),
+            &at.field("shareProcessNamespace"),
             true,
             "ShareProcessNamespace and HostPID cannot both be enabled",
         );
     }
     if get(spec, "hostUsers").and_then(Value::as_bool) == Some(false) {
-        for field in ["hostNetwork", "hostPID", "hostIPC"] {
+        for (field, shown) in [
+            ("hostNetwork", "hostNetwork"),
+            ("hostPID", "HostPID"),
+            ("hostIPC", "HostIPC"),
+        ] {
             if flag(spec, field) {
-                errors.forbidden(&path.field(field), "when `hostUsers` is false");
+                errors.forbidden(&path.field(shown), "when `hostUsers` is false");
             }
         }
+    }
+}
+
+/// Returns the field of a pod that would make a sysctl change the host.
+fn host_namespace(sysctl: &str) -> Option<&'static str> {
+    let mut parts = sysctl.split(['.', '/']);
+    match (parts.next()?, parts.next()?, parts.next()) {
+        ("net", ..) => Some("hostNetwork"),
+        ("fs", "mqueue", Some(_))
+        | ("kernel", "msg" | "msgmax" | "msgmnb" | "msgmni" | "sem", None)
+        | ("kernel", "shm" | "shm_rmid_forced" | "shmall" | "shmmax" | "shmmni", None) => Some("hostIPC"),
+        _ => None,
     }
 }
 
@@ -253,7 +307,8 @@ pub(super) fn profile(errors: &mut Errors, path: &Path<'_>, context: &Value) {
             true,
         );
         let local = text(profile, "localhostProfile");
-        if kind == "Localhost" && local.is_empty() {
+        let is_missing = !has(profile, "localhostProfile") || field == "appArmorProfile" && local.is_empty();
+        if kind == "Localhost" && is_missing {
             errors.required(
                 &at.field("localhostProfile"),
                 &format!(
@@ -267,6 +322,14 @@ pub(super) fn profile(errors: &mut Errors, path: &Path<'_>, context: &Value) {
             );
         } else if kind == "Localhost" && field == "seccompProfile" {
             crate::validate::local_path(errors, &at.field("localhostProfile"), local);
+        } else if kind == "Localhost" && local.trim() != local {
+            errors.invalid(
+                &at.field("localhostProfile"),
+                local,
+                "must not be padded with whitespace",
+            );
+        } else if kind == "Localhost" && local.len() > MAX_PROFILE_BYTES {
+            errors.too_long(&at.field("localhostProfile"), MAX_PROFILE_BYTES);
         } else if kind != "Localhost" && has(profile, "localhostProfile") {
             errors.invalid(
                 &at.field("localhostProfile"),

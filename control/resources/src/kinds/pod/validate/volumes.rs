@@ -1,14 +1,17 @@
 //! Volumes of a pod.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use super::{super::defaults::source_names, env, spec::ids};
 use crate::{
     kinds::{cluster_trust_bundle, persistent_volume_claim::validate as claim, pod_certificate_request},
-    validate::{Errors, Path, file_mode, names, no_backsteps, quantity, required_text, volume_path},
-    value::{get, has, int, list, text},
+    validate::{
+        Errors, Path, file_mode, names, no_backsteps, quantity, required_text, volume_path,
+        volume_source::{self, Owner},
+    },
+    value::{entries, get, has, int, list, text},
 };
 
 /// The volumes of a pod by name.
@@ -69,7 +72,12 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
         "emptyDir" => {
             errors.within(&at.field("mode"), int(source, "mode"), 0, 0o1777);
             if let Some(limit) = get(source, "sizeLimit") {
-                quantity::amount(errors, &at.field("sizeLimit"), limit);
+                let at = at.field("sizeLimit");
+                if text(limit, "").starts_with('-') {
+                    errors.forbidden(&at, "SizeLimit field must be a valid resource quantity");
+                } else {
+                    quantity::amount(errors, &at, limit);
+                }
             }
         }
         "hostPath" => host_path(errors, &at, source),
@@ -91,24 +99,29 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
         }
         "nfs" => nfs(errors, &at, source),
         "csi" => {
-            required_text(errors, &at, source, "driver");
+            volume_source::csi_driver(errors, &at, source);
+            if has(source, "nodePublishSecretRef")
+                && required_text(errors, &at, source, "nodePublishSecretRef.name")
+            {
+                let name = text(source, "nodePublishSecretRef.name");
+                errors.invalid_each(&at.field("name"), name, names::dns1123_subdomain(name));
+            }
         }
         "image" => {
             if text(source, "reference").is_empty() {
                 errors.required(&at.field("reference"), "");
             }
-            errors.one_of(
+            errors.enumerated(
                 &at.field("pullPolicy"),
-                text(source, "pullPolicy"),
+                get(source, "pullPolicy"),
                 &["Always", "IfNotPresent", "Never"],
-                false,
             );
         }
         "ephemeral" => match get(source, "volumeClaimTemplate") {
             Some(template) => claim::template(errors, &at.field("volumeClaimTemplate"), template),
             None => errors.required(&at.field("volumeClaimTemplate"), ""),
         },
-        _ => {}
+        _ => volume_source::check(errors, path, first, source, Owner::Pod, text(volume, "name")),
     }
 }
 
@@ -116,6 +129,12 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
 pub(super) fn ephemeral_claim_names(errors: &mut Errors, pod: &Value) {
     let path = Path::root("spec.volumes");
     let (pod_name, volumes) = (text(pod, "metadata.name"), list(pod, "spec.volumes"));
+    let field = "persistentVolumeClaim.claimName";
+    let claimed: BTreeMap<&str, usize> = volumes
+        .iter()
+        .enumerate()
+        .filter_map(|(i, volume)| Some((get(volume, field)?.as_str()?, i)))
+        .collect();
     for (i, volume) in volumes.iter().enumerate().filter(|(_, v)| has(v, "ephemeral")) {
         let name = text(volume, "name");
         let claim = format!("{pod_name}-{name}");
@@ -123,8 +142,7 @@ pub(super) fn ephemeral_claim_names(errors: &mut Errors, pod: &Value) {
             let detail = format!("PVC name {claim:?}: {problem}");
             errors.invalid(&path.index(i).field("name"), name, &detail);
         }
-        let field = "persistentVolumeClaim.claimName";
-        if let Some(other) = volumes.iter().position(|v| text(v, field) == claim) {
+        if let Some(&other) = claimed.get(claim.as_str()) {
             let detail = "must not reference a PVC that gets created for an ephemeral volume";
             errors.invalid(&path.index(other).field(field), claim, detail);
         }
@@ -134,7 +152,8 @@ pub(super) fn ephemeral_claim_names(errors: &mut Errors, pod: &Value) {
 /// Validates an NFS volume source.
 pub(crate) fn nfs(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     required_text(errors, path, source, "server");
-    if required_text(errors, path, source, "path") && !text(source, "path").starts_with('/') {
+    required_text(errors, path, source, "path");
+    if !text(source, "path").starts_with('/') {
         errors.invalid(
             &path.field("path"),
             text(source, "path"),
@@ -148,9 +167,9 @@ pub(crate) fn host_path(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     if required_text(errors, path, source, "path") {
         no_backsteps(errors, &path.field("path"), text(source, "path"));
     }
-    errors.one_of(
+    errors.enumerated(
         &path.field("type"),
-        text(source, "type"),
+        get(source, "type"),
         &[
             "",
             "BlockDevice",
@@ -161,7 +180,6 @@ pub(crate) fn host_path(errors: &mut Errors, path: &Path<'_>, source: &Value) {
             "FileOrCreate",
             "Socket",
         ],
-        false,
     );
 }
 
@@ -200,10 +218,7 @@ fn downward(errors: &mut Errors, path: &Path<'_>, source: &Value) {
             (None, Some(resource)) => {
                 env::resource_ref(errors, &path.field("resourceFieldRef"), resource, true);
             }
-            (None, None) => errors.required(
-                &path.field("fieldRef"),
-                "one of fieldRef and resourceFieldRef is required",
-            ),
+            (None, None) => errors.required(path, "one of fieldRef and resourceFieldRef is required"),
         }
         file_mode(errors, &path.field("mode"), int(file, "mode"));
         ids(errors, path, file, &["user"]);
@@ -213,15 +228,24 @@ fn downward(errors: &mut Errors, path: &Path<'_>, source: &Value) {
 fn projected(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     file_mode(errors, &path.field("defaultMode"), int(source, "defaultMode"));
     let sources = path.field("sources");
+    let mut paths = BTreeSet::new();
     for (i, source) in list(source, "sources").iter().enumerate() {
         let at = sources.index(i);
         let mut found = 0;
-        for (name, source) in crate::value::entries(source, "").filter(|(_, v)| !v.is_null()) {
+        for (name, source) in entries(source, "").filter(|(_, v)| !v.is_null()) {
             found += 1;
             let at = at.field(name);
-            if found > 1 {
-                errors.forbidden(&at, "may not specify more than 1 volume type per source");
-                continue;
+            // A token's path may collide, with a warning.
+            let files_of_source = list(source, "items")
+                .iter()
+                .chain((name == "clusterTrustBundle").then_some(source));
+            for file in files_of_source.map(|file| text(file, "path")) {
+                if !file.is_empty() && !paths.insert(file) {
+                    let is_object = matches!(name, "secret" | "configMap")
+                        && text(source, "name").len() <= names::SUBDOMAIN_MAX;
+                    let shown = if is_object { text(source, "name") } else { file };
+                    errors.invalid(path, shown, "conflicting duplicate paths");
+                }
             }
             match name {
                 "secret" | "configMap" => {
@@ -229,7 +253,12 @@ fn projected(errors: &mut Errors, path: &Path<'_>, source: &Value) {
                     files(errors, &at, source);
                 }
                 "downwardAPI" => downward(errors, &at, source),
-                "serviceAccountToken" => token(errors, &at, source),
+                "serviceAccountToken" => {
+                    token(errors, &at, source);
+                    if required_text(errors, path, source, "path") {
+                        volume_path(errors, &path.field("path"), text(source, "path"));
+                    }
+                }
                 "clusterTrustBundle" => {
                     cluster_trust_bundle::projection(errors, &at, source);
                     if required_text(errors, &at, source, "path") {
@@ -240,8 +269,8 @@ fn projected(errors: &mut Errors, path: &Path<'_>, source: &Value) {
                 _ => {}
             }
         }
-        if found == 0 {
-            errors.required(&at, "must specify a volume type");
+        if found > 1 {
+            errors.forbidden(&at, "may not specify more than 1 volume type per source");
         }
     }
 }
@@ -262,8 +291,5 @@ fn token(errors: &mut Errors, path: &Path<'_>, source: &Value) {
             seconds,
             "may not specify a duration larger than 2^32 seconds",
         );
-    }
-    if required_text(errors, path, source, "path") {
-        volume_path(errors, &path.field("path"), text(source, "path"));
     }
 }

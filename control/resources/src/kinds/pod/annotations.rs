@@ -1,0 +1,146 @@
+//! Validation of, and warnings about, the annotations that Kubernetes interprets on pods and templates.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+
+use super::each_container;
+use crate::{
+    validate::{Errors, Path, local_path},
+    value::{entries, get, has, text},
+};
+
+const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
+/// These two are followed by the name of a container.
+const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
+const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
+const SECCOMP_FIELD: &str = "securityContext.seccompProfile";
+const APPARMOR_FIELD: &str = "securityContext.appArmorProfile";
+
+/// Annotations without effect, each with the release that ended it and the field that replaces it.
+const REMOVED: [(&str, &str, &str); 3] = [
+    (
+        "scheduler.alpha.kubernetes.io/critical-pod",
+        "v1.16",
+        "priorityClassName",
+    ),
+    ("security.alpha.kubernetes.io/sysctls", "v1.11", "sysctls"),
+    ("security.alpha.kubernetes.io/unsafe-sysctls", "v1.11", "sysctls"),
+];
+
+/// Returns the `type` and `localhostProfile` that a seccomp or AppArmor annotation stands for.
+fn parse_profile(value: &str) -> Option<(&str, &str)> {
+    match value {
+        "unconfined" => Some(("Unconfined", "")),
+        "runtime/default" | "docker/default" => Some(("RuntimeDefault", "")),
+        _ => Some(("Localhost", value.strip_prefix("localhost/")?)),
+    }
+}
+
+/// Returns the member of a profile that an annotation contradicts.
+fn mismatch(annotation: &Value, profile: &Value) -> Option<&'static str> {
+    match parse_profile(text(annotation, "")) {
+        Some((kind, name)) if kind == text(profile, "type") => {
+            (name != text(profile, "localhostProfile")).then_some("localhostProfile")
+        }
+        _ => Some("type"),
+    }
+}
+
+/// Validates the annotations of a pod or template, which are at `path`.
+pub(super) fn validate(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
+    if !has(pod, "metadata.annotations") {
+        return;
+    }
+    let mut containers = HashSet::new();
+    each_container(path, &pod["spec"], |_, container| {
+        containers.insert(text(container, "name"));
+    });
+    for (key, value) in entries(pod, "metadata.annotations") {
+        let (at, value) = (path.key(key), text(value, ""));
+        if key == POD_SECCOMP || key.starts_with(SECCOMP) {
+            match parse_profile(value) {
+                Some((_, file)) => local_path(errors, &path.field(key), file),
+                None => errors.invalid(&path.field(key), value, "must be a valid seccomp profile"),
+            }
+        } else if let Some(name) = key.strip_prefix(APPARMOR) {
+            if !containers.contains(name) {
+                errors.invalid(&at, name, "container not found");
+            }
+            if value == "docker/default" || !value.is_empty() && parse_profile(value).is_none() {
+                errors.invalid(&at, value, &format!("invalid AppArmor profile name: {value:?}"));
+            }
+        } else if key == "controller.kubernetes.io/pod-deletion-cost" {
+            if value.parse::<i32>().is_err() || value != "0" && value.starts_with(['+', '0']) {
+                errors.invalid(&at, value, "must be a 32bit integer");
+            }
+        } else if key == "kubernetes.io/config.mirror" && text(pod, "spec.nodeName").is_empty() {
+            errors.invalid(
+                &at,
+                value,
+                "must set spec.nodeName if mirror pod annotation is set",
+            );
+        }
+    }
+}
+
+/// Requires the profile annotations to agree with the fields of the spec, which is at `path`.
+pub(super) fn match_fields(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
+    let Some(annotations) = get(pod, "metadata.annotations") else {
+        return;
+    };
+    let mut check = |path: &Path<'_>, owner: &Value, module: &str, prefix: &str, field: &str| {
+        if let Some(profile) = get(owner, field)
+            && let Some(annotation) = annotations.get(format!("{prefix}{}", text(owner, "name")))
+            && let Some(member) = mismatch(annotation, profile)
+        {
+            let noun = if member == "type" { member } else { "profile" };
+            errors.forbidden(
+                &path.field(field).field(member),
+                &format!("{module} {noun} in annotation and field must match"),
+            );
+        }
+    };
+    check(path, &pod["spec"], "seccomp", POD_SECCOMP, SECCOMP_FIELD);
+    each_container(path, &pod["spec"], |path, container| {
+        check(path, container, "seccomp", SECCOMP, SECCOMP_FIELD);
+        check(path, container, "apparmor", APPARMOR, APPARMOR_FIELD);
+    });
+}
+
+/// Warns about the deprecated annotations of the pod or template at `path`.
+pub(super) fn warn(found: &mut Vec<String>, path: &Path<'_>, pod: &Value) {
+    let Some(annotations) = get(pod, "metadata.annotations") else {
+        return;
+    };
+    let (at, spec) = (path.field("metadata.annotations"), &pod["spec"]);
+    let removed = |key: &str, since: &str, field: &str| {
+        annotations.get(key)?;
+        Some(format!(
+            "{at}[{key}]: non-functional in {since}+; use the {field:?} field instead"
+        ))
+    };
+    found.extend(
+        REMOVED
+            .iter()
+            .filter_map(|(key, since, field)| removed(key, since, field)),
+    );
+    if !has(spec, SECCOMP_FIELD) {
+        found.extend(removed(POD_SECCOMP, "v1.27", "seccompProfile"));
+    }
+    each_container(path, spec, |_, container| {
+        let name = text(container, "name");
+        if !has(container, SECCOMP_FIELD) {
+            found.extend(removed(&format!("{SECCOMP}{name}"), "v1.27", "seccompProfile"));
+        }
+        let key = format!("{APPARMOR}{name}");
+        let profile = get(container, APPARMOR_FIELD).or(get(spec, APPARMOR_FIELD));
+        if let Some(annotation) = annotations.get(&key)
+            && profile.is_none_or(|profile| mismatch(annotation, profile).is_some())
+        {
+            found.push(format!(
+                "{at}[{key}]: deprecated since v1.30; use the \"appArmorProfile\" field instead"
+            ));
+        }
+    });
+}
