@@ -9,7 +9,7 @@ use crate::{
     FieldError, Part, Strategy,
     custom::Custom,
     kinds::pod::pull_policy,
-    validate::ratchet,
+    validate::{inherit, ratchet},
     value::{get, get_mut},
 };
 
@@ -93,6 +93,13 @@ impl Resource {
             return self.strategy.validate_update(part, new, old);
         }
         ratchet::update(&*self.strategy, part, new, old)
+    }
+
+    /// Whether a new pod or workload has only faults that it inherits from `owner`, a stored object of the resource `of`.
+    pub fn inherits_errors(&self, errors: &[FieldError], of: &Self, owner: &Value) -> bool {
+        self.pod_spec().is_some()
+            && of.pod_spec().is_some()
+            && inherit::are_inherited(errors, &of.strategy.validate(owner))
     }
 
     /// Returns the warnings for a write of `part` of an object in the stored shape.

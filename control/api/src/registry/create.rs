@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
+use skiff_json_path::{flag, list, text};
 use skiff_resources::{FieldError, Part, Resource, names};
 use skiff_store::{Compare, Op, Txn};
 
@@ -71,7 +72,7 @@ impl Registry {
             strategy.prepare_create(&mut object);
             canonical::normalize(&mut object);
             let errors = strategy.validate(&object);
-            if !errors.is_empty() {
+            if !errors.is_empty() && !self.inherits_errors(ctx, resource, &object, &errors) {
                 return Err(Status::invalid(resource, meta::name(&object), &errors));
             }
             let mut warnings = resource.warnings(Part::Main, &object);
@@ -81,6 +82,31 @@ impl Registry {
             }
         }
         Err(Status::already_exists(resource, meta::name(&object)))
+    }
+
+    /// Whether a built-in controller has copied an object's errors from the stored template of its owner.
+    fn inherits_errors(
+        &self,
+        ctx: &RequestContext,
+        resource: &Resource,
+        object: &Value,
+        errors: &[FieldError],
+    ) -> bool {
+        let controller = || {
+            let reference = list(object, "metadata.ownerReferences")
+                .iter()
+                .find(|reference| flag(reference, "controller"))?;
+            let of = self.kind(text(reference, "apiVersion"), text(reference, "kind"))?;
+            let owner = self.peek(
+                &of.group,
+                &of.plural,
+                meta::namespace(object),
+                text(reference, "name"),
+            )?;
+            (meta::uid(&owner) == text(reference, "uid")).then_some((of, owner))
+        };
+        ctx.user.is_in("system:serviceaccounts:kube-system")
+            && controller().is_some_and(|(of, owner)| resource.inherits_errors(errors, of, &owner))
     }
 
     /// Stores an admitted object, and takes it out of `object`. Returns `None` if its name is in use.

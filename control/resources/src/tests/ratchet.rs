@@ -103,3 +103,46 @@ fn a_changed_default_pull_policy_starts_no_rollout() {
     resource.strategy.default(&mut manifest);
     assert_eq!(manifest, old);
 }
+
+#[test]
+fn a_pod_inherits_the_faults_that_earlier_releases_ran() {
+    let inherits = |field: &str, value: Value| {
+        let mut owner = samples()
+            .into_iter()
+            .find(|object| object["kind"] == "ReplicaSet")
+            .unwrap();
+        set(&mut owner, "spec.template.metadata.labels.a", "b");
+        set(&mut owner, &format!("spec.template.spec.{field}"), value);
+        row(&owner).strategy.default(&mut owner);
+        let mut pod = owner["spec"]["template"].clone();
+        for (field, text) in [
+            ("apiVersion", "v1"),
+            ("kind", "Pod"),
+            ("metadata.name", "a"),
+            ("metadata.namespace", "a"),
+        ] {
+            set(&mut pod, field, text);
+        }
+        let pods = row(&pod);
+        pods.strategy.default(&mut pod);
+        pods.strategy.prepare_create(&mut pod);
+        let errors = pods.strategy.validate(&pod);
+        assert_ne!(errors, [], "{field}");
+        pods.inherits_errors(&errors, row(&owner), &owner)
+    };
+    let spread = json!([{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {"matchLabels": {"a": "b"}}, "matchLabelKeys": ["a"]}]);
+    let source = json!({"secret": {"name": "a", "items": [{"key": "a", "path": "a"}]}});
+    assert!(inherits("topologySpreadConstraints", spread));
+    assert!(inherits(
+        "volumes",
+        json!([{"name": "v", "projected": {"sources": [source, source]}}])
+    ));
+    assert!(inherits("securityContext.fsGroupChangePolicy", json!("")));
+    assert!(inherits("runtimeClassName", json!("")));
+    assert!(!inherits("hostname", json!("../a: conflicting duplicate paths")));
+    assert!(!inherits(
+        "securityContext.seccompProfile",
+        json!({"type": "Localhost", "localhostProfile": "/a"})
+    ));
+}

@@ -4,6 +4,7 @@ pub(crate) mod certificate;
 mod errors;
 pub(crate) mod expression;
 pub(crate) mod fields;
+pub(crate) mod inherit;
 pub mod labels;
 pub mod meta;
 pub mod names;

@@ -92,7 +92,7 @@ impl<'a> Fault<'a> {
 }
 
 /// Splits `a.b[c.d][0]` into `a`, `b`, `c.d` and `0`.
-fn steps(path: &str) -> impl Iterator<Item = &str> {
+pub(super) fn steps(path: &str) -> impl Iterator<Item = &str> {
     let steps = path.split(']').flat_map(|part| {
         let (fields, key) = part.split_once('[').unwrap_or((part, ""));
         fields.split('.').chain([key])

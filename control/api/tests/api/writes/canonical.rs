@@ -34,8 +34,18 @@ async fn apply(client: &Client, manager: &str, object: &Value) -> anyhow::Result
 
 /// Rewrites a stored object with zero values in a pod spec, as release 0.1.0 would have stored it.
 async fn store_zeros(cluster: &Cluster, key: &str, spec: &str) -> anyhow::Result<()> {
+    store_changed(cluster, key, spec, add_zeros).await
+}
+
+/// Changes a pod spec in a stored object, past all validation.
+async fn store_changed(
+    cluster: &Cluster,
+    key: &str,
+    spec: &str,
+    change: fn(&mut Value),
+) -> anyhow::Result<()> {
     let mut object: Value = serde_json::from_slice(&cluster.store.get(key.as_bytes()).unwrap().value)?;
-    add_zeros(object.pointer_mut(spec).unwrap());
+    change(object.pointer_mut(spec).unwrap());
     let (api_version, kind) = (&object["apiVersion"], &object["kind"]);
     let mut metadata = object["metadata"].clone();
     metadata.as_object_mut().unwrap().remove("resourceVersion");
@@ -143,6 +153,45 @@ async fn a_pod_of_release_0_1_0_can_be_written_back_without_its_zero_values() ->
         (&written["spec"], &written["metadata"]["generation"]),
         (&pod["spec"], &json!(1))
     );
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_pods_of_a_stored_template_inherit_only_its_harmless_faults() -> anyhow::Result<()> {
+    fn long_sleep(spec: &mut Value) {
+        spec["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 60}}});
+    }
+    fn bad_volume(spec: &mut Value) {
+        spec["volumes"] = json!([{"name": "../a", "emptyDir": {}}]);
+    }
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    service_account(&admin).await?;
+    let owner = admin.post(DEPLOYMENTS, &deployment("web")).await?.json();
+    let groups = ["system:serviceaccounts:kube-system"];
+    let user = "system:serviceaccount:kube-system:replicaset-controller";
+    let controller = cluster.client(Some(&cluster.identity(user, &groups)?))?;
+    let create = async |client: &Client, name: &str, change: fn(&mut Value)| {
+        let mut pod = super::pod(name);
+        change(&mut pod["spec"]);
+        pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "web",
+            "uid": owner["metadata"]["uid"], "controller": true}]);
+        anyhow::Ok(client.post(&format!("{DEFAULT}/pods"), &pod).await?.code)
+    };
+    assert_eq!(create(&controller, "a", long_sleep).await?, 422);
+    for change in [long_sleep, bad_volume] {
+        store_changed(
+            &cluster,
+            "/registry/apps/deployments/default/web",
+            "/spec/template/spec",
+            change,
+        )
+        .await?;
+    }
+    assert_eq!(create(&controller, "a", long_sleep).await?, 201);
+    assert_eq!(create(&admin, "b", long_sleep).await?, 422);
+    assert_eq!(create(&controller, "b", bad_volume).await?, 422);
     cluster.stop().await;
     Ok(())
 }
