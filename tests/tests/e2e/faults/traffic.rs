@@ -190,7 +190,9 @@ fn only_requests_a_replica_had_when_it_was_killed_fail(user: User) -> Result<()>
         let pods = space.api::<Pod>();
         let is_hurt = |pod: &Pod| {
             container_status(pod, "web").is_some_and(|status| {
-                status.restart_count > 0 || status.state.as_ref().is_some_and(|s| s.running.is_none())
+                // Not merely "not running", which is also true of a replacement that is still starting.
+                let mut states = status.state.iter().chain(&status.last_state);
+                status.restart_count > 0 || states.any(|state| state.terminated.is_some())
             })
         };
         eventually("another pod instead", || {
