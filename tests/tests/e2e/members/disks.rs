@@ -1,14 +1,15 @@
 //! Disks of members that are full, read-only or damaged, while clients write through all members.
 
-use std::{path::PathBuf, time::Instant};
+use std::{fs::File, io::Read as _, path::PathBuf, time::Instant};
 
 use anyhow::{Context, Result, ensure};
-use kube::api::ListParams;
+use k8s_openapi::ByteString;
+use kube::api::{ListParams, PostParams};
 use skiff_tests::{DiskKind, Members, eventually};
 
 use super::{
     failover::MAX_OUTAGE,
-    writers::{Writers, maps, refused, takes_writes},
+    writers::{Writers, map, maps, refused, takes_writes},
 };
 use crate::has;
 
@@ -34,6 +35,7 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
         members.with_disk(full, |disk| disk.fill())?;
         let begun = Instant::now();
         eventually("the full disk to be met", || {
+            members.block_on(write_ballast(&members, full))?;
             members
                 .block_on(refused(&members, full, "no space left"))
                 .map(drop)
@@ -140,6 +142,22 @@ fn a_disk_that_fails_under_the_leader_costs_nobody_a_write() -> Result<()> {
     writers.more(20)?;
     let count = writers.finish(&[0, 1, 2])?;
     println!("{count} writes were acknowledged, and are there");
+    Ok(())
+}
+
+/// Uses up some of the log's preallocated space, for which the writers' small objects need over a minute on a busy machine.
+async fn write_ballast(members: &Members, number: usize) -> Result<()> {
+    let mut ballast = map("")?;
+    ballast.metadata.generate_name = Some("ballast-".into());
+    // Random, because the log is compressed.
+    let mut bytes = vec![0; 32 << 10];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    ballast.binary_data = Some([("random".to_owned(), ByteString(bytes))].into());
+    // The caller checks the refusal.
+    let _ = maps(members, number)
+        .await?
+        .create(&PostParams::default(), &ballast)
+        .await;
     Ok(())
 }
 
