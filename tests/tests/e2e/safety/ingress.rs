@@ -115,7 +115,8 @@ fn the_first_namespace_to_claim_a_host_keeps_it(user: User) -> Result<()> {
         red.apply(&[ingress(&name, &[&url])])?;
         wait_for(&host, &url, "Hello from red-")?;
         for url in ["blue.test/", "blue.test/index.html", "www.blue.test/"] {
-            has(&get(&host, url, None)?, &["Hello from blue-"])?;
+            has(&get(&host, url, None)?, &["Hello from blue-"])
+                .with_context(|| format!("at {name}:\n{}", blue.kubectl("get pods,events").stdout))?;
         }
         has(&get(&host, "blue.test/", Some(&trusted))?, &["Hello from blue-"])
     };
