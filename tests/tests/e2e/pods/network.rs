@@ -1,6 +1,10 @@
 //! Services and DNS, seen from a pod and from the host.
 
-use std::{net::TcpStream, process::Command};
+use std::{
+    net::TcpStream,
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::api::core::v1::Pod;
@@ -9,7 +13,9 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_tests::{Cluster, eventually, has_condition, pod, run, shell_pod, web_deployment, web_service};
+use skiff_tests::{
+    Cluster, DEADLINE, eventually, has_condition, pod, run, shell_pod, web_deployment, web_service,
+};
 
 use crate::{has, has_columns, same};
 
@@ -18,7 +24,7 @@ skiff_tests::cases! {
         names_resolve_as_the_specification_says,
         a_service_answers_inside_and_outside,
         a_service_without_endpoints_refuses_at_once,
-        listeners_follow_readiness,
+        listeners_follow_readiness_within_a_tenth_of_a_second,
         what_services_carry_is_shown,
         a_local_service_tells_balancers_whether_this_node_has_endpoints,
         a_node_port_that_was_taken_is_listened_on_when_it_is_free;
@@ -180,8 +186,8 @@ fn a_service_without_endpoints_refuses_at_once(cluster: &Cluster) -> Result<()> 
     Ok(())
 }
 
-/// Covers the path from a pod's readiness gate, through its status and the EndpointSlice, to the listener.
-fn listeners_follow_readiness(cluster: &Cluster) -> Result<()> {
+/// Measures from the condition that decides a pod's readiness, through its status and the EndpointSlice, to the listener.
+fn listeners_follow_readiness_within_a_tenth_of_a_second(cluster: &Cluster) -> Result<()> {
     const GATE: &str = "example.test/open";
     let ns = cluster.namespace()?;
     let web = json!({"terminationGracePeriodSeconds": 0, "readinessGates": [{"conditionType": GATE}],
@@ -191,13 +197,26 @@ fn listeners_follow_readiness(cluster: &Cluster) -> Result<()> {
     ns.wait_pod("web", "to lack nothing but our word", runs)?;
     let address = ns.node_address("web")?;
     let pods: Api<Pod> = ns.api();
-    for open in [true, false, true] {
+    let follows = |open: bool| -> Result<Duration> {
         let status = if open { "True" } else { "False" };
         let word = json!({"status": {"conditions": [{"type": GATE, "status": status}]}});
+        let begun = Instant::now();
         cluster.block_on(pods.patch_status("web", &PatchParams::default(), &Patch::Strategic(word)))?;
-        eventually("the listener to follow", || {
-            same(TcpStream::connect(address).is_ok(), open)
+        while TcpStream::connect(address).is_ok() != open {
+            ensure!(begun.elapsed() < DEADLINE, "the listener does not follow");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(begun.elapsed())
+    };
+    for open in [true, false] {
+        // The machine is shared; a delay that skiff causes would show in every attempt.
+        let delay = eventually("a listener that follows at once", || {
+            follows(!open)?;
+            let delay = follows(open)?;
+            ensure!(delay < Duration::from_millis(100), "{delay:?}");
+            Ok(delay)
         })?;
+        println!("the listener follows after {delay:?}, open: {open}");
     }
     Ok(())
 }
