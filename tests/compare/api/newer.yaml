@@ -1,0 +1,31 @@
+# What Kubernetes 1.35 to 1.37 changed. skiff follows 1.37, and the reference is 1.34. A source is a pull request in
+# kubernetes/kubernetes, unless it names another repository.
+
+# Feature gates that are on in 1.37. The reference runs with them.
+gates:
+  ClusterTrustBundle: {release: "1.37", source: 139437}
+  ClusterTrustBundleProjection: {release: "1.37", source: 139437}
+  ContainerRestartRules: {release: "1.35", source: 134631}
+  DRAConsumableCapacity: {release: "1.36", source: 136611}
+  DRADeviceBindingConditions: {release: "1.36", source: 137795}
+  DRADeviceTaints: {release: "1.36", source: 137170}
+  DRAExtendedResource: {release: "1.36", source: 135048}
+  DRAPartitionableDevices: {release: "1.36", source: 137350}
+  DeploymentReplicaSetTerminatingReplicas: {release: "1.35", source: 133087}
+  EnvFiles: {release: "1.35", source: 134414}
+  HPAConfigurableTolerance: {release: "1.35", source: 133128}
+  HPAScaleToZero: {release: "1.37", source: 139648}
+  HostnameOverride: {release: "1.35", source: 134729}
+  ImageVolume: {release: "1.35", source: 135195}
+  MaxUnavailableStatefulSet: {release: "1.37", source: 139466}
+  MutableCSINodeAllocatableCount: {release: "1.35", source: 134647}
+  PodCertificateRequest: {release: "1.37", source: 139579}
+  ResourceHealthStatus: {release: "1.36", source: kubernetes/website#54420}
+
+# A pattern matches "KIND CHANGE: DIFFERENCE", as the report prints them. These differences are counted apart.
+differences:
+  - {release: "1.37", source: 138228, pattern: '^HorizontalPodAutoscaler.*: \S+metadata\.generation: '}
+  - {release: "1.35", source: 117160, pattern: '^ServiceAccount: \.body\.(columnDefinitions|rows)'}
+  - {release: "1.35", source: 134189, pattern: '^ResourceSlice.*must reference a counter(Set)? defined in the ResourceSlice'}
+  - {release: "1.36", source: 137053, pattern: '\| 422 .*"010\.0\.0\.1": must be a valid IP'}
+  - {release: "1.36", source: 137352, pattern: '^Pod.*resources for non-sidecar init containers are immutable'}
