@@ -181,13 +181,14 @@ def shape(defs, schema):
 
 def zero_flag(schema, go):
     """What becomes of the field's zero value in Go. Without a flag it is kept where given, as for a pointer."""
-    if go is None or go.pointer:
+    if go is None:
         return None
+    is_collection = "$ref" not in schema and (base_type(schema) in ("array", "object") or schema.get("format") == "byte")
+    if go.pointer or is_collection:
+        return None if go.omitempty or go.omitzero else "ALWAYS | NULL"
     if "$ref" in schema:
         # Go ignores `omitempty` on structs. Zero raw JSON is null.
         return None if SPECIAL.get(target(schema)) == "Any" or go.omitzero else "ALWAYS"
-    if base_type(schema) in ("array", "object") or schema.get("format") in ("byte", "date-time"):
-        return None
     return "OMIT_ZERO" if go.omitempty or go.omitzero else "ALWAYS"
 
 
@@ -250,7 +251,7 @@ def main():
         "",
         "use super::Shape::*;",
         "use super::{Field as F, Key as K, List as L, ListKind::*, Map as M, Struct as S};",
-        "use super::{ALWAYS, MERGE, OMIT_ZERO, REPLACE, REQUIRED, RETAIN};",
+        "use super::{ALWAYS, MERGE, NULL, OMIT_ZERO, REPLACE, REQUIRED, RETAIN};",
     ]
     kinds = []
     unknown = 0

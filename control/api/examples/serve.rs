@@ -1,5 +1,5 @@
 //! Serves an empty cluster without nodes or controllers until interrupted, to try clients by hand:
-//! `cargo run -p skiff-api --example serve -- KUBECONFIG`.
+//! `cargo run -p skiff-api --example serve -- KUBECONFIG [AUDIT_POLICY AUDIT_LOG]`.
 
 #[path = "../tests/support/mod.rs"]
 mod support;
@@ -10,7 +10,19 @@ async fn main() -> anyhow::Result<()> {
         .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
         .init();
     let path = std::env::args().nth(1).unwrap_or_else(|| "kubeconfig".into());
-    let cluster = support::Cluster::start().await?;
+    let audit = std::env::args()
+        .nth(2)
+        .zip(std::env::args().nth(3))
+        .map(|(policy, path)| skiff_api::audit::Config {
+            policy: policy.into(),
+            path: path.into(),
+            rotation: skiff_api::audit::Rotation {
+                max_size: 100,
+                max_backups: 0,
+                max_age: 0,
+            },
+        });
+    let cluster = support::Cluster::start_configured(|config| config.audit = audit).await?;
     cluster.write_kubeconfig(path.as_ref())?;
     println!("export KUBECONFIG={path}");
     tokio::signal::ctrl_c().await?;

@@ -283,6 +283,11 @@ impl Status {
         }])
     }
 
+    /// 500 without a reason, which Kubernetes answers for some faults of a client.
+    pub fn unclassified(message: impl Into<String>) -> Self {
+        Self::new(500, "", message)
+    }
+
     /// 503.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(503, "ServiceUnavailable", message)
@@ -292,6 +297,12 @@ impl Status {
     pub fn patch(error: PatchError) -> Self {
         match error {
             PatchError::BadRequest(message) => Self::bad_request(message),
+            PatchError::Schema(message) => Self::unclassified(message),
+            PatchError::TooLarge(message) => Self::new(
+                413,
+                "RequestEntityTooLarge",
+                format!("Request entity too large: {message}"),
+            ),
             PatchError::Invalid(message) => {
                 // No kind and no name: with them kubectl would not print the message.
                 Self::new(422, "Invalid", message).about("", "", "")

@@ -160,7 +160,9 @@ impl View {
             redact::items(storage, resource, &mut list.items);
         }
         match self.shape {
-            Shape::Object => Ok(list.to_bytes(&api_version_of(resource), &resource.list_kind)),
+            Shape::Object => Ok(list
+                .without_item_types(resource)
+                .to_bytes(&api_version_of(resource), &resource.list_kind)),
             Shape::Metadata { beta } => {
                 let items: Vec<String> = list.items.iter().map(|i| partial(&i.bytes, beta)).collect();
                 Ok(Bytes::from(format!(

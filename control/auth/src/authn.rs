@@ -25,9 +25,15 @@ pub fn from_certificate(der: &[u8]) -> Result<User, CertificateError> {
         .map(str::to_owned)
         .collect();
     groups.push("system:authenticated".into());
+    let credential = format!("X509SHA256={}", hex_sha256(der));
     Ok(User {
         name,
         groups,
+        extra: [(
+            "authentication.kubernetes.io/credential-id".into(),
+            vec![credential],
+        )]
+        .into(),
         ..User::default()
     })
 }
@@ -36,8 +42,14 @@ pub fn from_certificate(der: &[u8]) -> Result<User, CertificateError> {
 /// renewed with the same key. `None` when the certificate does not parse.
 pub fn key_hash(der: &[u8]) -> Option<String> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    let hash = Sha256::digest(certificate.public_key().raw);
-    Some(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+    Some(hex_sha256(certificate.public_key().raw))
+}
+
+fn hex_sha256(bytes: &[u8]) -> String {
+    Sha256::digest(bytes)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// Returns a certificate's authority key identifier in hex; `None` if it has none.

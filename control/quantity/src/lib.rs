@@ -337,19 +337,15 @@ impl Ord for Quantity {
 /// Returns the text that is stored for a quantity: `0.5` becomes `500m`, `1024Mi` becomes `1Gi`. A value beyond 2^63-1 is
 /// kept as it was written.
 ///
-/// A binary quantity of 1Ki or more is rounded up to whole units: `1.2Gi` becomes `1288490189`, where Kubernetes has
-/// `1288490188800m`. Stored pod templates have this form, so another one would start rollouts.
-///
+
 /// # Errors
 /// When `text` is not a quantity.
 pub fn canonical(text: &str) -> Result<String, ParseError> {
-    let mut quantity: Quantity = text.parse()?;
+    let quantity: Quantity = text.parse()?;
     if quantity.nanos.abs() >= MAX_UNITS * NANO {
         return Ok(text.to_owned());
     }
-    if quantity.form == Form::BinarySi && quantity.nanos.abs() >= 1024 * NANO {
-        quantity.nanos = ceil_div(quantity.nanos, NANO) * NANO;
-    }
+
     Ok(quantity.to_string())
 }
 

@@ -21,6 +21,7 @@ pub mod quota;
 mod resource;
 pub mod security;
 pub mod selector;
+mod subresource_metadata;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -114,6 +115,15 @@ pub trait Strategy: Send + Sync + 'static {
         true
     }
 
+    /// Returns the object whose fields the writer owns, if that differs from the stored shape.
+    fn tracked_form(&self, object: &Value) -> Option<Value> {
+        (!self.is_storage_form()).then(|| {
+            let mut served = object.clone();
+            self.from_storage(&mut served);
+            served
+        })
+    }
+
     /// Fills in what Kubernetes defaults and puts quantities into canonical form. Idempotent.
     fn default(&self, _object: &mut Value) {}
 
@@ -130,9 +140,7 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// Before a create: clear what clients may not set (status), set generation.
-    fn prepare_create(&self, object: &mut Value) {
-        meta::without_generation(object);
-    }
+    fn prepare_create(&self, _object: &mut Value) {}
 
     /// Before an update of `part`: carry over what the part may not change and bump `metadata.generation` when the
     /// spec changed.

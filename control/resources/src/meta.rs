@@ -4,13 +4,8 @@ use serde_json::Value;
 
 use crate::{
     Part,
-    value::{carry, get, int, remove, same, set},
+    value::{carry, get, int, same, set},
 };
-
-/// Prepares the create of a kind that has no generation.
-pub(crate) fn without_generation(object: &mut Value) {
-    remove(object, "metadata.generation");
-}
 
 /// Prepares the create of a kind that counts changes of its spec.
 pub(crate) fn first_generation(object: &mut Value) {

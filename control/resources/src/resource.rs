@@ -10,7 +10,7 @@ use crate::{
     custom::Custom,
     kinds::pod::pull_policy,
     validate::{inherit, ratchet},
-    value::{get, get_mut},
+    value::{get, get_mut, text},
 };
 
 /// One served kind in one version. It owns everything that it describes, so that kinds can come and go at run time.
@@ -77,8 +77,11 @@ impl Resource {
         }
     }
 
-    /// Before the defaults of an update: keeps the stored values whose default has changed since an earlier release.
+    /// Before the defaults of an update: keeps the stored values whose default or rounding has changed since an earlier release.
     pub fn keep_former_defaults(&self, new: &mut Value, old: &Value) {
+        if let Some(ty) = skiff_schema::lookup(text(old, "apiVersion"), &self.kind) {
+            skiff_schema::keep_rounded_quantities(new, old, ty);
+        }
         if let Some(path) = self.pod_spec()
             && let (Some(new), Some(old)) = (get_mut(new, path), get(old, path))
         {
@@ -114,14 +117,28 @@ impl Resource {
         warnings
     }
 
-    /// Returns the warnings for an update. As in Kubernetes, a pod or workload does not repeat them while its generation stays.
+    /// Returns the warnings for an update. As in Kubernetes, a status has none, and a workload repeats none while its generation stays.
     pub fn update_warnings(&self, part: Part, new: &Value, old: &Value) -> Vec<String> {
-        if self.pod_spec().is_some() && get(new, "metadata.generation") == get(old, "metadata.generation") {
+        let is_same_workload =
+            self.pod_spec().is_some() && get(new, "metadata.generation") == get(old, "metadata.generation");
+        if part == Part::Status || is_same_workload {
             return Vec::new();
         }
         let mut warnings = self.warnings(part, new);
-        warnings.retain(|warning| !warning.starts_with("metadata.name:"));
+        warnings.retain(|warning| {
+            !warning.starts_with("metadata.name:") && !warning.starts_with("spec.addressType:")
+        });
         warnings
+    }
+
+    /// Returns the warning for every request to a deprecated resource.
+    pub fn deprecation(&self) -> Option<&str> {
+        match &self.custom {
+            Some(custom) => custom.deprecation.as_deref(),
+            None => self
+                .is("", "endpoints")
+                .then_some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
+        }
     }
 
     /// Group, version and kind of the body of a subresource.

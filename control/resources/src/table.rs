@@ -418,14 +418,14 @@ fn rows() -> Vec<Resource> {
             AUTHORIZATION,
             "LocalSubjectAccessReview",
             "localsubjectaccessreviews",
-            kinds::review::Virtual,
+            kinds::access_review::AccessReview,
         )
         .verbs(CREATE),
         row(
             AUTHORIZATION,
             "SelfSubjectAccessReview",
             "selfsubjectaccessreviews",
-            kinds::review::Virtual,
+            kinds::access_review::AccessReview,
         )
         .cluster()
         .verbs(CREATE),
@@ -441,7 +441,7 @@ fn rows() -> Vec<Resource> {
             AUTHORIZATION,
             "SubjectAccessReview",
             "subjectaccessreviews",
-            kinds::review::Virtual,
+            kinds::access_review::AccessReview,
         )
         .cluster()
         .verbs(CREATE),
@@ -485,6 +485,7 @@ fn rows() -> Vec<Resource> {
             "poddisruptionbudgets",
             kinds::pod_disruption_budget::PodDisruptionBudget,
         )
+        .update_needs_version()
         .short(&["pdb"])
         .subs(&[STATUS]),
         row(
@@ -542,6 +543,8 @@ fn rows() -> Vec<Resource> {
             "runtimeclasses",
             kinds::runtime_class::RuntimeClass,
         )
+        .create_on_update()
+        .update_needs_version()
         .cluster(),
         row(
             ("discovery.k8s.io", "v1"),
@@ -619,9 +622,11 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
     ];
     let volumes = vec![
         row(STORAGE, "CSIDriver", "csidrivers", csi::DRIVER)
+            .delete_returns_object()
             .cluster()
             .update_needs_version(),
         row(STORAGE, "CSINode", "csinodes", csi::NODE)
+            .delete_returns_object()
             .cluster()
             .update_needs_version(),
         row(
@@ -637,6 +642,7 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
             "volumeattachments",
             csi::VOLUME_ATTACHMENT,
         )
+        .delete_returns_object()
         .cluster()
         .update_needs_version()
         .subs(&[STATUS]),
@@ -646,6 +652,7 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
             "volumeattributesclasses",
             csi::VOLUME_ATTRIBUTES_CLASS,
         )
+        .delete_returns_object()
         .cluster()
         .short(&["vac"]),
     ];

@@ -85,6 +85,18 @@ pub(crate) fn resources(found: &mut Vec<String>, path: &Path<'_>, owner: &Value)
     fractional_bytes(found, path, owner, "resources.requests");
 }
 
+/// Warns about an IPv6 address that is not in canonical form.
+pub(crate) fn ip(found: &mut Vec<String>, path: &Path<'_>, value: &Value) {
+    let value = text(value, "");
+    if let Ok(address) = value.parse::<std::net::Ipv6Addr>()
+        && address.to_string() != value
+    {
+        found.push(format!(
+            "{path}: IPv6 address {value:?} should be in RFC 5952 canonical format (\"{address}\")"
+        ));
+    }
+}
+
 /// Warns about a CIDR with host bits.
 pub(crate) fn cidr(found: &mut Vec<String>, path: &Path<'_>, value: &Value) {
     let value = text(value, "");

@@ -1,14 +1,14 @@
 //! Canonical form: the JSON that results when Kubernetes decodes an object into its Go type and encodes it again.
 //!
-//! Two objects that a Go client cannot tell apart have the same canonical form. Where Go writes `null` for anything
-//! but a time, the field is absent. See `docs/internals/canonical-form.md`.
+//! Two objects that a Go client cannot tell apart have the same canonical form.
+//! See `docs/internals/canonical-form.md`.
 
 use serde_json::{Map, Value};
 
 use crate::{
     Type,
     decode::zero,
-    facts::{ALWAYS, Field, OMIT_ZERO, Shape, Struct},
+    facts::{ALWAYS, Field, NULL, OMIT_ZERO, Shape, Struct},
 };
 
 /// Go's zero time, which it encodes as `null`.
@@ -50,9 +50,7 @@ fn normalize_struct(members: &mut Map<String, Value>, of: &Struct) {
     });
     for field in always_present(of) {
         if !members.contains_key(field.name) {
-            let mut value = zero(field.shape);
-            normalize(&mut value, field.shape);
-            members.insert(field.name.into(), value);
+            members.insert(field.name.into(), absent(field));
         }
     }
 }
@@ -62,8 +60,9 @@ fn is_normal(value: &Value, shape: Shape) -> bool {
         (Shape::Object(of) | Shape::Granular(of), Value::Object(members)) => {
             always_present(of).all(|field| members.contains_key(field.name))
                 && members.iter().all(|(name, value)| {
-                    of.field(name)
-                        .is_none_or(|field| !is_omitted(field, value) && is_normal(value, field.shape))
+                    of.field(name).is_none_or(|field| {
+                        !is_omitted(field, value) && (value.is_null() || is_normal(value, field.shape))
+                    })
                 })
         }
         (Shape::List(list), Value::Array(items)) => items.iter().all(|item| is_normal(item, list.items)),
@@ -75,6 +74,16 @@ fn is_normal(value: &Value, shape: Shape) -> bool {
     }
 }
 
+/// Returns the value of an [`ALWAYS`] field that was not sent.
+fn absent(field: &Field) -> Value {
+    if field.flags & NULL != 0 {
+        return Value::Null;
+    }
+    let mut value = zero(field.shape);
+    normalize(&mut value, field.shape);
+    value
+}
+
 fn always_present(of: &Struct) -> impl Iterator<Item = &'static Field> {
     of.fields.iter().filter(|field| field.flags & ALWAYS != 0)
 }
@@ -84,7 +93,7 @@ fn is_omitted(field: &Field, value: &Value) -> bool {
     let omits_zero = field.flags & OMIT_ZERO != 0;
     match (field.shape, value) {
         (Shape::Time | Shape::MicroTime, Value::Null) => field.flags & ALWAYS == 0,
-        (_, Value::Null) => true,
+        (_, Value::Null) => field.flags & NULL == 0,
         // Kubernetes stores protobuf, which has no empty list or map: with or without `omitempty` they are lost.
         (Shape::List(_), Value::Array(items)) => items.is_empty(),
         (Shape::Map(_), Value::Object(entries)) => entries.is_empty(),

@@ -80,13 +80,14 @@ impl Layout<'_> {
         }
     }
 
-    /// The same for the configuration of a server-side apply.
+    /// The same for the configuration of a server-side apply. That of a built-in kind stays as sent, because its nulls and its
+    /// spelling of quantities decide ownership and conflicts.
     ///
     /// # Errors
     /// As [`decode`](Self::decode).
     pub fn prune_applied(self, object: &mut Value) -> Result<Vec<StrictError>, PatchError> {
         match self {
-            Self::BuiltIn(ty) => crate::prune(object, ty),
+            Self::BuiltIn(_) => Ok(Vec::new()),
             Self::Custom(schema) => schema.prune_applied(object),
         }
     }

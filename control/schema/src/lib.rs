@@ -19,6 +19,7 @@ mod layout;
 mod literal;
 pub mod openapi;
 mod patch;
+mod rounded;
 pub mod structural;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ pub use decode::{decode, decode_base64, double, prune};
 pub use layout::{Layout, Schema};
 pub use literal::{Literal, parse_json};
 pub use patch::{json_patch, merge_patch, strategic_merge_patch};
+pub use rounded::keep_rounded_quantities;
 pub use verify::{MAX_DEPTH, verify, verify_alone};
 
 /// The Kubernetes version the types are from; `/version` says so.
@@ -104,6 +106,12 @@ pub enum PatchError {
     /// path): 422.
     #[error("{0}")]
     Invalid(String),
+    /// The patch does not fit the schema. Kubernetes has no `Status` for these errors, and answers 500 without a reason.
+    #[error("{0}")]
+    Schema(String),
+    /// The patch has too many operations: 413.
+    #[error("{0}")]
+    TooLarge(String),
     /// Server-side apply: fields owned by other managers, 409 with one cause each.
     #[error("{}", conflict_text(.0))]
     Conflicts(Vec<FieldConflict>),
@@ -154,4 +162,6 @@ pub struct Writer<'a> {
     pub api_version: &'a str,
     /// The current time, in RFC 3339 with seconds.
     pub time: &'a str,
+    /// Dotted paths of the metadata that this subresource cannot own.
+    pub ignored: &'a [&'a str],
 }

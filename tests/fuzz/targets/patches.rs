@@ -45,6 +45,7 @@ fn check_apply(first: &Value, second: &Value, pod: Type) {
         subresource: "",
         api_version: "v1",
         time: "2026-01-01T00:00:00Z",
+        ignored: &[],
     };
     let Ok(live) = apply(None, first, pod, &writer("first"), false) else {
         return;

@@ -1,6 +1,7 @@
 //! The built-in admission plugins, in the order in which they run.
 
 use serde_json::Value;
+use skiff_json_path::{list, set};
 use skiff_resources::Part;
 
 use super::{
@@ -37,12 +38,18 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<
     if attributes.creates("pods") {
         runtime_class::admit(storage, resource, object)?;
     }
+    if attributes.creates("nodes") {
+        taint_not_ready(object);
+    }
     if attributes.creates("nodes") || attributes.updates("nodes") {
         node::fill_key(ctx, resource, object);
         node::date_taints(resource, object, old.unwrap_or(&Value::Null));
     }
     if let (Operation::Update(Part::Status), Some(old)) = (operation, old) {
         node::keep_key(ctx, resource, object, old);
+        if resource.is("", "pods") && ctx.user.node().is_some() {
+            pod::correct_agent_status(object, old);
+        }
     }
     match (operation, old) {
         (Operation::Update(part), Some(old)) => volumes::date_phase(resource, part, object, old),
@@ -84,6 +91,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
     certificate::check(attributes, object)?;
     policy::check_access(attributes, object)?;
     super::signer::check(attributes, object)?;
+    super::device::check_admin_access(attributes, object)?;
     if matches!(
         operation,
         Operation::Create | Operation::Update(Part::Other("resize"))
@@ -98,5 +106,18 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
             Ok(warnings)
         }
         _ => Ok(Vec::new()),
+    }
+}
+
+/// Keeps pods off a new Node until the node controller has seen that it is ready. Source: `TaintNodesByCondition` in Kubernetes.
+fn taint_not_ready(node: &mut Value) {
+    const KEY: &str = "node.kubernetes.io/not-ready";
+    let mut taints = list(node, "spec.taints").to_vec();
+    if !taints
+        .iter()
+        .any(|taint| taint["key"] == KEY && taint["effect"] == "NoSchedule")
+    {
+        taints.push(serde_json::json!({"key": KEY, "effect": "NoSchedule"}));
+        set(node, "spec.taints", taints);
     }
 }

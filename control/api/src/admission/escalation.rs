@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use skiff_auth::Attributes;
+use skiff_json_path::list;
 use skiff_resources::Resource;
 
 use crate::{
@@ -50,7 +51,12 @@ pub(super) fn check(
             let kind = meta::text(new, "roleRef.kind");
             let role = meta::text(new, "roleRef.name");
             let plural = if kind == "Role" { "roles" } else { "clusterroles" };
-            let rules = policy.role_rules(kind, namespace, role);
+            // From the store: the policy is rebuilt in the background, and may lack a role that was just created or widened.
+            let stored = storage.peek(GROUP, plural, if kind == "Role" { namespace } else { "" }, role);
+            let rules = stored.and_then(|stored| match stored.get("aggregationRule") {
+                Some(_) => policy.role_rules(kind, namespace, role),
+                None => Some(list(&stored, "rules").to_vec()),
+            });
             ("bind", rules, (plural.to_owned(), role.to_owned()))
         }
     };

@@ -6,6 +6,7 @@ mod attributes;
 mod builtin;
 pub(crate) mod certificate;
 mod default_class;
+mod device;
 mod escalation;
 mod expression;
 mod ingress;

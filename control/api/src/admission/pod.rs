@@ -110,6 +110,21 @@ pub(super) fn resolve_priority(
     Ok(())
 }
 
+/// Makes a node agent's status patch valid. Agents compute the QoS class themselves, and their patches merge a new address into a list
+/// without deleting the one that it replaces.
+pub(super) fn correct_agent_status(new: &mut Value, old: &Value) {
+    skiff_json_path::carry("status.qosClass", old, new);
+    for field in ["status.podIPs", "status.hostIPs"] {
+        if let Some(Value::Array(addresses)) = skiff_json_path::get_mut(new, field) {
+            let mut families = std::collections::BTreeSet::new();
+            addresses.retain(|address| families.insert(skiff_json_path::text(address, "ip").contains(':')));
+        }
+    }
+    // A patch of a single address leaves the other family's behind it, or ahead of it.
+    let primary = new["status"]["hostIP"].clone();
+    skiff_json_path::list_mut(new, "status.hostIPs").sort_by_key(|address| address["ip"] != primary);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

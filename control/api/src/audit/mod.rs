@@ -248,17 +248,21 @@ impl Trail {
         let code = response.status().as_u16();
         event["responseStatus"] = json!({"metadata": {}, "code": code});
         let answer = match response.body() {
+            _ if code < 400 && known.verdict.level < Level::RequestResponse => None,
             Body::Full(Some(bytes)) if response.headers().contains_key(header::CONTENT_ENCODING) => {
-                serde_json::from_reader(flate2::read::GzDecoder::new(&bytes[..])).ok()
+                let mut plain = Vec::new();
+                std::io::copy(&mut flate2::read::GzDecoder::new(&bytes[..]), &mut plain)
+                    .ok()
+                    .and_then(|_| parse_encoded(&plain))
             }
-            Body::Full(Some(bytes)) => serde_json::from_slice::<Value>(bytes).ok(),
+            Body::Full(Some(bytes)) => parse_encoded(bytes),
             _ => None,
         };
         if code >= 400
             && let Some(answer) = &answer
         {
-            for field in ["status", "message", "reason"] {
-                if answer[field].is_string() {
+            for field in ["status", "message", "reason", "details"] {
+                if !answer[field].is_null() {
                     event["responseStatus"][field] = answer[field].clone();
                 }
             }
@@ -329,10 +333,20 @@ fn value(user: &User) -> Value {
     serde_json::to_value(user).unwrap_or_default()
 }
 
-/// Parses a JSON or YAML body. Protobuf is omitted; the request's media type identifies it.
+/// Parses JSON or protobuf.
+fn parse_encoded(body: &[u8]) -> Option<Value> {
+    let Ok(mut object) = crate::request::protobuf::decode(body, "", "") else {
+        return skiff_schema::parse_json(body).ok();
+    };
+    if let Some(ty) = skiff_schema::lookup(object["apiVersion"].as_str()?, object["kind"].as_str()?) {
+        skiff_schema::canonicalize(&mut object, ty);
+    }
+    Some(object)
+}
+
+/// Parses the body of a request, which may also be YAML.
 fn parse(body: &Bytes) -> Option<Value> {
-    skiff_schema::parse_json(body)
-        .ok()
+    parse_encoded(body)
         .or_else(|| {
             crate::yaml::parse(body)
                 .ok()

@@ -4,7 +4,13 @@ pub(crate) mod authn;
 mod authz;
 mod peer;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Instant,
+};
 
 use http::{HeaderValue, Method, Request, Response, header};
 use hyper::body::Incoming;
@@ -79,6 +85,15 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
         .audit
         .as_ref()
         .map(|audit| audit.begin(&info, request.uri(), request.headers(), peer.address));
+    let has_http1_body =
+        request.version() < http::Version::HTTP_2 && !hyper::body::Body::is_end_stream(request.body());
+    let is_read = Arc::new(AtomicBool::new(false));
+    let request = request.map(|incoming| RequestBody {
+        incoming,
+        limit: body::LIMIT,
+        timeout: app.timeouts.request_body,
+        is_read: is_read.clone(),
+    });
     let admitted = admit(
         &app,
         request,
@@ -117,7 +132,14 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
         Ok(response) => response,
         Err(status) => {
             let headers = accept.into_iter().map(|value| (header::ACCEPT, value));
-            response::failure(&status, &headers.collect())
+            let mut response = response::failure(&status, &headers.collect());
+            // hyper closes the connection unless the rest of the body has arrived, and a client must not reuse it.
+            if has_http1_body && !is_read.load(Ordering::Relaxed) {
+                response
+                    .headers_mut()
+                    .insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            response
         }
     };
     response = response::warned(response, &warnings.take());
@@ -149,7 +171,7 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
 /// Authenticates and authorizes a request. Returns it with the id of its sender, if that is a member.
 async fn admit(
     app: &Arc<App>,
-    mut request: Request<Incoming>,
+    mut request: Request<RequestBody>,
     info: Arc<RequestInfo>,
     row: Option<Arc<Resource>>,
     query: Query,
@@ -189,11 +211,9 @@ async fn admit(
     if !is_open {
         authz::authorize(app, &user, &info, member)?;
     }
-    let request = request.map(|incoming| RequestBody {
-        incoming,
-        limit: if is_open { body::OPEN_LIMIT } else { body::LIMIT },
-        timeout: app.timeouts.request_body,
-    });
+    if is_open {
+        request.body_mut().limit = body::OPEN_LIMIT;
+    }
     let call = Call {
         info,
         row,

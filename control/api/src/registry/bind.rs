@@ -71,8 +71,14 @@ impl Registry {
             ctx,
             &target,
             Part::Other("binding"),
-            Tracking::Needed,
-            &Preconditions::default(),
+            Tracking::Done,
+            &Preconditions {
+                uid: None,
+                resource_version: object["metadata"]["resourceVersion"]
+                    .as_str()
+                    .filter(|version| !version.is_empty())
+                    .map(str::to_owned),
+            },
             |old| {
                 let mut pod = bound(&target, old, binding)?;
                 for field in ["annotations", "labels"] {

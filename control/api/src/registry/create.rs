@@ -17,6 +17,7 @@ use super::{
     key,
     managed::{Tracking, track},
     meta,
+    owners::{self, Stage},
 };
 use crate::{
     admission::{self, Attributes},
@@ -51,6 +52,13 @@ impl Registry {
         tracking: Tracking,
     ) -> Result<Written, Status> {
         stamp(resource, namespace, &mut object)?;
+        let version = meta::text(&object, "metadata.resourceVersion").parse::<u64>();
+        if version.is_ok_and(|version| version > 0) && !ctx.dry_run {
+            return Err(Status::unclassified(
+                "resourceVersion should not be set on objects to be created",
+            ));
+        }
+        owners::deduplicate(ctx, &mut object, Stage::Request);
         let strategy = &resource.strategy;
         canonical::normalize(&mut object);
         strategy.default_within_limit(&mut object)?;
@@ -60,6 +68,7 @@ impl Registry {
         }
         let attributes = Attributes::create(self, ctx, resource, namespace);
         self.admission.mutate(&attributes, &mut object).await?;
+        owners::deduplicate(ctx, &mut object, Stage::Admitted);
         admission::certificate::fill_requester(resource, &ctx.user, &mut object);
         // The name is generated only now, as in Kubernetes: mutating admission sees the prefix alone.
         let prefix = meta::name(&object)
@@ -188,25 +197,10 @@ impl Registry {
 fn stamp(resource: &Resource, namespace: &str, object: &mut Value) -> Result<(), Status> {
     to_storage(resource, object)?;
     fill_namespace(resource, namespace, object)?;
+    meta::remove_system_fields(object);
     let now = meta::now();
     let metadata = meta::metadata(object);
-    if metadata
-        .get("resourceVersion")
-        .and_then(Value::as_str)
-        .is_some_and(|v| !v.is_empty())
-    {
-        return Err(Status::bad_request(
-            "resourceVersion should not be set on objects to be created",
-        ));
-    }
-    for field in [
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
-        "selfLink",
-        "resourceVersion",
-    ] {
-        metadata.remove(field);
-    }
+
     meta::omit_empty(metadata);
     metadata.insert("uid".into(), json!(meta::new_uid()));
     metadata.insert("creationTimestamp".into(), json!(meta::rfc3339(now)));

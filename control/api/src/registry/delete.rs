@@ -217,8 +217,15 @@ impl Registry {
             let bytes = codec.bytes(resource, &entry, entry.mod_revision)?;
             return Ok(Plan::Nothing(Deleted { bytes, gone }));
         }
+        // An object that is removed at once is seen as it was, unless its kind has a grace period.
+        let is_marked =
+            !gone || meta::deleting(&old) || resource.strategy.default_grace_seconds(&old).is_some();
         if ctx.dry_run {
-            let bytes = wire(resource, (*shown).clone());
+            let mut shown = (*shown).clone();
+            if is_marked {
+                mark(resource, &mut shown, options);
+            }
+            let bytes = wire(resource, shown);
             return Ok(Plan::Nothing(answer(resource, &old, bytes, gone)));
         }
         let mut txn = Txn {
@@ -226,8 +233,7 @@ impl Registry {
             ops: Vec::new(),
         };
         if gone {
-            // Watchers see the object as it was, so only one that was already terminating has deletion metadata.
-            let last = if meta::deleting(&old) { &new } else { &old };
+            let last = if is_marked { &new } else { &old };
             let last = codec.encode(resource, &object_key, last)?;
             txn.ops.push(Op::Delete(object_key, Some(last)));
             let mut allocation = Allocation::default();
@@ -269,7 +275,8 @@ impl Registry {
             futures::future::try_join_all(deletes).await?;
         }
         Ok((
-            page.to_bytes(&super::api_version_of(resource), &resource.list_kind),
+            page.without_item_types(resource)
+                .to_bytes(&super::api_version_of(resource), &resource.list_kind),
             warning,
         ))
     }

@@ -55,7 +55,7 @@ pub(super) fn check_uid(target: &Target<'_>, wanted: &str, stored: Option<&Value
 }
 
 /// Turns a client's object into the stored shape: fills in apiVersion and kind, and refuses others than the row's.
-pub(super) fn to_storage(resource: &Resource, object: &mut Value) -> Result<(), Status> {
+pub(crate) fn to_storage(resource: &Resource, object: &mut Value) -> Result<(), Status> {
     fill_type(resource, object)?;
     if !resource.strategy.is_storage_form() {
         resource.strategy.to_storage(object);
@@ -93,7 +93,7 @@ fn fill_type(resource: &Resource, object: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-pub(super) fn fill_namespace(resource: &Resource, namespace: &str, object: &mut Value) -> Result<(), Status> {
+pub(crate) fn fill_namespace(resource: &Resource, namespace: &str, object: &mut Value) -> Result<(), Status> {
     let metadata = meta::metadata(object);
     let given = metadata
         .get("namespace")

@@ -18,28 +18,35 @@ pub(super) enum Tracking {
 }
 
 /// Records in `metadata.managedFields` which fields this write has set.
-pub(super) fn track(
+pub(crate) fn track(
     ctx: &RequestContext,
     resource: &Resource,
     subresource: &str,
     old: Option<&Value>,
     new: &mut Value,
 ) -> Result<(), Status> {
-    let api_version = meta::text(new, "apiVersion").to_owned();
+    let api_version = super::api_version_of(resource);
     let Some(ty) = resource.schema.layout() else {
         return Ok(());
     };
-    let time = match old {
-        Some(_) => meta::rfc3339(meta::now()),
-        None => meta::text(new, "metadata.creationTimestamp").to_owned(),
+    let time = match (old, meta::text(new, "metadata.creationTimestamp")) {
+        (Some(_), _) | (_, "") => meta::rfc3339(meta::now()),
+        (None, created) => created.to_owned(),
     };
     let writer = Writer {
         manager: ctx.manager(),
         subresource,
         api_version: &api_version,
         time: &time,
+        ignored: resource.unowned_metadata(subresource),
     };
-    skiff_schema::track(old, new, ty, &writer).map_err(Status::patch)
+    let Some(mut tracked) = resource.strategy.tracked_form(new) else {
+        return skiff_schema::track(old, new, ty, &writer).map_err(Status::patch);
+    };
+    let converted = old.and_then(|old| resource.strategy.tracked_form(old));
+    skiff_schema::track(converted.as_ref().or(old), &mut tracked, ty, &writer).map_err(Status::patch)?;
+    skiff_json_path::carry("metadata.managedFields", &tracked, new);
+    Ok(())
 }
 
 /// Whether an update changed nothing: the times of managed fields don't count (Kubernetes, `SkipNonApplied`).
@@ -72,10 +79,16 @@ fn is_same_managers(old: &Value, new: &Value) -> bool {
         return old == new;
     };
     let fields = ["manager", "operation", "subresource", "apiVersion", "fieldsV1"];
-    a.len() == b.len()
-        && a.iter()
-            .zip(b)
-            .all(|(x, y)| fields.iter().all(|f| x.get(f) == y.get(f)))
+    // The order follows the times.
+    let [a, b] = [a, b].map(|entries| {
+        let mut entries: Vec<_> = entries
+            .iter()
+            .map(|entry| fields.map(|field| &entry[field]))
+            .collect();
+        entries.sort_by_key(|entry| entry.map(Value::as_str));
+        entries
+    });
+    a == b
 }
 
 #[cfg(test)]

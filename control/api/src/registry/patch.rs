@@ -3,13 +3,15 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skiff_resources::{FieldError, Part};
 use skiff_schema::{Layout, Writer};
 
 use super::{
-    Preconditions, Registry, RequestContext, Target, Written, api_version_of, identity::to_storage,
-    managed::Tracking, meta,
+    Preconditions, Registry, RequestContext, Target, Written, api_version_of,
+    identity::{check_identity, to_storage},
+    managed::Tracking,
+    meta,
 };
 use crate::{request::body, status::Status};
 
@@ -72,6 +74,29 @@ fn from_storage<'a>(target: &Target<'_>, object: &'a Value) -> Cow<'a, Value> {
     Cow::Owned(object)
 }
 
+/// Returns the error for a patch with a malformed result. Kubernetes puts the whole patched object before the reason.
+fn invalid(why: &str) -> Status {
+    let error = FieldError {
+        reason: "FieldValueInvalid",
+        field: "patch".into(),
+        message: format!("Invalid value: {why}"),
+    };
+    Status::invalid_kind("", "", "", &[error])
+}
+
+/// Refuses a patch of the `apiVersion` or `kind` of a built-in object. A strategic merge patch ignores them.
+fn check_type(format: PatchFormat, old: &Value, new: &mut Value) -> Result<(), Status> {
+    for field in ["apiVersion", "kind"] {
+        match meta::text(new, field) {
+            given if old[field] == given => {}
+            _ if format == PatchFormat::Strategic => skiff_json_path::carry(field, old, new),
+            "" => return Err(Status::bad_request(format!("a patch may not remove {field}"))),
+            given => return Err(invalid(&format!("{field} {given:?} does not match the object"))),
+        }
+    }
+    Ok(())
+}
+
 /// Checks a patched object against its type, and treats unknown fields as the client asked. Returns the warnings.
 ///
 /// # Errors
@@ -84,15 +109,7 @@ pub(super) fn check_fields(
     let Some(ty) = ty else {
         return Ok(Vec::new());
     };
-    // Kubernetes puts the whole patched object before the reason.
-    let invalid = |why: &str| {
-        let error = FieldError {
-            reason: "FieldValueInvalid",
-            field: "patch".into(),
-            message: format!("Invalid value: {why}"),
-        };
-        Status::invalid_kind("", "", "", &[error])
-    };
+
     let problems = ty.prune(object).map_err(|error| invalid(&error.to_string()))?;
     let problems: Vec<String> = problems.into_iter().map(|p| p.0).collect();
     body::strict(problems, ctx.field_validation, &invalid)
@@ -145,38 +162,36 @@ impl Registry {
         let resource = target.resource;
         let parsed = body::json(&patch.body)?;
         let ty = resource.schema.ty();
-        let mut warnings = Vec::new();
-        let mut written = self
-            .modify(
-                ctx,
-                target,
-                part,
-                Tracking::Needed,
-                &Preconditions::default(),
-                |old| {
-                    let failed = Status::patch;
-                    let old = from_storage(target, old);
-                    let mut new = match (patch.format, ty) {
-                        (PatchFormat::Json, _) => skiff_schema::json_patch(&old, &parsed).map_err(failed)?,
-                        (PatchFormat::Strategic, Some(ty)) => {
-                            skiff_schema::strategic_merge_patch(&old, &parsed, ty).map_err(failed)?
-                        }
-                        (PatchFormat::Strategic, None) => {
-                            return Err(Status::unsupported_media_type(ACCEPTED_BY_CUSTOM));
-                        }
-                        (PatchFormat::Merge | PatchFormat::Apply, _) => {
-                            skiff_schema::merge_patch(&old, &parsed)
-                        }
-                    };
-                    let check = |new: &mut Value| check_fields(ctx, resource.schema.layout(), new);
-                    warnings = without_unchanged(&old, &mut new, check)?;
-                    to_storage(resource, &mut new)?;
-                    Ok(new)
-                },
-            )
-            .await?;
-        written.warnings.splice(0..0, warnings);
-        Ok(written)
+        self.modify(
+            ctx,
+            target,
+            part,
+            Tracking::Needed,
+            &Preconditions::default(),
+            |old| {
+                let failed = Status::patch;
+                let old = from_storage(target, old);
+                let mut new = match (patch.format, ty) {
+                    (PatchFormat::Json, _) => skiff_schema::json_patch(&old, &parsed).map_err(failed)?,
+                    (PatchFormat::Strategic, Some(ty)) => {
+                        skiff_schema::strategic_merge_patch(&old, &parsed, ty).map_err(failed)?
+                    }
+                    (PatchFormat::Strategic, None) => {
+                        return Err(Status::unsupported_media_type(ACCEPTED_BY_CUSTOM));
+                    }
+                    (PatchFormat::Merge | PatchFormat::Apply, _) => skiff_schema::merge_patch(&old, &parsed),
+                };
+                let check = |new: &mut Value| check_fields(ctx, resource.schema.layout(), new);
+                let warnings = without_unchanged(&old, &mut new, check)?;
+                ctx.warnings.extend(warnings.iter().map(String::as_str));
+                if ty.is_some() {
+                    check_type(patch.format, &old, &mut new)?;
+                }
+                to_storage(resource, &mut new)?;
+                Ok(new)
+            },
+        )
+        .await
     }
 
     async fn apply(
@@ -208,21 +223,8 @@ impl Registry {
             }
         }
         self.declared(target, &mut applied)?;
-        let metadata = meta::metadata(&mut applied);
-        match metadata.get("name").and_then(Value::as_str) {
-            None | Some("") => {
-                metadata.remove("name");
-            }
-            Some(name) if name == target.name => {}
-            Some(name) => {
-                return Err(Status::bad_request(format!(
-                    "the name of the object ({name}) does not match the name on the URL ({})",
-                    target.name
-                )));
-            }
-        }
-        if resource.namespaced && !metadata.contains_key("namespace") {
-            metadata.insert("namespace".into(), json!(target.namespace));
+        if !meta::name(&applied).is_empty() {
+            check_identity(target, &applied)?;
         }
         self.apply_value(ctx, target, part, part.name(), applied, patch.force)
             .await
@@ -244,7 +246,7 @@ impl Registry {
         if unknown.is_empty() {
             return Ok(());
         }
-        Err(Status::bad_request(format!(
+        Err(Status::unclassified(format!(
             "failed to create typed patch object ({}/{}; {api_version}, Kind={}): {}",
             target.namespace,
             target.name,
@@ -282,7 +284,11 @@ impl Registry {
         };
         let metadata = &applied["metadata"];
         let creates = part == Part::Main && subresource.is_empty();
-        let uid = metadata.get("uid").and_then(Value::as_str).map(str::to_owned);
+        let uid = metadata
+            .get("uid")
+            .and_then(Value::as_str)
+            .filter(|uid| !uid.is_empty())
+            .map(str::to_owned);
         loop {
             let time = meta::rfc3339(meta::now());
             let writer = Writer {
@@ -290,6 +296,7 @@ impl Registry {
                 subresource,
                 api_version: &api_version,
                 time: &time,
+                ignored: resource.unowned_metadata(subresource),
             };
             let failed = Status::patch;
             let exists = || self.store().get(&target.key()).is_some();

@@ -103,11 +103,12 @@ impl Registry {
                 // Scale has no lists: the strategic patch means the same as the merge patch.
                 _ => skiff_schema::merge_patch(scale, &parsed),
             };
-            check_fields(
+            let warnings = check_fields(
                 ctx,
                 skiff_schema::lookup("autoscaling/v1", "Scale").map(Into::into),
                 &mut new,
             )?;
+            ctx.warnings.extend(warnings.iter().map(String::as_str));
             Ok(new)
         })
         .await
@@ -129,20 +130,17 @@ impl Registry {
                 "the apply patch must be a Scale of autoscaling/v1",
             ));
         }
-        let name = meta::name(&applied);
-        if !name.is_empty() && name != target.name {
-            return Err(Status::bad_request(format!(
-                "the name of the object ({name}) does not match the name on the URL ({})",
-                target.name
-            )));
-        }
+        let layout = skiff_schema::lookup("autoscaling/v1", "Scale")
+            .ok_or_else(Status::no_such_path)?
+            .into();
         let mut own = json!({
             "apiVersion": super::api_version_of(target.resource),
             "kind": target.resource.kind,
             "metadata": {"name": target.name, "namespace": target.namespace},
         });
         let old = self.get_scale(target).await?;
-        let mut merged = skiff_schema::merge_patch(&old, &applied);
+        let mut merged = skiff_schema::merge_configuration(&old, &applied, layout).map_err(Status::patch)?;
+        super::identity::check_identity(target, &merged)?;
         let ctx = &self
             .admit_payload(ctx, target, UPDATE, &mut merged, Some(&old))
             .await?;
@@ -150,12 +148,18 @@ impl Registry {
             .pointer("/spec/replicas")
             .and(merged.pointer("/spec/replicas"))
         {
-            check(target, replicas.as_i64())?;
-            set(&mut own, paths.spec_replicas, replicas.clone());
+            let replicas = if replicas.is_null() {
+                Some(0)
+            } else {
+                replicas.as_i64()
+            };
+            check(target, replicas)?;
+            set(&mut own, paths.spec_replicas, replicas.into());
         }
         let written = self
             .apply_value(ctx, target, Part::Main, SCALE, own, patch.force)
             .await?;
+        ctx.warnings.extend(written.warnings.iter().map(String::as_str));
         Ok(of(&written.value, &paths))
     }
 
@@ -169,6 +173,7 @@ impl Registry {
         for _ in 0..RETRIES {
             let old = self.get_scale(target).await?;
             let mut new = change(&old)?;
+            super::identity::check_identity(target, &new)?;
             let seen = meta::text(&old, "metadata.resourceVersion");
             if ![seen, "", "0"].contains(&meta::text(&new, "metadata.resourceVersion")) {
                 break;
@@ -216,6 +221,7 @@ impl Registry {
                 },
             )
             .await?;
+        ctx.warnings.extend(written.warnings.iter().map(String::as_str));
         Ok(of(&written.value, &paths))
     }
 }

@@ -14,6 +14,7 @@ use super::{
     identity::{check_identity, check_uid, fill_namespace, to_storage},
     managed::{Tracking, is_same, track},
     meta,
+    owners::{self, Stage},
 };
 use crate::{admission::Attributes, status::Status};
 
@@ -70,17 +71,11 @@ impl Registry {
             meta::metadata(&mut object).remove("resourceVersion");
             return self.create(ctx, resource, target.namespace, object).await;
         }
-        if version.is_empty() && resource.rules.update_needs_version {
-            let error = FieldError {
-                reason: "FieldValueInvalid",
-                field: "metadata.resourceVersion".into(),
-                message: "Invalid value: 0: must be specified for an update".into(),
-            };
-            return Err(Status::invalid(resource, target.name, &[error]));
-        }
+        let lacks_version = version.is_empty() && resource.rules.update_needs_version;
         let again = version.is_empty() || !self.store().is_alone();
         let mut object = object;
         to_storage(resource, &mut object)?;
+        owners::deduplicate(ctx, &mut object, Stage::Request);
         let mut object = Some(object);
         self.modify(
             ctx,
@@ -90,6 +85,14 @@ impl Registry {
             &Preconditions::default(),
             |old| {
                 check_uid(target, &uid, Some(old))?;
+                if lacks_version {
+                    return Err(invalid_metadata(
+                        target,
+                        "resourceVersion",
+                        &json!(0),
+                        "must be specified for an update",
+                    ));
+                }
                 // A second try, which needs its own copy, happens only for updates without a revision and where others may have written.
                 let next = if again { object.clone() } else { object.take() };
                 next.ok_or_else(|| Status::modified(resource, target.name))
@@ -156,7 +159,7 @@ impl Registry {
             .preconditions
             .check(update.target, &old, entry.mod_revision)?;
         let mut new = change(&old)?;
-        check_metadata(update.target, &old, &entry, &mut new)?;
+        check_metadata(update.target, update.part, &old, &entry, &mut new)?;
         let warnings = self.admit_update(update, &old, &mut new).await?;
         let allocate = || {
             let mut allocation = Allocation::default();
@@ -225,6 +228,8 @@ impl Registry {
         }
         let attributes = Attributes::update(self, ctx, resource, part, old);
         self.admission.mutate(&attributes, new).await?;
+        owners::deduplicate(ctx, new, Stage::Admitted);
+        resource.keep_metadata(part, new, old);
         strategy.prepare_update(part, new, old);
         canonical::normalize(new);
         let errors = resource.validate_update(part, new, old);
@@ -238,34 +243,52 @@ impl Registry {
 }
 
 /// Checks the name, resourceVersion, uid and finalizers of a changed object, and restores the metadata that no update may change.
-fn check_metadata(target: &Target<'_>, old: &Value, entry: &Entry, new: &mut Value) -> Result<(), Status> {
+fn check_metadata(
+    target: &Target<'_>,
+    part: Part,
+    old: &Value,
+    entry: &Entry,
+    new: &mut Value,
+) -> Result<(), Status> {
     let resource = target.resource;
     fill_namespace(resource, target.namespace, new)?;
     check_identity(target, new)?;
     let version = meta::text(new, "metadata.resourceVersion");
     if !matches!(version, "" | "0") && version != entry.mod_revision.to_string() {
         if version.parse::<u64>().is_err() {
-            let error = FieldError {
-                reason: "FieldValueInvalid",
-                field: "metadata.resourceVersion".into(),
-                message: format!("Invalid value: \"{version}\": must be a number"),
-            };
-            return Err(Status::invalid(resource, target.name, &[error]));
+            return Err(Status::unclassified(format!(
+                "strconv.ParseUint: parsing {version:?}: invalid syntax"
+            )));
         }
         return Err(Status::modified(resource, target.name));
     }
     let uid = meta::uid(new);
     if !uid.is_empty() && uid != meta::uid(old) {
         // Only a patch gets here: the uid of a PUT was checked earlier.
-        let error = FieldError {
-            reason: "FieldValueInvalid",
-            field: "metadata.uid".into(),
-            message: format!("Invalid value: {uid:?}: field is immutable"),
-        };
-        return Err(Status::invalid(resource, target.name, &[error]));
+        return Err(invalid_metadata(target, "uid", &uid.into(), "field is immutable"));
+    }
+    // Only a delete may set these. A subresource that resets metadata ignores the timestamp.
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
+        let is_ignored =
+            field == "deletionTimestamp" && resource.kept_metadata(part).contains(&"ownerReferences");
+        if !meta::deleting(old)
+            && !is_ignored
+            && let Some(value) = skiff_json_path::get(&new["metadata"], field)
+        {
+            return Err(invalid_metadata(target, field, value, "field is immutable"));
+        }
     }
     carry_over(old, new);
     refuse_new_finalizers(target, old, new)
+}
+
+fn invalid_metadata(target: &Target<'_>, field: &str, value: &Value, detail: &str) -> Status {
+    let error = FieldError {
+        reason: "FieldValueInvalid",
+        field: format!("metadata.{field}"),
+        message: format!("Invalid value: {value}: {detail}"),
+    };
+    Status::invalid(target.resource, target.name, &[error])
 }
 
 /// Restores the metadata that no update may change.

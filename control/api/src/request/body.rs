@@ -1,6 +1,12 @@
 //! Request bodies: read with a limit, parsed once.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, header};
@@ -26,6 +32,8 @@ pub struct RequestBody {
     pub limit: usize,
     /// For all of it.
     pub timeout: Duration,
+    /// Set once it has been read.
+    pub is_read: Arc<AtomicBool>,
 }
 
 /// Reads a whole body.
@@ -35,6 +43,7 @@ pub struct RequestBody {
 pub async fn read(body: RequestBody) -> Result<Bytes, Status> {
     let timeout = body.timeout;
     let read = tokio::time::timeout(timeout, collect(body.incoming, body.limit)).await;
+    body.is_read.store(matches!(read, Ok(Ok(_))), Ordering::Relaxed);
     read.map_err(|_| {
         Status::new(
             408,

@@ -116,9 +116,15 @@ impl FieldValidation {
 /// # Errors
 /// 422 for any other value.
 pub fn dry_run(query: &Query, options: &str) -> Result<bool, Status> {
-    match query.all("dryRun").find(|v| !v.is_empty()) {
-        None => Ok(false),
-        Some("All") => Ok(true),
+    dry_run_of(query.all("dryRun").filter(|value| !value.is_empty()), options)
+}
+
+/// Returns whether there is any `dryRun` value, and refuses all but `All`.
+pub(crate) fn dry_run_of<'a>(values: impl Iterator<Item = &'a str>, options: &str) -> Result<bool, Status> {
+    let mut values = values.peekable();
+    let is_asked = values.peek().is_some();
+    match values.find(|value| *value != "All") {
+        None => Ok(is_asked),
         Some(other) => Err(Status::invalid_kind(
             "meta.k8s.io",
             options,
@@ -285,9 +291,7 @@ fn invalid_option(reason: &'static str, field: &str, message: String) -> Status 
 pub fn parse_version(text: Option<&str>) -> Result<Option<u64>, Status> {
     text.map(|text| {
         text.parse().map_err(|_| {
-            Status::bad_request(format!(
-                "Invalid value: \"{text}\": resourceVersion: must be a number"
-            ))
+            Status::unclassified(format!("resourceVersion: Invalid value: {text:?}: strconv.ParseUint: parsing {text:?}: invalid syntax"))
         })
     })
     .transpose()

@@ -136,7 +136,9 @@ impl Codec {
         if resource.strategy.is_storage_form() {
             return Ok(plain);
         }
-        Ok(wire(resource, parse_stored(&plain)?))
+        let mut object = parse_stored(&plain)?;
+        resource.strategy.from_storage(&mut object);
+        Ok(serialize(&object))
     }
 
     /// Returns the parsed object of an entry in the stored shape. All readers of a revision share it.

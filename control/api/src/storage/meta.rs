@@ -30,6 +30,20 @@ pub(crate) fn metadata(object: &mut Value) -> &mut Map<String, Value> {
     child(object, "metadata")
 }
 
+/// Drops the metadata of a new object that only the server sets.
+pub(crate) fn remove_system_fields(object: &mut Value) {
+    let metadata = metadata(object);
+    for field in [
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+        "uid",
+    ] {
+        metadata.remove(field);
+    }
+}
+
 /// Drops empty fields, because Kubernetes declares all fields of `metadata` with `omitempty`.
 pub(crate) fn omit_empty(metadata: &mut Map<String, Value>) {
     metadata.retain(|_, value| match value {

@@ -66,7 +66,13 @@ struct Continue {
     rv: i64,
     /// The key after which to resume, relative to the prefix.
     start: String,
+    /// The time of the first page, in seconds since the epoch. Tokens of earlier releases have none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    since: Option<i64>,
 }
+
+/// How long a list can be continued at its revision. Kubernetes compacts a revision after five to ten minutes.
+const CONTINUE_SECONDS: i64 = 450;
 
 impl Continue {
     fn encode(&self) -> String {
@@ -224,12 +230,20 @@ impl Storage {
             prefix: narrowed(resource, namespace, &selector),
             ..Range::default()
         };
+        let mut since = super::meta::now();
         match &options.continue_token {
             Some(token) => {
                 let token = Continue::decode(token)?;
                 self.fresh(None).await?;
                 range.revision = u64::try_from(token.rv).ok();
                 range.after = Some([&prefix[..], token.start.as_bytes()].concat().into());
+                if token
+                    .since
+                    .is_some_and(|first| since.saturating_sub(first) > CONTINUE_SECONDS)
+                {
+                    return Err(expired_token(&range, &prefix));
+                }
+                since = token.since.unwrap_or(since);
             }
             None => {
                 self.fresh(options.resource_version).await?;
@@ -288,7 +302,7 @@ impl Storage {
                 items.push(Object { entry, bytes });
                 if limit > 0 && items.len() == limit {
                     let left = more + (total - index - 1);
-                    let token = (left > 0).then(|| next_token(&prefix, &key, revision));
+                    let token = (left > 0).then(|| next_token(&prefix, &key, revision, since));
                     return Ok(List {
                         revision,
                         items,
@@ -345,15 +359,16 @@ pub(crate) async fn reserve_copies(reservation: &mut Reservation, entries: &[Ent
     Ok(())
 }
 
-fn next_token(prefix: &[u8], key: &[u8], revision: Revision) -> String {
+fn next_token(prefix: &[u8], key: &[u8], revision: Revision, since: i64) -> String {
     Continue {
+        since: Some(since),
         rv: revision as i64,
         start: String::from_utf8_lossy(&key[prefix.len()..]).into_owned(),
     }
     .encode()
 }
 
-/// Returns the error for a page at a compacted revision, with a token that resumes at the newest one.
+/// Returns the error for a page at a compacted revision.
 fn expired_page(error: skiff_store::Error, range: &Range, prefix: &[u8], options: &ListOptions) -> Status {
     let skiff_store::Error::Compacted { .. } = error else {
         return error.into();
@@ -361,6 +376,11 @@ fn expired_page(error: skiff_store::Error, range: &Range, prefix: &[u8], options
     if options.continue_token.is_none() {
         return Status::expired("The resourceVersion for the provided list is too old.");
     }
+    expired_token(range, prefix)
+}
+
+/// Returns a 410 with a token that resumes at the newest revision.
+fn expired_token(range: &Range, prefix: &[u8]) -> Status {
     let start = range
         .after
         .as_deref()
@@ -375,6 +395,7 @@ fn expired_page(error: skiff_store::Error, range: &Range, prefix: &[u8], options
     status.continue_token = Some(
         Continue {
             rv: -1,
+            since: None,
             start: String::from_utf8_lossy(start).into_owned(),
         }
         .encode()
@@ -390,6 +411,24 @@ impl List {
     /// The warning about unreadable objects, if any were left out.
     pub(crate) fn warning(&self) -> Option<String> {
         unreadable::warning(&self.unreadable)
+    }
+
+    /// Leaves `apiVersion` and `kind` out of the items, as Kubernetes does for built-in kinds. To avoid a copy, an item then starts with the
+    /// comma after them, which [`append`] replaces.
+    pub(crate) fn without_item_types(mut self, resource: &Resource) -> Self {
+        let head = format!(
+            r#"{{"apiVersion":"{}","kind":"{}""#,
+            super::api_version_of(resource),
+            resource.kind
+        );
+        for item in self
+            .items
+            .iter_mut()
+            .filter(|item| resource.custom.is_none() && item.bytes.starts_with(head.as_bytes()))
+        {
+            bytes::Buf::advance(&mut item.bytes, head.len());
+        }
+        self
     }
 
     /// Returns the body of a list, concatenating the items' bytes.
@@ -469,7 +508,13 @@ fn append(out: &mut BytesMut, index: usize, item: &Object) {
     if index > 0 {
         out.extend_from_slice(b",");
     }
-    out.extend_from_slice(&item.bytes);
+    match item.bytes.strip_prefix(b",") {
+        Some(members) => {
+            out.extend_from_slice(b"{");
+            out.extend_from_slice(members);
+        }
+        None => out.extend_from_slice(&item.bytes),
+    }
 }
 
 #[cfg(test)]

@@ -103,8 +103,13 @@ impl Cluster {
 
     /// Starts with these timeouts.
     pub async fn start_with_timeouts(timeouts: Timeouts) -> anyhow::Result<Self> {
+        Self::start_configured(|config| config.timeouts = timeouts).await
+    }
+
+    /// Starts with a custom server configuration.
+    pub async fn start_configured(configure: impl FnOnce(&mut Config)) -> anyhow::Result<Self> {
         let open = |dir| Store::open(skiff_store::Config::new(dir));
-        Self::start_as("10.96.0.0/24", open, |config| config.timeouts = timeouts).await
+        Self::start_as("10.96.0.0/24", open, configure).await
     }
 
     async fn start_as<F: Future<Output = Result<Store, skiff_store::OpenError>>>(

@@ -32,7 +32,6 @@ impl Strategy for ApiService {
 
     fn prepare_create(&self, object: &mut Value) {
         meta::clear_status(object);
-        meta::without_generation(object);
     }
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {

@@ -21,6 +21,8 @@ impl Strategy for ControllerRevision {
         metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
         if get(object, "data").is_none() {
             errors.required(&Path::root("data"), "data is mandatory");
+        } else if !object["data"].is_object() {
+            errors.required(&Path::root("data"), "data must be a valid JSON object");
         }
         errors.not_negative(&Path::root("revision"), int(object, "revision"));
         errors.into_vec()

@@ -1,20 +1,24 @@
 //! The objects of CSI drivers: CSIDriver, CSINode, CSIStorageCapacity, VolumeAttachment and VolumeAttributesClass.
 
+use std::collections::HashMap;
+
 use serde_json::{Value, json};
 
-use super::{declared::Declared, storage_class};
+use super::{declared::Declared, persistent_volume, storage_class};
 use crate::{
     print::{self, AGE, NAME, column},
-    validate::{Errors, Path, counter, exactly_one, fields, labels, names, quantity, required_text},
+    validate::{
+        Errors, Path, counter, exactly_one, fields, labels, names, quantity, required_text, volume_source,
+    },
     value::{entries, flag, get, get_mut, int, list, set_default, text},
 };
 
 const SPEC: Path<'static> = Path::root("spec");
-const MAX_DRIVER_NAME: usize = 63;
 
 pub(crate) const DRIVER: Declared = Declared {
-    name_rule: driver_name,
+    name_rule: |name| names::dns1123_subdomain(&name.to_lowercase()),
     has_generation: true,
+    starts_at_one: false,
     defaults: driver_defaults,
     validate: |errors, object, _| driver(errors, &object["spec"]),
     immutable: &["spec.attachRequired", "spec.volumeLifecycleModes"],
@@ -63,7 +67,8 @@ pub(crate) const DRIVER: Declared = Declared {
 };
 
 pub(crate) const NODE: Declared = Declared {
-    validate: |errors, object, _| {
+    validate: |errors, object, old| {
+        unchanged_drivers(errors, object, old.unwrap_or(&Value::Null));
         fields::unique(errors, &SPEC, &object["spec"], "drivers", "name");
         fields::each(errors, &SPEC, &object["spec"], "drivers", node_driver);
     },
@@ -79,11 +84,15 @@ pub(crate) const NODE: Declared = Declared {
 pub(crate) const STORAGE_CAPACITY: Declared = Declared {
     validate: |errors, object, _| {
         labels::selector(errors, &Path::root("nodeTopology"), get(object, "nodeTopology"));
-        top_level_name(errors, object, "storageClassName", names::dns1123_subdomain);
-        for field in ["capacity", "maximumVolumeSize"] {
-            if let Some(amount) = get(object, field) {
-                quantity::amount(errors, &Path::root(field), amount);
-            }
+        fields::formatted(
+            errors,
+            &Path::root(""),
+            object,
+            "storageClassName",
+            names::dns1123_subdomain,
+        );
+        if let Some(amount) = get(object, "capacity") {
+            quantity::amount(errors, &Path::root("capacity"), amount);
         }
     },
     immutable: &["nodeTopology", "storageClassName"],
@@ -108,15 +117,27 @@ pub(crate) const STORAGE_CAPACITY: Declared = Declared {
 
 pub(crate) const VOLUME_ATTACHMENT: Declared = Declared {
     status: Some(|errors, object| {
-        for field in ["attachError.errorCode", "detachError.errorCode"] {
-            counter(errors, &Path::root("status"), &object["status"], field);
+        for field in ["attachError", "detachError"] {
+            fields::member(
+                errors,
+                &Path::root("status"),
+                &object["status"],
+                field,
+                |errors, path, error| {
+                    counter(errors, path, error, "errorCode");
+                    fields::no_longer(errors, path, error, "message", 1024);
+                },
+            );
         }
     }),
     validate: |errors, object, _| attachment(errors, &object["spec"]),
     immutable: &["spec"],
     columns: &[
         NAME,
-        column("Attacher", "string", "The driver that attaches the volume."),
+        crate::Column {
+            format: "name",
+            ..column("Attacher", "string", "The driver that attaches the volume.")
+        },
         column("PV", "string", "The PersistentVolume."),
         column("Node", "string", "The node to attach it to."),
         column("Attached", "boolean", "Whether it is attached."),
@@ -135,7 +156,7 @@ pub(crate) const VOLUME_ATTACHMENT: Declared = Declared {
 
 pub(crate) const VOLUME_ATTRIBUTES_CLASS: Declared = Declared {
     validate: |errors, object, _| {
-        top_level_name(errors, object, "driverName", |name| {
+        fields::name(errors, &Path::root(""), object, "driverName", |name| {
             names::qualified_name(&name.to_lowercase())
         });
         if entries(object, "parameters").next().is_none() {
@@ -151,22 +172,6 @@ pub(crate) const VOLUME_ATTRIBUTES_CLASS: Declared = Declared {
     cells: |object| vec![text(object, "driverName").into()],
     ..Declared::CLUSTER
 };
-
-/// Checks the name of a CSI or device driver: a short DNS subdomain in any case.
-pub(super) fn driver_name(name: &str) -> Vec<String> {
-    let mut problems = names::dns1123_subdomain(&name.to_lowercase());
-    if name.len() > MAX_DRIVER_NAME {
-        problems.push(format!("must be no more than {MAX_DRIVER_NAME} characters"));
-    }
-    problems
-}
-
-fn top_level_name(errors: &mut Errors, object: &Value, field: &str, rule: fn(&str) -> Vec<String>) {
-    match text(object, field) {
-        "" => errors.required(&Path::root(field), ""),
-        name => errors.invalid_each(&Path::root(field), name, rule(name)),
-    }
-}
 
 fn driver_defaults(object: &mut Value) {
     let Some(spec) = get_mut(object, "spec") else {
@@ -194,15 +199,13 @@ fn driver(errors: &mut Errors, spec: &Value) {
         "fsGroupPolicy",
         &["File", "None", "ReadWriteOnceWithFSType"],
     );
-    fields::each(
-        errors,
-        &SPEC,
-        spec,
-        "volumeLifecycleModes",
-        |errors, path, mode| {
-            errors.one_of(path, text(mode, ""), &["Persistent", "Ephemeral"], true);
-        },
-    );
+    fields::each(errors, &SPEC, spec, "volumeLifecycleModes", |errors, _, mode| {
+        errors.enumerated(
+            &SPEC.field("volumeLifecycleModes"),
+            Some(mode),
+            &["Persistent", "Ephemeral"],
+        );
+    });
     fields::unique(errors, &SPEC, spec, "tokenRequests", "audience");
     fields::each(errors, &SPEC, spec, "tokenRequests", |errors, path, request| {
         let field = "expirationSeconds";
@@ -224,7 +227,15 @@ fn driver(errors: &mut Errors, spec: &Value) {
 }
 
 fn node_driver(errors: &mut Errors, path: &Path<'_>, driver: &Value) {
-    fields::name(errors, path, driver, "name", driver_name);
+    volume_source::driver(errors, path, driver, "name");
+    if text(driver, "nodeID").len() > 256 {
+        errors.invalid(
+            &path.field("nodeID"),
+            text(driver, "nodeID"),
+            "must be 256 characters or less",
+        );
+    }
+    fields::distinct(errors, path, driver, "topologyKeys");
     required_text(errors, path, driver, "nodeID");
     counter(errors, path, driver, "allocatable.count");
     fields::each(errors, path, driver, "topologyKeys", |errors, path, key| {
@@ -232,9 +243,27 @@ fn node_driver(errors: &mut Errors, path: &Path<'_>, driver: &Value) {
     });
 }
 
+/// A driver that stays on a node may change only its `allocatable`.
+fn unchanged_drivers(errors: &mut Errors, new: &Value, old: &Value) {
+    let stored: HashMap<&str, &Value> = list(old, "spec.drivers")
+        .iter()
+        .map(|driver| (text(driver, "name"), driver))
+        .collect();
+    for driver in list(new, "spec.drivers") {
+        let differs = |old: &&Value| {
+            ["nodeID", "topologyKeys"]
+                .iter()
+                .any(|field| old[field] != driver[field])
+        };
+        if stored.get(text(driver, "name")).is_some_and(differs) {
+            errors.invalid(&SPEC.field("drivers"), driver.clone(), "field is immutable");
+        }
+    }
+}
+
 fn attachment(errors: &mut Errors, spec: &Value) {
-    fields::name(errors, &SPEC, spec, "attacher", driver_name);
-    fields::name(errors, &SPEC, spec, "nodeName", names::dns1123_subdomain);
+    volume_source::driver(errors, &SPEC, spec, "attacher");
+    fields::formatted(errors, &SPEC, spec, "nodeName", names::dns1123_subdomain);
     let (path, source) = (SPEC.field("source"), &spec["source"]);
     let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     exactly_one(
@@ -244,6 +273,13 @@ fn attachment(errors: &mut Errors, spec: &Value) {
         &["inlineVolumeSpec", "persistentVolumeName"],
         why,
         why,
+    );
+    fields::member(
+        errors,
+        &path,
+        source,
+        "inlineVolumeSpec",
+        persistent_volume::validate::inline_spec,
     );
     fields::optional_name(
         errors,

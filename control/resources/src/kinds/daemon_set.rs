@@ -40,6 +40,10 @@ const STATUS_NUMBERS: [&str; 9] = [
 impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {
         make_object(object, "spec.template.spec");
+        // The writer owns the annotation, as in Kubernetes. It gets its value after admission.
+        if object["metadata"]["annotations"][TEMPLATE_GENERATION].is_null() {
+            set_template_generation(object, 0);
+        }
         let Some(spec) = get_mut(object, "spec") else {
             return;
         };
@@ -99,7 +103,7 @@ impl Strategy for DaemonSet {
             return workload_update(self, part, new, old, &[]);
         }
         let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
+        metadata::status_update(&mut errors, new, old);
         let status = get(new, "status").unwrap_or(&Value::Null);
         for field in STATUS_NUMBERS {
             counter(&mut errors, &Path::root("status"), status, field);

@@ -19,6 +19,8 @@ pub(crate) struct Declared {
     pub(crate) name_rule: NameRule,
     /// `metadata.generation` counts the changes of `spec`.
     pub(crate) has_generation: bool,
+    /// A new object has generation 1, instead of none until its first change.
+    pub(crate) starts_at_one: bool,
     /// Validates a write to `/status`; `None` for a kind without that subresource.
     pub(crate) status: Option<fn(&mut Errors, &Value)>,
     /// Validates the same write against the stored object. Gets the new object, then the old one.
@@ -50,6 +52,7 @@ impl Declared {
         scope: Scope::Cluster,
         name_rule: names::dns1123_subdomain,
         has_generation: false,
+        starts_at_one: true,
         status: None,
         status_change: |_, _, _| {},
         defaults: |_| {},
@@ -93,10 +96,8 @@ impl Strategy for Declared {
         if self.status.is_some() {
             meta::clear_status(object);
         }
-        if self.has_generation {
+        if self.has_generation && self.starts_at_one {
             meta::first_generation(object);
-        } else {
-            meta::without_generation(object);
         }
     }
 

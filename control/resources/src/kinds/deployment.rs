@@ -219,11 +219,12 @@ pub(super) fn workload_update(
     counts: &[&str],
 ) -> Vec<FieldError> {
     let mut errors = Errors::new();
-    metadata::update(&mut errors, new, old);
     if part == Part::Status {
+        metadata::status_update(&mut errors, new, old);
         status(&mut errors, new, counts);
         return errors.into_vec();
     }
+    metadata::update(&mut errors, new, old);
     errors.immutable(
         &Path::root("spec.selector"),
         get(new, "spec.selector"),

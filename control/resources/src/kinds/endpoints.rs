@@ -13,6 +13,7 @@ use crate::{
         names, port,
     },
     value::{int, list, list_mut, set_default_text, text},
+    warn,
 };
 
 pub(crate) struct Endpoints;
@@ -109,8 +110,16 @@ impl Strategy for Endpoints {
         ]
     }
 
-    fn warnings(&self, _object: &Value) -> Vec<String> {
-        vec!["v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice".to_owned()]
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let mut found = Vec::new();
+        warn::each(&Path::root(""), object, "subsets", |path, subset| {
+            for field in ["addresses", "notReadyAddresses"] {
+                warn::each(path, subset, field, |path, address| {
+                    warn::ip(&mut found, &path.field("ip"), &address["ip"])
+                });
+            }
+        });
+        found
     }
 }
 
@@ -147,7 +156,11 @@ pub(super) fn usable_ip(errors: &mut Errors, path: &Path<'_>, text: &str) {
             "may not be in the link-local range (169.254.0.0/16, fe80::/10)",
         );
     }
-    if address.is_multicast() {
+    let is_link_local_multicast = match address {
+        IpAddr::V4(v4) => v4.octets()[..3] == [224, 0, 0],
+        IpAddr::V6(v6) => v6.segments()[0] & 0xff0f == 0xff02,
+    };
+    if is_link_local_multicast {
         errors.invalid(
             path,
             text,

@@ -53,6 +53,8 @@ pub fn from_core(event: &mut Value) {
         for (core, modern) in RENAMED {
             rename(map, core, modern);
         }
+        // Only the core version shows these when they are empty.
+        map.retain(|field, value| !field.starts_with("reporting") || value != "");
     }
 }
 
@@ -94,6 +96,7 @@ impl Strategy for Event {
         let mut errors = Errors::new();
         self.validate_metadata(&mut errors, object);
         about(&mut errors, object);
+        details(&mut errors, object, self.modern);
         if self.modern {
             modern(&mut errors, object);
         }
@@ -105,21 +108,32 @@ impl Strategy for Event {
         self.validate_metadata(&mut errors, new);
         metadata::update(&mut errors, new, old);
         about(&mut errors, new);
+        details(&mut errors, new, self.modern);
         if self.modern {
             // Only the series of an events.k8s.io/v1 Event may change.
-            for (core, modern) in [
-                ("involvedObject", "regarding"),
-                ("reason", "reason"),
-                ("action", "action"),
-                ("related", "related"),
-                ("message", "note"),
-                ("type", "type"),
-                ("eventTime", "eventTime"),
-                ("reportingComponent", "reportingController"),
-                ("reportingInstance", "reportingInstance"),
+            for field in [
+                "involvedObject",
+                "reason",
+                "action",
+                "related",
+                "message",
+                "type",
+                "eventTime",
+                "reportingComponent",
+                "reportingInstance",
+                "source",
+                "firstTimestamp",
+                "lastTimestamp",
+                "count",
             ] {
-                errors.immutable(&Path::root(modern), get(new, core), get(old, core));
+                let shown = if field == "reportingComponent" {
+                    "reportingController"
+                } else {
+                    field
+                };
+                errors.immutable(&Path::root(shown), get(new, field), get(old, field));
             }
+            series(&mut errors, new);
         }
         errors.into_vec()
     }
@@ -257,24 +271,7 @@ fn modern(errors: &mut Errors, event: &Value) {
     if get(event, "eventTime").is_none() {
         errors.required(&Path::root("eventTime"), "");
     }
-    let component = text(event, "reportingComponent");
-    let at = Path::root("reportingController");
-    if component.is_empty() {
-        errors.required(&at, "");
-    } else {
-        errors.invalid_each(&at, component, names::qualified_name(component));
-    }
-    for field in ["reportingInstance", "action", "reason"] {
-        let at = Path::root(field);
-        match text(event, field) {
-            "" => errors.required(&at, ""),
-            value if value.len() > 128 => errors.invalid(&at, "", "can have at most 128 characters"),
-            _ => {}
-        }
-    }
-    if text(event, "message").len() > 1024 {
-        errors.invalid(&Path::root("note"), "", "can have at most 1024 characters");
-    }
+    series(errors, event);
     let kind = text(event, "type");
     if !matches!(kind, "Normal" | "Warning") {
         errors.invalid(
@@ -300,6 +297,49 @@ fn modern(errors: &mut Errors, event: &Value) {
             errors.invalid(&Path::root("source"), text(event, field), "needs to be unset");
         }
     }
+}
+
+/// Validates the fields that an Event with an `eventTime` needs.
+fn details(errors: &mut Errors, event: &Value, is_modern: bool) {
+    if get(event, "eventTime").is_none() {
+        return;
+    }
+    let component = text(event, "reportingComponent");
+    let at = Path::root(if is_modern {
+        "reportingController"
+    } else {
+        "reportingComponent"
+    });
+    if component.is_empty() {
+        errors.required(&at, "");
+    }
+    errors.invalid_each(&at, component, names::qualified_name(component));
+    for (field, max) in [
+        ("reportingInstance", 128),
+        ("action", 128),
+        ("reason", 128),
+        ("message", 1024),
+    ] {
+        match text(event, field) {
+            "" if field != "message" => errors.required(&Path::root(field), ""),
+            value if value.len() > max => errors.invalid(
+                &Path::root(field),
+                "",
+                &format!("can have at most {max} characters"),
+            ),
+            _ => {}
+        }
+    }
+}
+
+fn series(errors: &mut Errors, event: &Value) {
+    let Some(series) = get(event, "series") else {
+        return;
+    };
+    if int(series, "count") < Some(2) {
+        errors.invalid(&Path::root("series.count"), "", "should be at least 2");
+    }
+    crate::validate::required_text(errors, &Path::root("series"), series, "lastObservedTime");
 }
 
 #[cfg(test)]

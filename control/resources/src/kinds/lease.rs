@@ -3,19 +3,28 @@
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Strategy,
+    Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
         names,
     },
-    value::{has, int, text},
+    value::{has, int, remove, text},
 };
 
 pub(crate) struct Lease;
 
 impl Strategy for Lease {
+    fn prepare_create(&self, object: &mut Value) {
+        drop_coordination(object, &Value::Null);
+    }
+
+    fn prepare_update(&self, _part: Part, new: &mut Value, old: &Value) {
+        drop_coordination(new, old);
+        meta::keep_generation(new, old);
+    }
+
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::extension_object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);
@@ -31,12 +40,7 @@ impl Strategy for Lease {
             &path.field("leaseTransitions"),
             int(object, "spec.leaseTransitions"),
         );
-        if has(object, "spec.preferredHolder") && text(object, "spec.strategy").is_empty() {
-            errors.forbidden(
-                &path.field("preferredHolder"),
-                "may only be specified if `strategy` is defined",
-            );
-        }
+
         errors.into_vec()
     }
 
@@ -51,5 +55,14 @@ impl Strategy for Lease {
             text(object, "spec.holderIdentity").into(),
             print::age(object, now),
         ]
+    }
+}
+
+/// Drops the fields of coordinated leader election, as Kubernetes does by default, unless they are stored already.
+fn drop_coordination(new: &mut Value, old: &Value) {
+    for field in ["spec.strategy", "spec.preferredHolder"] {
+        if !has(old, field) {
+            remove(new, field);
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! One file per kind: its [`Strategy`](crate::Strategy). The rows are in [`crate::table()`].
 
+pub(crate) mod access_review;
 pub(crate) mod admission_policy;
 pub mod api_service;
 pub mod certificate_signing_request;

@@ -10,7 +10,7 @@ use crate::{
         meta::{self as metadata, Scope},
         names,
     },
-    value::{carry, list, make_object, set, text},
+    value::{carry, has, list, make_object, set, set_default_text, text},
 };
 
 pub(crate) struct Namespace;
@@ -23,6 +23,7 @@ impl Strategy for Namespace {
         label_with_name(object);
         make_object(object, "spec");
         make_object(object, "status");
+        set_default_text(&mut object["status"], "phase", "Active");
     }
 
     fn prepare_create(&self, object: &mut Value) {
@@ -34,7 +35,6 @@ impl Strategy for Namespace {
             finalizers.push(FINALIZER.into());
             set(object, "spec.finalizers", finalizers);
         }
-        meta::without_generation(object);
     }
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
@@ -73,11 +73,19 @@ impl Strategy for Namespace {
         let mut errors = Errors::new();
         metadata::object(&mut errors, object, Scope::Cluster, names::dns1123_label);
         let path = Path::root("spec.finalizers");
-        for (i, finalizer) in list(object, "spec.finalizers").iter().enumerate() {
-            metadata::finalizer(
-                &mut errors,
-                &path.index(i),
-                finalizer.as_str().unwrap_or_default(),
+        for finalizer in list(object, "spec.finalizers") {
+            metadata::finalizer(&mut errors, &path, finalizer.as_str().unwrap_or_default());
+        }
+        let (phase, condition) = if has(object, "metadata.deletionTimestamp") {
+            ("Terminating", "not empty")
+        } else {
+            ("Active", "empty")
+        };
+        if text(object, "status.phase") != phase {
+            errors.invalid(
+                &Path::root("status.Phase"),
+                text(object, "status.phase"),
+                &format!("may only be '{phase}' if `deletionTimestamp` is {condition}"),
             );
         }
         errors.into_vec()

@@ -10,11 +10,11 @@ use crate::{
     Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME, column, wide},
     validate::{
-        Errors, Path,
+        Errors, Path, fields,
         meta::{self as metadata, Scope},
-        names, quantity,
+        names, one_per_family, quantity,
     },
-    value::{carry, entries, flag, get, get_mut, list, make_object, set, set_default, text},
+    value::{carry, entries, flag, get, get_mut, list, make_object, remove, set, set_default, text},
 };
 
 pub(crate) struct Node;
@@ -27,6 +27,7 @@ impl Strategy for Node {
         match first {
             None if !range.is_empty() => set(object, "spec.podCIDRs", vec![range]),
             Some(first) if range.is_empty() => set(object, "spec.podCIDR", first),
+            Some(first) if first != range => set(object, "spec.podCIDRs", vec![range]),
             _ => {}
         }
         make_object(object, "spec");
@@ -45,13 +46,17 @@ impl Strategy for Node {
 
     fn prepare_create(&self, object: &mut Value) {
         // A node registers with its status, so that is kept.
-        meta::without_generation(object);
+        remove(object, "spec.configSource");
+        remove(object, "status.config");
     }
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
         meta::separate_status(part, new, old);
         if part == Part::Main {
             carry("spec.configSource", old, new);
+        }
+        if get(old, "status.config").is_none() {
+            remove(new, "status.config");
         }
         meta::keep_generation(new, old);
     }
@@ -65,6 +70,7 @@ impl Strategy for Node {
         metadata::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
         taints(&mut errors, list(object, "spec.taints"));
         let ranges = Path::root("spec.podCIDRs");
+        one_per_family(&mut errors, &ranges, list(object, "spec.podCIDRs"), "", "CIDR");
         for (i, range) in list(object, "spec.podCIDRs").iter().enumerate() {
             let range = range.as_str().unwrap_or_default();
             if range.parse::<ipnet::IpNet>().is_err() {
@@ -83,9 +89,20 @@ impl Strategy for Node {
         errors.into_vec()
     }
 
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        Vec::from_iter(
+            get(object, "spec.externalID")
+                .map(|_| "spec.externalID: this field is deprecated, and is unused by Kubernetes".into()),
+        )
+    }
+
     fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::update(&mut errors, new, old);
+        fields::distinct(&mut errors, &Path::root("status"), &new["status"], "addresses");
+        if get(new, "spec.externalID") != get(old, "spec.externalID") {
+            errors.forbidden(&Path::root("spec.externalID"), "may not be updated");
+        }
         if part == Part::Main {
             let set_once = |errors: &mut Errors, field: &str, detail: &str| {
                 let at = |o| get(o, "spec").and_then(|s| get(s, field));

@@ -6,7 +6,7 @@ use crate::{
     Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME, column},
     validate::{
-        Errors, Path, count_or_percent, labels,
+        Errors, Path, count_or_percent, counter, fields, labels,
         meta::{self as metadata, Scope},
         names, percent,
     },
@@ -64,6 +64,16 @@ impl Strategy for PodDisruptionBudget {
             get(object, "spec.unhealthyPodEvictionPolicy"),
             &["AlwaysAllow", "IfHealthyBudget"],
         );
+        let (path, status) = (Path::root("status"), &object["status"]);
+        fields::standard_conditions(&mut errors, &path, status);
+        for field in [
+            "disruptionsAllowed",
+            "currentHealthy",
+            "desiredHealthy",
+            "expectedPods",
+        ] {
+            counter(&mut errors, &path, status, field);
+        }
         errors.into_vec()
     }
 

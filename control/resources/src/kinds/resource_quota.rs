@@ -30,7 +30,6 @@ impl Strategy for ResourceQuota {
 
     fn prepare_create(&self, object: &mut Value) {
         meta::clear_status(object);
-        meta::without_generation(object);
     }
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
@@ -63,11 +62,14 @@ impl Strategy for ResourceQuota {
         } else if !same(get(new, "spec"), get(old, "spec")) {
             // An unchanged spec stays valid: skiff 0.1.0 accepted more.
             spec(&mut errors, new);
-            errors.immutable(
-                &Path::root("spec.scopes"),
-                get(new, "spec.scopes"),
-                get(old, "spec.scopes"),
-            );
+            let scopes = |quota| BTreeSet::from_iter(list(quota, "spec.scopes").iter().map(Value::as_str));
+            if scopes(new) != scopes(old) {
+                errors.immutable(
+                    &Path::root("spec.scopes"),
+                    get(new, "spec.scopes"),
+                    get(old, "spec.scopes"),
+                );
+            }
         }
         errors.into_vec()
     }

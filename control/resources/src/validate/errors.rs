@@ -172,7 +172,7 @@ impl Errors {
 
     /// Requires `new` to mean the same as `old`.
     pub fn immutable(&mut self, path: &Path<'_>, new: Option<&Value>, old: Option<&Value>) {
-        if !crate::value::same(new, old) {
+        if new.is_some() != old.is_some() || !crate::value::same(new, old) {
             self.invalid(path, new.cloned().unwrap_or_default(), "field is immutable");
         }
     }

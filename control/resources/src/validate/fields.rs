@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{Errors, Path, meta::NameRule, required_text};
+use super::{Errors, Path, meta::NameRule, names, required_text};
 use crate::value::{get, int, list, text};
 
 /// Requires a string that follows `rule`.
@@ -30,6 +30,19 @@ pub(crate) fn optional_name(
 /// Requires one of a few strings.
 pub(crate) fn choice(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, supported: &[&str]) {
     errors.one_of(&path.field(field), text(object, field), supported, true);
+}
+
+/// Requires one of a few strings. An absent one is unsupported like any other, where [`choice`] reports it as required.
+pub(crate) fn supported(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    object: &Value,
+    field: &str,
+    supported: &[&str],
+) {
+    if !supported.contains(&text(object, field)) {
+        errors.not_supported(&path.field(field), text(object, field), supported);
+    }
 }
 
 /// Requires an integer to be above zero if it is present.
@@ -117,4 +130,43 @@ pub(crate) fn forbid(errors: &mut Errors, path: &Path<'_>, object: &Value, field
     for field in fields.iter().filter(|field| get(object, field).is_some()) {
         errors.forbidden(&path.field(field), detail);
     }
+}
+
+/// Requires a string to follow `rule`. An absent one is invalid like any other, where [`name`] reports it as required.
+pub(crate) fn formatted(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, rule: NameRule) {
+    let value = text(object, field);
+    errors.invalid_each(&path.field(field), value, rule(value));
+}
+
+/// Limits the length of a string, in bytes.
+pub(crate) fn no_longer(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, max: usize) {
+    if text(object, field).len() > max {
+        errors.too_long(&path.field(field), max);
+    }
+}
+
+/// Requires the items of a list to differ.
+pub(crate) fn distinct(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str) {
+    let mut seen = HashSet::new();
+    for (i, item) in list(object, field)
+        .iter()
+        .enumerate()
+        .filter(|(_, item)| !seen.insert(*item))
+    {
+        errors.duplicate(&path.field(field).index(i), item.clone());
+    }
+}
+
+/// Validates the `conditions` of `owner` as `meta/v1` Conditions.
+pub(crate) fn standard_conditions(errors: &mut Errors, path: &Path<'_>, owner: &Value) {
+    unique(errors, path, owner, "conditions", "type");
+    each(errors, path, owner, "conditions", |errors, path, condition| {
+        formatted(errors, path, condition, "type", names::qualified_name);
+        supported(errors, path, condition, "status", &["False", "True", "Unknown"]);
+        super::counter(errors, path, condition, "observedGeneration");
+        required_text(errors, path, condition, "lastTransitionTime");
+        name(errors, path, condition, "reason", names::condition_reason);
+        no_longer(errors, path, condition, "reason", 1024);
+        no_longer(errors, path, condition, "message", 32 << 10);
+    });
 }

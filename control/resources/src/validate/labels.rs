@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Errors, Path, names};
+use super::{Errors, Path, fields, names};
 use crate::value::{entries, list, text};
 
 /// A map of labels.
@@ -25,27 +25,36 @@ pub fn selector(errors: &mut Errors, path: &Path<'_>, selector: Option<&Value>) 
         return;
     };
     labels(errors, &path.field("matchLabels"), selector.get("matchLabels"));
-    let expressions = path.field("matchExpressions");
-    for (i, expression) in list(selector, "matchExpressions").iter().enumerate() {
-        let path = expressions.index(i);
-        let values = list(expression, "values");
-        match text(expression, "operator") {
-            "In" | "NotIn" if values.is_empty() => errors.required(
-                &path.field("values"),
-                "must be specified when `operator` is 'In' or 'NotIn'",
-            ),
-            "Exists" | "DoesNotExist" if !values.is_empty() => errors.forbidden(
-                &path.field("values"),
-                "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
-            ),
-            "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            other => errors.invalid(&path.field("operator"), other, "not a valid selector operator"),
-        }
-        let key = text(expression, "key");
-        errors.invalid_each(&path.field("key"), key, names::qualified_name(key));
-        let at = path.field("values");
-        for (i, value) in values.iter().filter_map(Value::as_str).enumerate() {
-            errors.invalid_each(&at.index(i), value, names::label_value(value));
-        }
+    fields::each(
+        errors,
+        path,
+        selector,
+        "matchExpressions",
+        |errors, path, requirement| {
+            match text(requirement, "operator") {
+                "In" | "NotIn" | "Exists" | "DoesNotExist" => requirement_values(errors, path, requirement),
+                other => errors.invalid(&path.field("operator"), other, "not a valid selector operator"),
+            }
+            requirement_labels(errors, path, requirement);
+        },
+    );
+}
+
+/// Requires values exactly for the operators that take them.
+pub(crate) fn requirement_values(errors: &mut Errors, path: &Path<'_>, requirement: &Value) {
+    let at = path.field("values");
+    match (text(requirement, "operator"), list(requirement, "values")) {
+        ("In" | "NotIn", []) => errors.required(&at, "must be specified when `operator` is 'In' or 'NotIn'"),
+        ("Exists" | "DoesNotExist", [_, ..]) => errors.forbidden(
+            &at,
+            "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
+        ),
+        _ => {}
     }
+}
+
+/// Requires the key and values of a requirement to be those of a label.
+pub(crate) fn requirement_labels(errors: &mut Errors, path: &Path<'_>, requirement: &Value) {
+    fields::formatted(errors, path, requirement, "key", names::qualified_name);
+    fields::each_name(errors, path, requirement, "values", names::label_value);
 }

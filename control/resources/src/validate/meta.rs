@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use super::{Errors, Path, labels, names};
-use crate::value::{entries, flag, get, has, int, list, text};
+use crate::value::{entries, flag, get, has, int, list, same, text};
 
 /// The largest size of all annotations of an object, in bytes.
 pub const MAX_ANNOTATIONS: usize = 256 * 1024;
@@ -64,6 +64,7 @@ pub fn extension_object(errors: &mut Errors, object: &Value, scope: Scope, rule:
         }
         Scope::Cluster => {}
     }
+    super::counter(errors, &root, metadata, "generation");
     attachments(errors, &root, metadata);
 }
 
@@ -205,6 +206,23 @@ pub fn update(errors: &mut Errors, new: &Value, old: &Value) {
                     added.iter().map(|f| format!("{f:?}")).collect::<Vec<_>>().join(", ")
                 ),
             );
+        }
+    }
+}
+
+/// [`update`] for the status of a namespaced kind. Such a write can change labels, annotations and finalizers too.
+pub(crate) fn status_update(errors: &mut Errors, new: &Value, old: &Value) {
+    update(errors, new, old);
+    object(errors, new, Scope::Namespaced, names::path_segment);
+}
+
+/// The `metadata` of a template that may have only labels and annotations.
+pub(crate) fn template(errors: &mut Errors, path: &Path<'_>, template: &Value) {
+    let at = path.field("metadata");
+    labels_and_annotations(errors, &at, get(template, "metadata"));
+    for (field, value) in entries(template, "metadata") {
+        if !matches!(field, "labels" | "annotations") && !same(Some(value), None) && value != "" {
+            errors.forbidden(&at.field(field), "cannot be set");
         }
     }
 }

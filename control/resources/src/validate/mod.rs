@@ -49,6 +49,21 @@ pub(crate) fn ip(errors: &mut Errors, path: &Path<'_>, value: &str) {
     }
 }
 
+/// Requires at most one IPv4 and one IPv6 item in a list. `field` holds the text of an item, and `noun` names it.
+pub(crate) fn one_per_family(errors: &mut Errors, path: &Path<'_>, items: &[Value], field: &str, noun: &str) {
+    let ipv6 = items
+        .iter()
+        .filter(|item| text(item, field).contains(':'))
+        .count();
+    if ipv6 > 1 || items.len() - ipv6 > 1 {
+        errors.invalid(
+            path,
+            items,
+            &format!("may specify no more than one {noun} for each IP family"),
+        );
+    }
+}
+
 /// A count or a percentage, at least zero.
 pub(crate) fn count_or_percent(errors: &mut Errors, path: &Path<'_>, value: Option<&Value>) {
     match value {

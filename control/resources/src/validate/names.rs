@@ -254,6 +254,27 @@ pub fn search_domain(name: &str) -> Vec<String> {
     wrong
 }
 
+/// The `reason` of a condition.
+pub(crate) fn condition_reason(reason: &str) -> Vec<String> {
+    let is_valid = reason.starts_with(|c: char| c.is_ascii_alphabetic())
+        && !reason.ends_with([',', ':'])
+        && reason
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"_,:".contains(&b));
+    let text = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_'";
+    Vec::from_iter((!is_valid).then(|| text.to_owned()))
+}
+
+/// An identifier of the C language.
+pub(crate) fn c_identifier(name: &str) -> Vec<String> {
+    let is_valid = name.starts_with(|c: char| !c.is_ascii_digit())
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+    let text = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_'";
+    Vec::from_iter(
+        (!is_valid).then(|| rule(text, "[A-Za-z_][A-Za-z0-9_]*", &["my_name", "MY_NAME", "MyName"])),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

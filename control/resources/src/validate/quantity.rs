@@ -32,7 +32,7 @@ pub(crate) fn may_overcommit(name: &str) -> bool {
 }
 
 /// Whether a resource belongs to a domain other than Kubernetes' own.
-fn is_extended(name: &str) -> bool {
+pub(crate) fn is_extended(name: &str) -> bool {
     name.contains('/') && !name.contains("kubernetes.io/")
 }
 
@@ -122,7 +122,11 @@ fn container_amount(errors: &mut Errors, path: &Path<'_>, name: &str, value: &Va
 /// A plain list of amounts (capacity, overhead).
 pub fn amounts(errors: &mut Errors, path: &Path<'_>, object: &Value) {
     for (name, value) in entries(object, "") {
-        errors.invalid_each(&path.key(name), name, names::qualified_name(name));
-        amount(errors, &path.key(name), value);
+        if let Some(amount) = amount(errors, &path.key(name), value)
+            && !amount.is_whole()
+            && (is_extended(name) || name == "pods")
+        {
+            errors.invalid(&path.key(name), amount.to_string(), "must be an integer");
+        }
     }
 }

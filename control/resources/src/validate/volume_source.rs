@@ -95,12 +95,11 @@ pub(crate) fn check(
     }
 }
 
-/// Validates the `driver` of a CSI source.
-pub(crate) fn csi_driver(errors: &mut Errors, path: &Path<'_>, source: &Value) {
-    if text(source, "driver").len() > names::LABEL_MAX {
-        errors.too_long(&path.field("driver"), names::LABEL_MAX);
-    }
-    fields::name(errors, path, source, "driver", |name| {
+/// Validates the name of a driver in `field`.
+pub(crate) fn driver(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str) {
+    super::required_text(errors, path, object, field);
+    fields::no_longer(errors, path, object, field, names::LABEL_MAX);
+    fields::formatted(errors, path, object, field, |name| {
         names::dns1123_subdomain(&name.to_lowercase())
     });
 }

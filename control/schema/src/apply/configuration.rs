@@ -13,7 +13,7 @@ use crate::{Layout, PatchError};
 /// Merges `configuration` into `object` by the rules of server-side apply. Leaves `managedFields` as they are.
 ///
 /// # Errors
-/// `BadRequest` if the configuration does not fit the schema, or if it would replace an atomic list, map or struct,
+/// `Schema` if the configuration does not fit the schema; `BadRequest` if it would replace an atomic list, map or struct,
 /// which would drop the values that it does not name.
 pub fn merge_configuration(
     object: &Value,
@@ -30,7 +30,7 @@ pub fn merge_configuration(
             "may not mutate atomic arrays, maps or structs: {path}"
         )));
     }
-    Ok(walk::merge(Some(object), Some(configuration), shape).unwrap_or_default())
+    Ok(walk::merge(Some(object), configuration, shape))
 }
 
 /// The path of the first atomic value in `old` that `new` replaces.

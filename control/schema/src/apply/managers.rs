@@ -73,6 +73,7 @@ impl Entry {
             "Update" => Operation::Update,
             _ => return None,
         };
+        text("fieldsType").filter(|name| *name == "FieldsV1")?;
         let set = match value.get("fieldsV1") {
             None | Some(Value::Null) => FieldSet::default(),
             Some(fields) => FieldSet::from_json(fields)?,
@@ -80,7 +81,7 @@ impl Entry {
         Some(Entry {
             manager: text("manager").unwrap_or_default().to_owned(),
             operation,
-            api_version: text("apiVersion").unwrap_or_default().to_owned(),
+            api_version: text("apiVersion")?.to_owned(),
             subresource: text("subresource").unwrap_or_default().to_owned(),
             time: text("time").map(str::to_owned),
             set,

@@ -6,6 +6,7 @@
 //!
 //! Source: "Server-Side Apply" in the Kubernetes documentation.
 
+mod compare;
 mod configuration;
 mod managers;
 mod set;
@@ -14,7 +15,8 @@ mod walk;
 
 use serde_json::Value;
 
-use crate::{FieldConflict, Layout, PatchError, Type, Writer};
+use crate::{FieldConflict, Layout, PatchError, Writer};
+use compare::{compare, made};
 pub use configuration::merge_configuration;
 use managers::{Entry, Operation};
 use set::FieldSet;
@@ -51,8 +53,8 @@ const UNOWNED_METADATA: &[&str] = &[
 /// the sub-resource `status`; the caller resets what the sub-resource may not change.
 ///
 /// # Errors
-/// `Conflicts` when another manager owns a field that would change and `force` is false; `BadRequest` for lists
-/// with duplicate keys, fields the schema does not have, or a configuration that carries managedFields.
+/// `Conflicts` when another manager owns a field that would change and `force` is false; `Schema` for duplicate keys,
+/// wrong types and undeclared fields; `BadRequest` for a configuration that carries managedFields.
 pub fn apply<'a>(
     live: Option<&Value>,
     applied: &Value,
@@ -75,11 +77,10 @@ pub fn apply<'a>(
     let live = live.as_ref();
     let mut entries = managers::parse(managed.as_ref()).unwrap_or_default();
     if entries.is_empty() && live.is_some() {
-        let owned = scope.owned(walk::compare(None, live, shape).changed);
+        let owned = scope.owned(compare(Some(&zero(layout)), live, shape).changed);
         if !owned.is_empty() {
             let before = Writer {
                 manager: BEFORE_FIRST_APPLY,
-                subresource: "",
                 ..*writer
             };
             entries.push(Entry::new(&before, Operation::Update, owned));
@@ -94,34 +95,30 @@ pub fn apply<'a>(
         .position(|entry| entry.same_owner(&mine))
         .map(|at| entries.remove(at));
 
-    let mut merged = walk::merge(live, Some(applied), shape).unwrap_or_default();
+    let mut merged = walk::merge(live, applied, shape);
     if let Some(last) = &last {
         let mut held = named;
         entries.iter().for_each(|entry| held.union(&entry.set));
         merged = without_former(merged, &last.set, &held, shape);
     }
 
-    let delta = walk::compare(live, Some(&merged), shape);
-    let (mut changed, removed) = (scope.owned(delta.changed), scope.owned(delta.removed));
-    if let Layout::BuiltIn(ty) = layout
-        && entries
-            .iter()
-            .any(|entry| !entry.set.intersection(&changed).is_empty())
-    {
-        changed = changed.intersection(&canonical_changes(live, &merged, ty));
-    }
+    let delta = compare(live, Some(&merged), shape);
+    let (changed, removed) = (scope.owned(delta.changed), scope.owned(delta.removed));
+
     if !force {
         refuse_conflicts(&entries, &changed, live, shape, writer)?;
     }
     managers::give_up(&mut entries, &changed);
     managers::give_up(&mut entries, &removed);
-    if let Some(last) = last
-        && changed.is_empty()
-        && removed.is_empty()
-        && last.set == mine.set
-        && last.api_version == mine.api_version
-    {
-        mine.time = last.time;
+    if live == Some(&merged) {
+        mine.time = last.and_then(|last| last.time);
+    } else if let Layout::BuiltIn(ty) = layout {
+        crate::prune(&mut merged, ty).map_err(|error| {
+            PatchError::Schema(format!(
+                "failed to convert new object ({}) to proper version: {error}",
+                identity(applied)
+            ))
+        })?;
     }
     if !mine.set.is_empty() {
         entries.push(mine);
@@ -146,8 +143,9 @@ pub fn track<'a>(
     layout: impl Into<Layout<'a>>,
     writer: &Writer<'_>,
 ) -> Result<(), PatchError> {
-    let scope = Scope::new(layout.into(), writer);
-    let sent = take_managed(new);
+    let layout = layout.into();
+    let scope = Scope::new(layout, writer);
+    let sent = take_managed(new).filter(|_| writer.subresource.is_empty());
     let stored = old
         .and_then(|old| old.get("metadata"))
         .and_then(|metadata| metadata.get("managedFields"));
@@ -155,12 +153,13 @@ pub fn track<'a>(
         return Ok(());
     }
     if old.is_none() && sent.is_none() && writer.subresource.is_empty() {
-        let managed = made_by(writer, new, scope);
+        let managed = made_by(writer, new, &zero(layout), scope);
         put_managed(new, managed);
         return Ok(());
     }
-    let sent = sent.filter(|sent| writer.subresource.is_empty() && Some(sent) != stored);
-    let delta = walk::compare(old, Some(new), scope.shape);
+    let sent = sent.filter(|sent| Some(sent) != stored);
+    let zero = old.is_none().then(|| zero(layout));
+    let delta = compare(old.or(zero.as_ref()), Some(new), scope.shape);
     let (changed, removed) = (scope.owned(delta.changed), scope.owned(delta.removed));
     if sent.is_none() && changed.is_empty() && removed.is_empty() && old.is_some() {
         put_managed(new, stored.cloned());
@@ -199,18 +198,22 @@ pub fn track<'a>(
     Ok(())
 }
 
-/// Returns the `managedFields` of a new object, whose writer owns every ownable field. A comparison with an empty object gives the same
+/// Returns the `managedFields` of a new object, whose writer owns every ownable field. A comparison with `zero` gives the same
 /// at several times the cost.
-fn made_by(writer: &Writer<'_>, object: &Value, scope: Scope<'_>) -> Option<Value> {
+fn made_by(writer: &Writer<'_>, object: &Value, zero: &Value, scope: Scope<'_>) -> Option<Value> {
     let shape = scope.shape;
     let is_left_out =
         |name: &str| ["apiVersion", "kind", "metadata"].contains(&name) || scope.foreign == Some(name);
     let members = object.as_object()?.iter();
-    let mut fields = walk::made(members.filter(|(name, _)| !is_left_out(name)), shape);
+    let mut fields = made(members.filter(|(name, _)| !is_left_out(name)), zero, shape);
     if let Some(Value::Object(metadata)) = object.get("metadata") {
         let (shape, _) = shape.member("metadata");
         let is_unowned = |name: &str| UNOWNED_METADATA.iter().any(|edge| edge[2..] == *name);
-        let owned = walk::made(metadata.iter().filter(|(name, _)| !is_unowned(name)), shape);
+        let owned = made(
+            metadata.iter().filter(|(name, _)| !is_unowned(name)),
+            &Value::Null,
+            shape,
+        );
         if !owned.is_empty() {
             fields.insert("f:metadata".into(), Value::Object(owned));
         }
@@ -237,14 +240,23 @@ fn check(applied: &Value, shape: Shape<'_>) -> Result<(), PatchError> {
         [fault] => fault.clone(),
         many => format!("errors:\n  {}", many.join("\n  ")),
     };
-    let text = |value: Option<&Value>| value.and_then(Value::as_str).unwrap_or_default().to_owned();
-    let (api_version, kind) = (text(applied.get("apiVersion")), text(applied.get("kind")));
-    let slash = if api_version.contains('/') { "" } else { "/" };
-    let namespace = text(metadata.and_then(|metadata| metadata.get("namespace")));
-    let name = text(metadata.and_then(|metadata| metadata.get("name")));
-    Err(PatchError::BadRequest(format!(
-        "failed to create typed patch object ({namespace}/{name}; {slash}{api_version}, Kind={kind}): {faults}"
+    Err(PatchError::Schema(format!(
+        "failed to create typed patch object ({}): {faults}",
+        identity(applied)
     )))
+}
+
+/// Names a configuration in an error: `default/web; apps/v1, Kind=Deployment`.
+fn identity(applied: &Value) -> String {
+    let [namespace, name, api_version, kind] =
+        ["/metadata/namespace", "/metadata/name", "/apiVersion", "/kind"].map(|pointer| {
+            applied
+                .pointer(pointer)
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+        });
+    let slash = if api_version.contains('/') { "" } else { "/" };
+    format!("{namespace}/{name}; {slash}{api_version}, Kind={kind}")
 }
 
 /// The schema of an object, and the part of it that a write leaves to another subresource.
@@ -252,10 +264,11 @@ fn check(applied: &Value, shape: Shape<'_>) -> Result<(), PatchError> {
 struct Scope<'a> {
     shape: Shape<'a>,
     foreign: Option<&'static str>,
+    ignored: &'a [&'a str],
 }
 
 impl<'a> Scope<'a> {
-    fn new(layout: Layout<'a>, writer: &Writer<'_>) -> Self {
+    fn new(layout: Layout<'a>, writer: &Writer<'a>) -> Self {
         let foreign = match (writer.subresource, layout) {
             ("status", _) => Some("spec"),
             ("approval", _) => None,
@@ -265,13 +278,14 @@ impl<'a> Scope<'a> {
         Self {
             shape: layout.into(),
             foreign,
+            ignored: writer.ignored,
         }
     }
 
     /// `set` without the fields that this write does not reach.
     fn written(self, mut set: FieldSet) -> FieldSet {
-        if let Some(name) = self.foreign {
-            set.cut(&set::field_edge(name));
+        for path in self.foreign.iter().chain(self.ignored) {
+            set.cut_path(path);
         }
         set
     }
@@ -320,14 +334,13 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<
     ))
 }
 
-/// Returns the fields that differ once `merged` is in canonical form. A zero value that is stored as an absent field
-/// changes nothing, so it conflicts with no other manager.
-fn canonical_changes(live: Option<&Value>, merged: &Value, ty: Type) -> FieldSet {
-    let mut canonical = merged.clone();
-    crate::canonicalize(&mut canonical, ty);
-    let mut delta = walk::compare(live, Some(&canonical), Layout::from(ty).into());
-    delta.changed.union(&delta.removed);
-    delta.changed
+/// Returns the object that a create is compared with. Nobody owns its fields.
+fn zero(layout: Layout<'_>) -> Value {
+    let mut zero = Value::Object(serde_json::Map::new());
+    if let Layout::BuiltIn(ty) = layout {
+        crate::canonicalize(&mut zero, ty);
+    }
+    zero
 }
 
 fn refuse_conflicts(
@@ -378,7 +391,7 @@ fn applied_by_client(live: Option<&Value>, shape: Shape<'_>, writer: &Writer<'_>
         return None;
     }
     let mut set = walk::field_set(&applied, shape);
-    set.subtract(&walk::compare(Some(&applied), live, shape).changed);
+    set.subtract(&compare(Some(&applied), live, shape).changed);
     Some(set)
 }
 
@@ -391,7 +404,7 @@ fn refresh_last_applied(merged: &mut Value, applied: &Value) {
     else {
         return;
     };
-    if !annotations.contains_key(LAST_APPLIED) {
+    if annotations.get(LAST_APPLIED).is_none_or(|text| text == "") {
         return;
     }
     let mut applied = applied.clone();

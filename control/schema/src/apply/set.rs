@@ -77,6 +77,17 @@ impl FieldSet {
         self.children.remove(edge);
     }
 
+    /// Removes the field at a dotted path with its subtree.
+    pub(super) fn cut_path(&mut self, path: &str) {
+        let (name, rest) = path.split_once('.').unwrap_or((path, ""));
+        if let Some((edge, mut child)) = self.children.remove_entry(&field_edge(name))
+            && !rest.is_empty()
+        {
+            child.cut_path(rest);
+            self.push(edge, child);
+        }
+    }
+
     /// Reads `fieldsV1`; `None`: malformed.
     pub(super) fn from_json(value: &Value) -> Option<FieldSet> {
         let mut set = FieldSet::default();

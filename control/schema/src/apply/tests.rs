@@ -10,6 +10,7 @@ fn writer<'a>(manager: &'a str, time: &'a str) -> Writer<'a> {
         subresource: "",
         api_version: "apps/v1",
         time,
+        ignored: &[],
     }
 }
 
@@ -505,6 +506,7 @@ fn an_update_of_a_pod_status_is_cheap() {
             subresource: "",
             api_version: "v1",
             time,
+            ignored: &[],
         },
     )
     .unwrap();
@@ -513,6 +515,7 @@ fn an_update_of_a_pod_status_is_cheap() {
         subresource: "status",
         api_version: "v1",
         time,
+        ignored: &[],
     };
     let rounds = 200_u32;
     let started = std::time::Instant::now();

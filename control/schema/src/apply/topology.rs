@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{
     Layout, Type,
-    facts::{self, ListKind, REQUIRED},
+    facts::{self, ALWAYS, ListKind, NULL},
     structural::{self, Kind, ListType, UNKNOWN},
 };
 
@@ -33,27 +33,6 @@ pub(super) struct List<'a> {
     of: Shape<'a>,
 }
 
-/// A declared field of an object, as opposed to an entry of a map.
-#[derive(Clone, Copy)]
-pub(super) struct Field {
-    /// Go keeps it by value, so it exists even in an empty object and no manager adds or removes it.
-    pub(super) is_always_there: bool,
-}
-
-/// Fields that Go keeps by value although they are not required.
-const ALWAYS_THERE: &[&str] = &[
-    "daemonEndpoints",
-    "jobTemplate",
-    "loadBalancer",
-    "metadata",
-    "nodeInfo",
-    "spec",
-    "status",
-    "strategy",
-    "template",
-    "updateStrategy",
-];
-
 /// The shape of a value that nothing is known about.
 pub(super) const ANY: Shape<'static> = Shape::BuiltIn(facts::Shape::Any(""));
 
@@ -80,7 +59,7 @@ impl<'a> Shape<'a> {
                 facts::Shape::Granular(_) => Node::Object,
                 facts::Shape::Map(map) if !map.atomic => Node::Object,
                 facts::Shape::List(list) if !matches!(list.kind, ListKind::Atomic) => items(),
-                facts::Shape::Any(_) if value.is_object() => Node::Object,
+                facts::Shape::Any("") if value.is_object() => Node::Object,
                 _ => Node::Leaf,
             },
             Self::Custom(schema) => match schema.kind {
@@ -92,26 +71,20 @@ impl<'a> Shape<'a> {
         }
     }
 
-    /// The shape of a member, and its field if the schema declares it by name.
-    pub(super) fn member(self, name: &str) -> (Self, Option<Field>) {
-        let field = |is_always_there| Some(Field { is_always_there });
+    /// The shape of a member, and whether the schema declares it by name.
+    pub(super) fn member(self, name: &str) -> (Self, bool) {
         match self {
-            Self::BuiltIn(facts::Shape::Object(of) | facts::Shape::Granular(of)) => match of.field(name) {
-                Some(known) => (
-                    Self::BuiltIn(known.shape),
-                    field(known.flags & REQUIRED != 0 || ALWAYS_THERE.contains(&name)),
-                ),
-                None => (ANY, None),
-            },
-            Self::BuiltIn(facts::Shape::Map(map)) => (Self::BuiltIn(map.values), None),
-            Self::BuiltIn(_) => (ANY, None),
+            Self::BuiltIn(facts::Shape::Map(map)) => (Self::BuiltIn(map.values), false),
+            Self::BuiltIn(shape) => shape
+                .member(name)
+                .map_or((ANY, false), |shape| (Self::BuiltIn(shape), true)),
             Self::Custom(schema) => match (name, schema.property(name)) {
-                ("metadata", _) if schema.embedded => (Layout::from(Type::object_meta()).into(), field(true)),
-                ("apiVersion" | "kind", _) if schema.embedded => (ANY, field(false)),
-                (_, Some(property)) => (Self::Custom(property), field(false)),
+                ("metadata", _) if schema.embedded => (Layout::from(Type::object_meta()).into(), true),
+                ("apiVersion" | "kind", _) if schema.embedded => (ANY, true),
+                (_, Some(property)) => (Self::Custom(property), true),
                 (_, None) => (
                     Self::Custom(schema.additional.as_deref().unwrap_or(&UNKNOWN)),
-                    None,
+                    false,
                 ),
             },
         }
@@ -134,14 +107,33 @@ impl<'a> Shape<'a> {
         )
     }
 
-    /// Whether applying null leaves `live` alone, apart from what its manager gives up.
-    pub(super) fn ignores_null(self, live: &Value) -> bool {
-        matches!(self, Self::Custom(schema) if !schema.nullable) && !matches!(self.node(live), Node::Leaf)
+    /// Returns the name of the expected type if `value` has another. Validation checks the scalars of a custom resource.
+    pub(super) fn mismatch(self, value: &Value) -> Option<&'static str> {
+        use facts::Shape as Fact;
+        let (fits, expected) = match (self, self.node(value)) {
+            (_, Node::Object) | (Self::BuiltIn(Fact::Object(_) | Fact::Map(_)), _) => {
+                (value.is_object(), "map")
+            }
+            (_, Node::Items(_)) | (Self::BuiltIn(Fact::List(_)), _) => (value.is_array(), "list"),
+            (Self::BuiltIn(Fact::String | Fact::Bytes), _) => (value.is_string(), "string"),
+            (Self::BuiltIn(Fact::Bool), _) => (value.is_boolean(), "boolean"),
+            (Self::BuiltIn(Fact::Int32 | Fact::Int64 | Fact::Number), _) => {
+                (value.is_number(), "numeric (int or float)")
+            }
+            _ => return None,
+        };
+        (!fits && !value.is_null()).then_some(expected)
     }
 
-    /// Whether null is a value here, and not a way to remove one. In a custom resource, defaulting and validation see it.
-    pub(super) fn keeps_null(self) -> bool {
-        matches!(self, Self::Custom(_))
+    /// Whether applying null leaves `live` alone, apart from what its manager gives up.
+    pub(super) fn ignores_null(self, live: &Value) -> bool {
+        let has_content =
+            live.as_object().is_some_and(|members| !members.is_empty()) || live.get(0).is_some();
+        let may_keep = match self {
+            Self::BuiltIn(_) => has_content,
+            Self::Custom(schema) => !schema.nullable,
+        };
+        may_keep && !matches!(self.node(live), Node::Leaf)
     }
 }
 
@@ -151,8 +143,21 @@ impl<'a> List<'a> {
         match self.of {
             Shape::BuiltIn(facts::Shape::List(facts::List {
                 kind: ListKind::Keyed(keys),
-                ..
-            })) => Some(keys.iter().map(|key| (key.0, key.1.map(Value::from))).collect()),
+                items,
+            })) => {
+                let zero = |name| match items {
+                    facts::Shape::Object(of) => of
+                        .field(name)
+                        .filter(|field| field.flags & (ALWAYS | NULL) == ALWAYS)
+                        .map(|field| crate::decode::zero(field.shape)),
+                    _ => None,
+                };
+                Some(
+                    keys.iter()
+                        .map(|key| (key.0, key.1.map(Value::from).or_else(|| zero(key.0))))
+                        .collect(),
+                )
+            }
             Shape::Custom(structural::Node {
                 list_type: ListType::Map(keys),
                 items,

@@ -1,14 +1,14 @@
-//! Schema-guided walks over objects: listing, comparing, merging and removing fields.
+//! Schema-guided walks over objects: listing, checking, merging and removing fields.
 //!
 //! Source: the merge strategy section of "Server-Side Apply" in the Kubernetes documentation; the behaviour at the
 //! edges (empty containers, order of merged lists) is that of the structured-merge-diff library Kubernetes uses.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
 use super::set::{FieldSet, extend_path, field_edge, key_edge, print_edge, push_json};
-use super::topology::{ANY, Field, List, Node, Shape};
+use super::topology::{ANY, List, Node, Shape};
 
 /// The most faults that are reported of one configuration.
 const MAX_FAULTS: usize = 100;
@@ -48,7 +48,7 @@ pub(super) fn item_edge(list: List<'_>, item: &Value) -> Result<String, String> 
 }
 
 /// The edges of all items; `None`: some item has none, so the list is taken as a whole.
-fn item_edges(list: List<'_>, items: &[Value]) -> Option<Vec<String>> {
+pub(super) fn item_edges(list: List<'_>, items: &[Value]) -> Option<Vec<String>> {
     items.iter().map(|item| item_edge(list, item).ok()).collect()
 }
 
@@ -64,10 +64,10 @@ pub(super) fn field_set(value: &Value, shape: Shape<'_>) -> FieldSet {
     match (shape.node(value), value) {
         (Node::Object, Value::Object(object)) => {
             for (name, value) in object {
-                let (shape, field) = shape.member(name);
+                let (shape, is_declared) = shape.member(name);
                 let mut child = field_set(value, shape);
                 let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
-                child.member |= empty || field.is_none();
+                child.member |= empty || !is_declared;
                 set.push(field_edge(name), child);
             }
         }
@@ -86,190 +86,22 @@ pub(super) fn field_set(value: &Value, shape: Shape<'_>) -> FieldSet {
     set
 }
 
-/// The difference between two values.
-#[derive(Default)]
-pub(super) struct Delta {
-    /// Added or modified.
-    pub(super) changed: FieldSet,
-    pub(super) removed: FieldSet,
-}
-
-/// Returns the `fieldsV1` of the creator of these members. Equals [`compare`] with an empty object, without
-/// intermediate sets.
-pub(super) fn made<'a>(
-    members: impl Iterator<Item = (&'a String, &'a Value)>,
-    shape: Shape<'_>,
-) -> Map<String, Value> {
-    let mut made = Map::new();
-    for (name, value) in members {
-        let (shape, field) = shape.member(name);
-        if let Some(below) = made_value(value, shape, field) {
-            made.insert(field_edge(name), below);
-        }
-    }
-    made
-}
-
-fn made_value(value: &Value, shape: Shape<'_>, field: Option<Field>) -> Option<Value> {
-    let below = match (shape.node(value), value) {
-        (_, Value::Null) => return None,
-        (Node::Object, Value::Object(object)) if !object.is_empty() => Some(made(object.iter(), shape)),
-        (Node::Items(list), Value::Array(items)) if !items.is_empty() => made_items(items, list),
-        _ => None,
-    };
-    let is_owned = below.is_none() || !field.is_some_and(|field| field.is_always_there);
-    let mut below = below.unwrap_or_default();
-    if is_owned && !below.is_empty() {
-        below.insert(".".into(), Value::Object(Map::new()));
-    }
-    (is_owned || !below.is_empty()).then_some(Value::Object(below))
-}
-
-/// `None`: the list is owned as a whole.
-fn made_items(items: &[Value], list: List<'_>) -> Option<Map<String, Value>> {
-    let mut made = Map::new();
-    for (edge, item) in item_edges(list, items)?.into_iter().zip(items) {
-        // Of those with the same key the first one counts.
-        if !made.contains_key(&edge)
-            && let Some(below) = made_value(item, list.items, None)
-        {
-            made.insert(edge, below);
-        }
-    }
-    Some(made)
-}
-
-/// Compares `old` with `new`.
-pub(super) fn compare(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>) -> Delta {
-    let mut delta = compare_node(old, new, shape, None);
-    delta.changed.member = false;
-    delta.removed.member = false;
-    delta
-}
-
-fn compare_node(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>, field: Option<Field>) -> Delta {
-    let (old, new) = (
-        old.filter(|value| !value.is_null()),
-        new.filter(|value| !value.is_null()),
-    );
-    let mut delta = Delta::default();
-    // Most of an object is unchanged, which a plain comparison detects far faster.
-    let Some(some) = new.or(old).filter(|_| old != new) else {
-        return delta;
-    };
-    let descended = match shape.node(some) {
-        Node::Leaf => false,
-        Node::Object => compare_objects(old, new, shape, &mut delta),
-        Node::Items(list) => compare_items(old, new, list, &mut delta),
-    };
-    let kept = descended && field.is_some_and(|field| field.is_always_there);
-    match (old, new) {
-        (None, _) => delta.changed.member = !kept,
-        (_, None) => delta.removed.member = !kept,
-        _ => delta.changed.member = !descended,
-    }
-    delta
-}
-
-/// `false`: nothing to descend into; the value counts as a leaf (that keeps "empty" apart from "not there").
-fn compare_objects(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>, delta: &mut Delta) -> bool {
-    let nothing = Map::new();
-    let (Some(old), Some(new)) = (as_map(old, &nothing), as_map(new, &nothing)) else {
-        return false;
-    };
-    if old.is_empty() && new.is_empty() {
-        return false;
-    }
-    let mut visit = |name: &String, old: Option<&Value>, new: Option<&Value>| {
-        let (shape, field) = shape.member(name);
-        let below = compare_node(old, new, shape, field);
-        if !below.changed.is_empty() {
-            delta.changed.push(field_edge(name), below.changed);
-        }
-        if !below.removed.is_empty() {
-            delta.removed.push(field_edge(name), below.removed);
-        }
-    };
-    for (name, value) in old {
-        visit(name, Some(value), new.get(name));
-    }
-    for (name, value) in new.iter().filter(|(name, _)| !old.contains_key(*name)) {
-        visit(name, None, Some(value));
-    }
-    true
-}
-
-fn as_map<'a>(value: Option<&'a Value>, nothing: &'a Map<String, Value>) -> Option<&'a Map<String, Value>> {
-    value.map_or(Some(nothing), Value::as_object)
-}
-
-fn as_list(value: Option<&Value>) -> Option<&[Value]> {
-    value.map_or(Some(&[]), |value| value.as_array().map(Vec::as_slice))
-}
-
-fn compare_items(old: Option<&Value>, new: Option<&Value>, list: List<'_>, delta: &mut Delta) -> bool {
-    let (Some(old), Some(new)) = (as_list(old), as_list(new)) else {
-        return false;
-    };
-    if old.is_empty() && new.is_empty() {
-        return false;
-    }
-    let (Some(old_edges), Some(new_edges)) = (item_edges(list, old), item_edges(list, new)) else {
-        return false;
-    };
-    let mut visit = |edge: &str, old: Option<&Value>, new: Option<&Value>| {
-        let below = compare_node(old, new, list.items, None);
-        if !below.changed.is_empty() {
-            delta.changed.push(edge.to_owned(), below.changed);
-        }
-        if !below.removed.is_empty() {
-            delta.removed.push(edge.to_owned(), below.removed);
-        }
-    };
-    let (in_old, in_new) = (positions(&old_edges), positions(&new_edges));
-    for (edge, at) in &in_old {
-        visit(edge, Some(&old[*at]), in_new.get(edge).map(|at| &new[*at]));
-    }
-    for (edge, at) in in_new.iter().filter(|(edge, _)| !in_old.contains_key(*edge)) {
-        visit(edge, None, Some(&new[*at]));
-    }
-    true
-}
-
-/// Merges the configuration `new` into `old`. Nothing is removed but what `new` sets to null.
-pub(super) fn merge(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>) -> Option<Value> {
-    let Some(new) = new else { return old.cloned() };
+/// Merges the configuration `new` into `old`.
+pub(super) fn merge(old: Option<&Value>, new: &Value, shape: Shape<'_>) -> Value {
     match (shape.node(new), old, new) {
-        (_, Some(old), Value::Null) if shape.ignores_null(old) => Some(old.clone()),
-        (_, _, Value::Null) => shape.keeps_null().then_some(Value::Null),
+        (_, Some(old), Value::Null) if shape.ignores_null(old) => old.clone(),
         (Node::Object, Some(Value::Object(old)), Value::Object(new)) => {
-            let mut merged = Map::new();
-            for (name, value) in old {
-                let (shape, _) = shape.member(name);
-                if let Some(value) = merge(Some(value), new.get(name), shape) {
-                    merged.insert(name.clone(), value);
-                }
-            }
-            for (name, value) in new.iter().filter(|(name, _)| !old.contains_key(*name)) {
-                if let Some(value) = merge(None, Some(value), shape.member(name).0) {
-                    merged.insert(name.clone(), value);
-                }
-            }
-            Some(Value::Object(merged))
+            let kept = old
+                .iter()
+                .filter(|(name, _)| !new.contains_key(*name))
+                .map(|(name, value)| (name.clone(), value.clone()));
+            let applied = new
+                .iter()
+                .map(|(name, value)| (name.clone(), merge(old.get(name), value, shape.member(name).0)));
+            kept.chain(applied).collect()
         }
-        (Node::Object, None, Value::Object(new)) => {
-            let members = new.iter().filter_map(|(name, value)| {
-                merge(None, Some(value), shape.member(name).0).map(|value| (name.clone(), value))
-            });
-            Some(Value::Object(members.collect()))
-        }
-        (Node::Items(list), Some(Value::Array(old)), Value::Array(new)) => Some(merge_items(old, new, list)),
-        (Node::Items(list), None, Value::Array(new)) => Some(Value::Array(
-            new.iter()
-                .filter_map(|item| merge(None, Some(item), list.items))
-                .collect(),
-        )),
-        _ => Some(new.clone()),
+        (Node::Items(list), Some(Value::Array(old)), Value::Array(new)) => merge_items(old, new, list),
+        _ => new.clone(),
     }
 }
 
@@ -287,7 +119,7 @@ fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
         if left < old.len() && right < new.len() {
             let edge = &old_edges[left];
             if *edge == new_edges[right] {
-                merged.extend(merge(Some(&old[left]), Some(&new[right]), list.items));
+                merged.push(merge(Some(&old[left]), &new[right], list.items));
                 left += 1;
                 right += 1;
                 next_shared = shared.next();
@@ -306,9 +138,9 @@ fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
         }
         if right < new.len() {
             let edge = &new_edges[right];
-            merged.extend(merge(
+            merged.push(merge(
                 in_old.get(edge.as_str()).map(|at| &old[*at]),
-                Some(&new[right]),
+                &new[right],
                 list.items,
             ));
             if next_shared == Some(edge) {
@@ -376,10 +208,7 @@ pub(super) fn with_named_fields(set: &FieldSet, shape: Shape<'_>) -> FieldSet {
     for (edge, child) in &set.children {
         let (below, named) = match (shape.items(), edge.strip_prefix("f:")) {
             (Some(items), _) => (items, false),
-            (None, Some(name)) => {
-                let (below, field) = shape.member(name);
-                (below, field.is_some())
-            }
+            (None, Some(name)) => shape.member(name),
             _ => (ANY, false),
         };
         let mut child = with_named_fields(child, below);
@@ -389,49 +218,51 @@ pub(super) fn with_named_fields(set: &FieldSet, shape: Shape<'_>) -> FieldSet {
     result
 }
 
-/// Returns the errors in an apply configuration: undeclared fields, and list items that are duplicated or lack a key.
+/// Returns the errors in an apply configuration: undeclared fields, wrong types, and list items that are duplicated or lack a key.
 pub(super) fn faults(value: &Value, shape: Shape<'_>) -> Vec<String> {
-    fn walk(value: &Value, shape: Shape<'_>, at: &str, faults: &mut Vec<String>) {
-        match (shape.node(value), value) {
-            (_, Value::Null) => {}
-            (Node::Object, Value::Object(object)) => {
-                for (name, value) in object {
-                    if faults.len() >= MAX_FAULTS {
-                        return;
-                    }
-                    let (below, field) = shape.member(name);
-                    if shape.is_closed() && field.is_none() {
-                        faults.push(format!("{at}.{name}: field not declared in schema"));
-                        continue;
-                    }
-                    walk(value, below, &extend_path(at, &format!(".{name}")), faults);
-                }
+    let mut faults = Vec::new();
+    find_faults(value, shape, "", &mut faults);
+    faults
+}
+
+fn find_faults(value: &Value, shape: Shape<'_>, at: &str, faults: &mut Vec<String>) {
+    if let Some(expected) = shape.mismatch(value) {
+        return faults.push(format!("{at}: expected {expected}, got {value}"));
+    }
+    let node = shape.node(value);
+    if matches!((shape, node), (Shape::Custom(_), Node::Leaf)) {
+        return;
+    }
+    for (name, value) in value.as_object().into_iter().flatten() {
+        match shape.member(name) {
+            _ if faults.len() >= MAX_FAULTS => return,
+            (_, false) if shape.is_closed() => {
+                faults.push(format!("{at}.{name}: field not declared in schema"))
             }
-            (Node::Items(list), Value::Array(items)) => {
-                let mut seen = HashMap::new();
-                for (index, item) in items.iter().enumerate() {
-                    if faults.len() >= MAX_FAULTS {
-                        return;
-                    }
-                    match item_edge(list, item) {
-                        Err(fault) => faults.push(format!("{at}: element {index}: {fault}")),
-                        Ok(edge) => {
-                            let printed = print_edge(&edge);
-                            if seen.insert(edge, ()).is_some() {
-                                faults.push(format!("{at}: duplicate entries for key {printed}"));
-                                continue;
-                            }
-                            walk(item, list.items, &extend_path(at, &printed), faults);
-                        }
-                    }
-                }
-            }
-            (Node::Object, other) => faults.push(format!("{at}: expected map, got {other}")),
-            (Node::Items(_), other) => faults.push(format!("{at}: expected list, got {other}")),
-            (Node::Leaf, _) => {}
+            (below, _) => find_faults(value, below, &extend_path(at, &format!(".{name}")), faults),
         }
     }
-    let mut faults_found = Vec::new();
-    walk(value, shape, "", &mut faults_found);
-    faults_found
+    let mut seen = HashSet::new();
+    for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+        let step = match node {
+            _ if faults.len() >= MAX_FAULTS => return,
+            Node::Items(list) => {
+                match item_edge(list, item).map(|edge| (print_edge(&edge), seen.insert(edge))) {
+                    Ok((step, true)) => Ok(step),
+                    Ok((step, false)) => Err(format!("duplicate entries for key {step}")),
+                    Err(fault) => Err(format!("element {index}: {fault}")),
+                }
+            }
+            _ => Ok(format!("[{index}]")),
+        };
+        match step {
+            Ok(step) => find_faults(
+                item,
+                shape.items().unwrap_or(ANY),
+                &extend_path(at, &step),
+                faults,
+            ),
+            Err(fault) => faults.push(format!("{at}: {fault}")),
+        }
+    }
 }

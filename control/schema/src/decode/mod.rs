@@ -194,7 +194,14 @@ impl Seed<'_> {
     }
 
     fn time(self, text: String, micros: bool) -> Value {
-        let Ok(time) = text.parse::<jiff::Timestamp>() else {
+        let digits = text
+            .split_once('.')
+            .map(|(_, fraction)| fraction.bytes().take_while(u8::is_ascii_digit).count());
+        let Some(time) = text
+            .parse::<jiff::Timestamp>()
+            .ok()
+            .filter(|_| !micros || digits == Some(6))
+        else {
             let layout = if micros {
                 "2006-01-02T15:04:05.000000Z07:00"
             } else {

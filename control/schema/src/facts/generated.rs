@@ -2,7 +2,7 @@
 
 use super::Shape::*;
 use super::{Field as F, Key as K, List as L, ListKind::*, Map as M, Struct as S};
-use super::{ALWAYS, MERGE, OMIT_ZERO, REPLACE, REQUIRED, RETAIN};
+use super::{ALWAYS, MERGE, NULL, OMIT_ZERO, REPLACE, REQUIRED, RETAIN};
 
 static ADMISSIONREGISTRATION_V1_APPLY_CONFIGURATION: S = S {
     name: "io.k8s.api.admissionregistration.v1.ApplyConfiguration", atomic: false,
@@ -77,7 +77,7 @@ static ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_BINDING_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyBindingList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_BINDING), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_BINDING), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -96,7 +96,7 @@ static ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -118,7 +118,7 @@ static ADMISSIONREGISTRATION_V1_MUTATING_ADMISSION_POLICY_SPEC: S = S {
 static ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhook", atomic: false,
     fields: &[
-    F { name: "admissionReviewVersions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "admissionReviewVersions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "clientConfig", shape: Object(&ADMISSIONREGISTRATION_V1_WEBHOOK_CLIENT_CONFIG), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "failurePolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "matchConditions", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MATCH_CONDITION), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
@@ -128,7 +128,7 @@ static ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK: S = S {
     F { name: "objectSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "reinvocationPolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "rules", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_RULE_WITH_OPERATIONS), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "sideEffects", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "sideEffects", shape: String, flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "timeoutSeconds", shape: Int32, flags: 0, merge_key: "" },
     ],
 };
@@ -147,7 +147,7 @@ static ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK_CONFIGURATION_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhookConfigurationList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK_CONFIGURATION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MUTATING_WEBHOOK_CONFIGURATION), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -245,7 +245,7 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING_LIST: S = S 
     name: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyBindingList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_BINDING), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -265,7 +265,7 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -296,7 +296,7 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_ADMISSION_POLICY_STATUS: S = S {
 static ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhook", atomic: false,
     fields: &[
-    F { name: "admissionReviewVersions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "admissionReviewVersions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "clientConfig", shape: Object(&ADMISSIONREGISTRATION_V1_WEBHOOK_CLIENT_CONFIG), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "failurePolicy", shape: String, flags: 0, merge_key: "" },
     F { name: "matchConditions", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_MATCH_CONDITION), kind: Keyed(&[K("name", None)]) }), flags: MERGE, merge_key: "name" },
@@ -305,7 +305,7 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK: S = S {
     F { name: "namespaceSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "objectSelector", shape: Object(&META_V1_LABEL_SELECTOR), flags: 0, merge_key: "" },
     F { name: "rules", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_RULE_WITH_OPERATIONS), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "sideEffects", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "sideEffects", shape: String, flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "timeoutSeconds", shape: Int32, flags: 0, merge_key: "" },
     ],
 };
@@ -324,7 +324,7 @@ static ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK_CONFIGURATION_LIST: S = S {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfigurationList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK_CONFIGURATION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&ADMISSIONREGISTRATION_V1_VALIDATING_WEBHOOK_CONFIGURATION), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -372,7 +372,7 @@ static APPS_V1_CONTROLLER_REVISION_LIST: S = S {
     name: "io.k8s.api.apps.v1.ControllerRevisionList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&APPS_V1_CONTROLLER_REVISION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&APPS_V1_CONTROLLER_REVISION), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -404,7 +404,7 @@ static APPS_V1_DAEMON_SET_LIST: S = S {
     name: "io.k8s.api.apps.v1.DaemonSetList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&APPS_V1_DAEMON_SET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&APPS_V1_DAEMON_SET), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -415,7 +415,7 @@ static APPS_V1_DAEMON_SET_SPEC: S = S {
     fields: &[
     F { name: "minReadySeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "revisionHistoryLimit", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED, merge_key: "" },
+    F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "updateStrategy", shape: Object(&APPS_V1_DAEMON_SET_UPDATE_STRATEGY), flags: ALWAYS, merge_key: "" },
     ],
@@ -472,7 +472,7 @@ static APPS_V1_DEPLOYMENT_LIST: S = S {
     name: "io.k8s.api.apps.v1.DeploymentList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&APPS_V1_DEPLOYMENT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&APPS_V1_DEPLOYMENT), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -486,7 +486,7 @@ static APPS_V1_DEPLOYMENT_SPEC: S = S {
     F { name: "progressDeadlineSeconds", shape: Int32, flags: 0, merge_key: "" },
     F { name: "replicas", shape: Int32, flags: 0, merge_key: "" },
     F { name: "revisionHistoryLimit", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED, merge_key: "" },
+    F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "strategy", shape: Object(&APPS_V1_DEPLOYMENT_STRATEGY), flags: RETAIN | ALWAYS, merge_key: "" },
     F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
@@ -541,7 +541,7 @@ static APPS_V1_REPLICA_SET_LIST: S = S {
     name: "io.k8s.api.apps.v1.ReplicaSetList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&APPS_V1_REPLICA_SET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&APPS_V1_REPLICA_SET), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -552,7 +552,7 @@ static APPS_V1_REPLICA_SET_SPEC: S = S {
     fields: &[
     F { name: "minReadySeconds", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "replicas", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED, merge_key: "" },
+    F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: ALWAYS, merge_key: "" },
     ],
 };
@@ -620,7 +620,7 @@ static APPS_V1_STATEFUL_SET_LIST: S = S {
     name: "io.k8s.api.apps.v1.StatefulSetList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&APPS_V1_STATEFUL_SET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&APPS_V1_STATEFUL_SET), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -650,7 +650,7 @@ static APPS_V1_STATEFUL_SET_SPEC: S = S {
     F { name: "podManagementPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "replicas", shape: Int32, flags: 0, merge_key: "" },
     F { name: "revisionHistoryLimit", shape: Int32, flags: 0, merge_key: "" },
-    F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED, merge_key: "" },
+    F { name: "selector", shape: Object(&META_V1_LABEL_SELECTOR), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "serviceName", shape: String, flags: ALWAYS, merge_key: "" },
     F { name: "template", shape: Object(&CORE_V1_POD_TEMPLATE_SPEC), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "updateStrategy", shape: Object(&APPS_V1_STATEFUL_SET_UPDATE_STRATEGY), flags: ALWAYS, merge_key: "" },
@@ -724,9 +724,9 @@ static AUTHENTICATION_V1_TOKEN_REQUEST_SPEC: S = S {
     name: "io.k8s.api.authentication.v1.TokenRequestSpec", atomic: false,
     fields: &[
     F { name: "attestations", shape: Map(&M { values: List(&L { items: String, kind: Atomic }), atomic: false }), flags: 0, merge_key: "" },
-    F { name: "audiences", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "boundObjectRef", shape: Object(&AUTHENTICATION_V1_BOUND_OBJECT_REFERENCE), flags: 0, merge_key: "" },
-    F { name: "expirationSeconds", shape: Int64, flags: 0, merge_key: "" },
+    F { name: "audiences", shape: List(&L { items: String, kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
+    F { name: "boundObjectRef", shape: Object(&AUTHENTICATION_V1_BOUND_OBJECT_REFERENCE), flags: ALWAYS | NULL, merge_key: "" },
+    F { name: "expirationSeconds", shape: Int64, flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -816,7 +816,7 @@ static AUTHORIZATION_V1_NON_RESOURCE_RULE: S = S {
     name: "io.k8s.api.authorization.v1.NonResourceRule", atomic: false,
     fields: &[
     F { name: "nonResourceURLs", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "verbs", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "verbs", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -841,7 +841,7 @@ static AUTHORIZATION_V1_RESOURCE_RULE: S = S {
     F { name: "apiGroups", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "resourceNames", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "resources", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "verbs", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "verbs", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -920,8 +920,8 @@ static AUTHORIZATION_V1_SUBJECT_RULES_REVIEW_STATUS: S = S {
     fields: &[
     F { name: "evaluationError", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "incomplete", shape: Bool, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "nonResourceRules", shape: List(&L { items: Object(&AUTHORIZATION_V1_NON_RESOURCE_RULE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "resourceRules", shape: List(&L { items: Object(&AUTHORIZATION_V1_RESOURCE_RULE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "nonResourceRules", shape: List(&L { items: Object(&AUTHORIZATION_V1_NON_RESOURCE_RULE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
+    F { name: "resourceRules", shape: List(&L { items: Object(&AUTHORIZATION_V1_RESOURCE_RULE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -949,7 +949,7 @@ static AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER_LIST: S = S {
     name: "io.k8s.api.autoscaling.v1.HorizontalPodAutoscalerList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&AUTOSCALING_V1_HORIZONTAL_POD_AUTOSCALER), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1099,7 +1099,7 @@ static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_LIST: S = S {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1120,7 +1120,7 @@ static AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_STATUS: S = S {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerStatus", atomic: false,
     fields: &[
     F { name: "conditions", shape: List(&L { items: Object(&AUTOSCALING_V2_HORIZONTAL_POD_AUTOSCALER_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: MERGE, merge_key: "type" },
-    F { name: "currentMetrics", shape: List(&L { items: Object(&AUTOSCALING_V2_METRIC_STATUS), kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "currentMetrics", shape: List(&L { items: Object(&AUTOSCALING_V2_METRIC_STATUS), kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     F { name: "currentReplicas", shape: Int32, flags: OMIT_ZERO, merge_key: "" },
     F { name: "desiredReplicas", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "lastScaleTime", shape: Time, flags: 0, merge_key: "" },
@@ -1244,7 +1244,7 @@ static BATCH_V1_CRON_JOB_LIST: S = S {
     name: "io.k8s.api.batch.v1.CronJobList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&BATCH_V1_CRON_JOB), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&BATCH_V1_CRON_JOB), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1300,7 +1300,7 @@ static BATCH_V1_JOB_LIST: S = S {
     name: "io.k8s.api.batch.v1.JobList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&BATCH_V1_JOB), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&BATCH_V1_JOB), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1367,7 +1367,7 @@ static BATCH_V1_JOB_TEMPLATE_SPEC: S = S {
 static BATCH_V1_POD_FAILURE_POLICY: S = S {
     name: "io.k8s.api.batch.v1.PodFailurePolicy", atomic: false,
     fields: &[
-    F { name: "rules", shape: List(&L { items: Object(&BATCH_V1_POD_FAILURE_POLICY_RULE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "rules", shape: List(&L { items: Object(&BATCH_V1_POD_FAILURE_POLICY_RULE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -1376,7 +1376,7 @@ static BATCH_V1_POD_FAILURE_POLICY_ON_EXIT_CODES_REQUIREMENT: S = S {
     fields: &[
     F { name: "containerName", shape: String, flags: 0, merge_key: "" },
     F { name: "operator", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "values", shape: List(&L { items: Int32, kind: Set }), flags: REQUIRED, merge_key: "" },
+    F { name: "values", shape: List(&L { items: Int32, kind: Set }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -1400,7 +1400,7 @@ static BATCH_V1_POD_FAILURE_POLICY_RULE: S = S {
 static BATCH_V1_SUCCESS_POLICY: S = S {
     name: "io.k8s.api.batch.v1.SuccessPolicy", atomic: false,
     fields: &[
-    F { name: "rules", shape: List(&L { items: Object(&BATCH_V1_SUCCESS_POLICY_RULE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "rules", shape: List(&L { items: Object(&BATCH_V1_SUCCESS_POLICY_RULE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -1447,7 +1447,7 @@ static CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_LIST: S = S {
     name: "io.k8s.api.certificates.v1.CertificateSigningRequestList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1459,7 +1459,7 @@ static CERTIFICATES_V1_CERTIFICATE_SIGNING_REQUEST_SPEC: S = S {
     F { name: "expirationSeconds", shape: Int32, flags: 0, merge_key: "" },
     F { name: "extra", shape: Map(&M { values: List(&L { items: String, kind: Atomic }), atomic: false }), flags: 0, merge_key: "" },
     F { name: "groups", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "request", shape: Bytes, flags: REQUIRED, merge_key: "" },
+    F { name: "request", shape: Bytes, flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "signerName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "uid", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "usages", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
@@ -1565,7 +1565,7 @@ static CERTIFICATES_V1BETA1_CLUSTER_TRUST_BUNDLE_LIST: S = S {
     name: "io.k8s.api.certificates.v1beta1.ClusterTrustBundleList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CERTIFICATES_V1BETA1_CLUSTER_TRUST_BUNDLE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CERTIFICATES_V1BETA1_CLUSTER_TRUST_BUNDLE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1594,7 +1594,7 @@ static CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_LIST: S = S {
     name: "io.k8s.api.certificates.v1beta1.PodCertificateRequestList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1606,14 +1606,14 @@ static CERTIFICATES_V1BETA1_POD_CERTIFICATE_REQUEST_SPEC: S = S {
     F { name: "maxExpirationSeconds", shape: Int32, flags: 0, merge_key: "" },
     F { name: "nodeName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "nodeUID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "pkixPublicKey", shape: Bytes, flags: 0, merge_key: "" },
+    F { name: "pkixPublicKey", shape: Bytes, flags: ALWAYS | NULL, merge_key: "" },
     F { name: "podName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "podUID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "proofOfPossession", shape: Bytes, flags: 0, merge_key: "" },
+    F { name: "proofOfPossession", shape: Bytes, flags: ALWAYS | NULL, merge_key: "" },
     F { name: "serviceAccountName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "serviceAccountUID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "signerName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "stubPKCS10Request", shape: Bytes, flags: REQUIRED, merge_key: "" },
+    F { name: "stubPKCS10Request", shape: Bytes, flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "unverifiedUserAnnotations", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
     ],
 };
@@ -1643,7 +1643,7 @@ static COORDINATION_V1_LEASE_LIST: S = S {
     name: "io.k8s.api.coordination.v1.LeaseList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&COORDINATION_V1_LEASE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&COORDINATION_V1_LEASE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1676,7 +1676,7 @@ static COORDINATION_V1BETA1_LEASE_CANDIDATE_LIST: S = S {
     name: "io.k8s.api.coordination.v1beta1.LeaseCandidateList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&COORDINATION_V1BETA1_LEASE_CANDIDATE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&COORDINATION_V1BETA1_LEASE_CANDIDATE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1746,7 +1746,7 @@ static CORE_V1_AZURE_FILE_PERSISTENT_VOLUME_SOURCE: S = S {
     fields: &[
     F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "secretNamespace", shape: String, flags: 0, merge_key: "" },
+    F { name: "secretNamespace", shape: String, flags: ALWAYS | NULL, merge_key: "" },
     F { name: "shareName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
@@ -1808,7 +1808,7 @@ static CORE_V1_CAPABILITIES: S = S {
 static CORE_V1_CEPH_FS_PERSISTENT_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.CephFSPersistentVolumeSource", atomic: false,
     fields: &[
-    F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "path", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretFile", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -1820,7 +1820,7 @@ static CORE_V1_CEPH_FS_PERSISTENT_VOLUME_SOURCE: S = S {
 static CORE_V1_CEPH_FS_VOLUME_SOURCE: S = S {
     name: "io.k8s.api.core.v1.CephFSVolumeSource", atomic: false,
     fields: &[
-    F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "path", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretFile", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -1892,7 +1892,7 @@ static CORE_V1_COMPONENT_STATUS_LIST: S = S {
     name: "io.k8s.api.core.v1.ComponentStatusList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_COMPONENT_STATUS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_COMPONENT_STATUS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -1931,7 +1931,7 @@ static CORE_V1_CONFIG_MAP_LIST: S = S {
     name: "io.k8s.api.core.v1.ConfigMapList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_CONFIG_MAP), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_CONFIG_MAP), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -2011,7 +2011,7 @@ static CORE_V1_CONTAINER_EXTENDED_RESOURCE_REQUEST: S = S {
 static CORE_V1_CONTAINER_IMAGE: S = S {
     name: "io.k8s.api.core.v1.ContainerImage", atomic: false,
     fields: &[
-    F { name: "names", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "names", shape: List(&L { items: String, kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     F { name: "sizeBytes", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
@@ -2202,7 +2202,7 @@ static CORE_V1_ENDPOINTS_LIST: S = S {
     name: "io.k8s.api.core.v1.EndpointsList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_ENDPOINTS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_ENDPOINTS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -2303,7 +2303,7 @@ static CORE_V1_EVENT_LIST: S = S {
     name: "io.k8s.api.core.v1.EventList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_EVENT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_EVENT), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -2406,7 +2406,7 @@ static CORE_V1_GRPC_ACTION: S = S {
     fields: &[
     F { name: "mode", shape: String, flags: 0, merge_key: "" },
     F { name: "port", shape: Int32, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "service", shape: String, flags: 0, merge_key: "" },
+    F { name: "service", shape: String, flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -2585,7 +2585,7 @@ static CORE_V1_LIMIT_RANGE_LIST: S = S {
     name: "io.k8s.api.core.v1.LimitRangeList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_LIMIT_RANGE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_LIMIT_RANGE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -2594,7 +2594,7 @@ static CORE_V1_LIMIT_RANGE_LIST: S = S {
 static CORE_V1_LIMIT_RANGE_SPEC: S = S {
     name: "io.k8s.api.core.v1.LimitRangeSpec", atomic: false,
     fields: &[
-    F { name: "limits", shape: List(&L { items: Object(&CORE_V1_LIMIT_RANGE_ITEM), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "limits", shape: List(&L { items: Object(&CORE_V1_LIMIT_RANGE_ITEM), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -2682,7 +2682,7 @@ static CORE_V1_NAMESPACE_LIST: S = S {
     name: "io.k8s.api.core.v1.NamespaceList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_NAMESPACE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_NAMESPACE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -2804,7 +2804,7 @@ static CORE_V1_NODE_LIST: S = S {
     name: "io.k8s.api.core.v1.NodeList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_NODE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_NODE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -2836,7 +2836,7 @@ static CORE_V1_NODE_RUNTIME_HANDLER_FEATURES: S = S {
 static CORE_V1_NODE_SELECTOR: S = S {
     name: "io.k8s.api.core.v1.NodeSelector", atomic: true,
     fields: &[
-    F { name: "nodeSelectorTerms", shape: List(&L { items: Object(&CORE_V1_NODE_SELECTOR_TERM), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "nodeSelectorTerms", shape: List(&L { items: Object(&CORE_V1_NODE_SELECTOR_TERM), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -2975,7 +2975,7 @@ static CORE_V1_PERSISTENT_VOLUME_CLAIM_LIST: S = S {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_PERSISTENT_VOLUME_CLAIM), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -3031,7 +3031,7 @@ static CORE_V1_PERSISTENT_VOLUME_LIST: S = S {
     name: "io.k8s.api.core.v1.PersistentVolumeList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_PERSISTENT_VOLUME), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_PERSISTENT_VOLUME), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -3178,7 +3178,7 @@ static CORE_V1_POD_DNS_CONFIG_OPTION: S = S {
 static CORE_V1_POD_EXTENDED_RESOURCE_CLAIM_STATUS: S = S {
     name: "io.k8s.api.core.v1.PodExtendedResourceClaimStatus", atomic: false,
     fields: &[
-    F { name: "requestMappings", shape: List(&L { items: Object(&CORE_V1_CONTAINER_EXTENDED_RESOURCE_REQUEST), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "requestMappings", shape: List(&L { items: Object(&CORE_V1_CONTAINER_EXTENDED_RESOURCE_REQUEST), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "resourceClaimName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
 };
@@ -3194,7 +3194,7 @@ static CORE_V1_POD_LIST: S = S {
     name: "io.k8s.api.core.v1.PodList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_POD), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_POD), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -3270,7 +3270,7 @@ static CORE_V1_POD_SPEC: S = S {
     F { name: "activeDeadlineSeconds", shape: Int64, flags: 0, merge_key: "" },
     F { name: "affinity", shape: Object(&CORE_V1_AFFINITY), flags: 0, merge_key: "" },
     F { name: "automountServiceAccountToken", shape: Bool, flags: 0, merge_key: "" },
-    F { name: "containers", shape: List(&L { items: Object(&CORE_V1_CONTAINER), kind: Keyed(&[K("name", None)]) }), flags: REQUIRED | MERGE, merge_key: "name" },
+    F { name: "containers", shape: List(&L { items: Object(&CORE_V1_CONTAINER), kind: Keyed(&[K("name", None)]) }), flags: REQUIRED | MERGE | ALWAYS | NULL, merge_key: "name" },
     F { name: "dnsConfig", shape: Object(&CORE_V1_POD_DNS_CONFIG), flags: 0, merge_key: "" },
     F { name: "dnsPolicy", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "enableServiceLinks", shape: Bool, flags: 0, merge_key: "" },
@@ -3355,7 +3355,7 @@ static CORE_V1_POD_TEMPLATE_LIST: S = S {
     name: "io.k8s.api.core.v1.PodTemplateList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_POD_TEMPLATE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_POD_TEMPLATE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -3425,7 +3425,7 @@ static CORE_V1_PROJECTED_VOLUME_SOURCE: S = S {
     fields: &[
     F { name: "defaultMode", shape: Int32, flags: 0, merge_key: "" },
     F { name: "defaultUser", shape: Int64, flags: 0, merge_key: "" },
-    F { name: "sources", shape: List(&L { items: Object(&CORE_V1_VOLUME_PROJECTION), kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "sources", shape: List(&L { items: Object(&CORE_V1_VOLUME_PROJECTION), kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -3447,7 +3447,7 @@ static CORE_V1_RBD_PERSISTENT_VOLUME_SOURCE: S = S {
     F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "image", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "keyring", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "pool", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: 0, merge_key: "" },
@@ -3461,7 +3461,7 @@ static CORE_V1_RBD_VOLUME_SOURCE: S = S {
     F { name: "fsType", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "image", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "keyring", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "monitors", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "pool", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: 0, merge_key: "" },
@@ -3495,7 +3495,7 @@ static CORE_V1_REPLICATION_CONTROLLER_LIST: S = S {
     name: "io.k8s.api.core.v1.ReplicationControllerList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_REPLICATION_CONTROLLER), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_REPLICATION_CONTROLLER), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -3564,7 +3564,7 @@ static CORE_V1_RESOURCE_QUOTA_LIST: S = S {
     name: "io.k8s.api.core.v1.ResourceQuotaList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_RESOURCE_QUOTA), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_RESOURCE_QUOTA), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -3621,7 +3621,7 @@ static CORE_V1_SCALE_IO_PERSISTENT_VOLUME_SOURCE: S = S {
     F { name: "gateway", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "protectionDomain", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "secretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: REQUIRED, merge_key: "" },
+    F { name: "secretRef", shape: Object(&CORE_V1_SECRET_REFERENCE), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "sslEnabled", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "storageMode", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "storagePool", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -3637,7 +3637,7 @@ static CORE_V1_SCALE_IO_VOLUME_SOURCE: S = S {
     F { name: "gateway", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "protectionDomain", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "readOnly", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: REQUIRED, merge_key: "" },
+    F { name: "secretRef", shape: Object(&CORE_V1_LOCAL_OBJECT_REFERENCE), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "sslEnabled", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "storageMode", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "storagePool", shape: String, flags: OMIT_ZERO, merge_key: "" },
@@ -3704,7 +3704,7 @@ static CORE_V1_SECRET_LIST: S = S {
     name: "io.k8s.api.core.v1.SecretList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_SECRET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_SECRET), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -3783,7 +3783,7 @@ static CORE_V1_SERVICE_ACCOUNT_LIST: S = S {
     name: "io.k8s.api.core.v1.ServiceAccountList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_SERVICE_ACCOUNT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_SERVICE_ACCOUNT), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -3803,7 +3803,7 @@ static CORE_V1_SERVICE_LIST: S = S {
     name: "io.k8s.api.core.v1.ServiceList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&CORE_V1_SERVICE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&CORE_V1_SERVICE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -3932,7 +3932,7 @@ static CORE_V1_TOPOLOGY_SELECTOR_LABEL_REQUIREMENT: S = S {
     name: "io.k8s.api.core.v1.TopologySelectorLabelRequirement", atomic: false,
     fields: &[
     F { name: "key", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "values", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "values", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -3960,7 +3960,7 @@ static CORE_V1_TOPOLOGY_SPREAD_CONSTRAINT: S = S {
 static CORE_V1_TYPED_LOCAL_OBJECT_REFERENCE: S = S {
     name: "io.k8s.api.core.v1.TypedLocalObjectReference", atomic: true,
     fields: &[
-    F { name: "apiGroup", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiGroup", shape: String, flags: ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     ],
@@ -3969,7 +3969,7 @@ static CORE_V1_TYPED_LOCAL_OBJECT_REFERENCE: S = S {
 static CORE_V1_TYPED_OBJECT_REFERENCE: S = S {
     name: "io.k8s.api.core.v1.TypedObjectReference", atomic: false,
     fields: &[
-    F { name: "apiGroup", shape: String, flags: 0, merge_key: "" },
+    F { name: "apiGroup", shape: String, flags: ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "namespace", shape: String, flags: 0, merge_key: "" },
@@ -4128,7 +4128,7 @@ static CORE_V1_WINDOWS_SECURITY_CONTEXT_OPTIONS: S = S {
 static DISCOVERY_V1_ENDPOINT: S = S {
     name: "io.k8s.api.discovery.v1.Endpoint", atomic: false,
     fields: &[
-    F { name: "addresses", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
+    F { name: "addresses", shape: List(&L { items: String, kind: Set }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "conditions", shape: Object(&DISCOVERY_V1_ENDPOINT_CONDITIONS), flags: ALWAYS, merge_key: "" },
     F { name: "deprecatedTopology", shape: Map(&M { values: String, atomic: false }), flags: 0, merge_key: "" },
     F { name: "hints", shape: Object(&DISCOVERY_V1_ENDPOINT_HINTS), flags: 0, merge_key: "" },
@@ -4171,10 +4171,10 @@ static DISCOVERY_V1_ENDPOINT_SLICE: S = S {
     fields: &[
     F { name: "addressType", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "endpoints", shape: List(&L { items: Object(&DISCOVERY_V1_ENDPOINT), kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "endpoints", shape: List(&L { items: Object(&DISCOVERY_V1_ENDPOINT), kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
-    F { name: "ports", shape: List(&L { items: Object(&DISCOVERY_V1_ENDPOINT_PORT), kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "ports", shape: List(&L { items: Object(&DISCOVERY_V1_ENDPOINT_PORT), kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -4182,7 +4182,7 @@ static DISCOVERY_V1_ENDPOINT_SLICE_LIST: S = S {
     name: "io.k8s.api.discovery.v1.EndpointSliceList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&DISCOVERY_V1_ENDPOINT_SLICE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&DISCOVERY_V1_ENDPOINT_SLICE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4229,7 +4229,7 @@ static EVENTS_V1_EVENT_LIST: S = S {
     name: "io.k8s.api.events.v1.EventList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&EVENTS_V1_EVENT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&EVENTS_V1_EVENT), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4284,7 +4284,7 @@ static FLOWCONTROL_V1_FLOW_SCHEMA_LIST: S = S {
     name: "io.k8s.api.flowcontrol.v1.FlowSchemaList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&FLOWCONTROL_V1_FLOW_SCHEMA), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&FLOWCONTROL_V1_FLOW_SCHEMA), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4328,15 +4328,15 @@ static FLOWCONTROL_V1_LIMITED_PRIORITY_LEVEL_CONFIGURATION: S = S {
     F { name: "borrowingLimitPercent", shape: Int32, flags: 0, merge_key: "" },
     F { name: "lendablePercent", shape: Int32, flags: 0, merge_key: "" },
     F { name: "limitResponse", shape: Object(&FLOWCONTROL_V1_LIMIT_RESPONSE), flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "nominalConcurrencyShares", shape: Int32, flags: 0, merge_key: "" },
+    F { name: "nominalConcurrencyShares", shape: Int32, flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
 static FLOWCONTROL_V1_NON_RESOURCE_POLICY_RULE: S = S {
     name: "io.k8s.api.flowcontrol.v1.NonResourcePolicyRule", atomic: false,
     fields: &[
-    F { name: "nonResourceURLs", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
-    F { name: "verbs", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
+    F { name: "nonResourceURLs", shape: List(&L { items: String, kind: Set }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
+    F { name: "verbs", shape: List(&L { items: String, kind: Set }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -4345,7 +4345,7 @@ static FLOWCONTROL_V1_POLICY_RULES_WITH_SUBJECTS: S = S {
     fields: &[
     F { name: "nonResourceRules", shape: List(&L { items: Object(&FLOWCONTROL_V1_NON_RESOURCE_POLICY_RULE), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "resourceRules", shape: List(&L { items: Object(&FLOWCONTROL_V1_RESOURCE_POLICY_RULE), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "subjects", shape: List(&L { items: Object(&FLOWCONTROL_V1_SUBJECT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "subjects", shape: List(&L { items: Object(&FLOWCONTROL_V1_SUBJECT), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -4375,7 +4375,7 @@ static FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION_LIST: S = S {
     name: "io.k8s.api.flowcontrol.v1.PriorityLevelConfigurationList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&FLOWCONTROL_V1_PRIORITY_LEVEL_CONFIGURATION), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4416,11 +4416,11 @@ static FLOWCONTROL_V1_QUEUING_CONFIGURATION: S = S {
 static FLOWCONTROL_V1_RESOURCE_POLICY_RULE: S = S {
     name: "io.k8s.api.flowcontrol.v1.ResourcePolicyRule", atomic: false,
     fields: &[
-    F { name: "apiGroups", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
+    F { name: "apiGroups", shape: List(&L { items: String, kind: Set }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "clusterScope", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "namespaces", shape: List(&L { items: String, kind: Set }), flags: 0, merge_key: "" },
-    F { name: "resources", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
-    F { name: "verbs", shape: List(&L { items: String, kind: Set }), flags: REQUIRED, merge_key: "" },
+    F { name: "namespaces", shape: List(&L { items: String, kind: Set }), flags: ALWAYS | NULL, merge_key: "" },
+    F { name: "resources", shape: List(&L { items: String, kind: Set }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
+    F { name: "verbs", shape: List(&L { items: String, kind: Set }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -4454,14 +4454,14 @@ static NETWORKING_V1_HTTP_INGRESS_PATH: S = S {
     fields: &[
     F { name: "backend", shape: Object(&NETWORKING_V1_INGRESS_BACKEND), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "path", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "pathType", shape: String, flags: REQUIRED, merge_key: "" },
+    F { name: "pathType", shape: String, flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
 static NETWORKING_V1_HTTP_INGRESS_RULE_VALUE: S = S {
     name: "io.k8s.api.networking.v1.HTTPIngressRuleValue", atomic: false,
     fields: &[
-    F { name: "paths", shape: List(&L { items: Object(&NETWORKING_V1_HTTP_INGRESS_PATH), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "paths", shape: List(&L { items: Object(&NETWORKING_V1_HTTP_INGRESS_PATH), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -4479,7 +4479,7 @@ static NETWORKING_V1_IP_ADDRESS_LIST: S = S {
     name: "io.k8s.api.networking.v1.IPAddressList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_IP_ADDRESS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_IP_ADDRESS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4533,7 +4533,7 @@ static NETWORKING_V1_INGRESS_CLASS_LIST: S = S {
     name: "io.k8s.api.networking.v1.IngressClassList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_INGRESS_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_INGRESS_CLASS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4546,7 +4546,7 @@ static NETWORKING_V1_INGRESS_CLASS_PARAMETERS_REFERENCE: S = S {
     F { name: "kind", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "namespace", shape: String, flags: 0, merge_key: "" },
-    F { name: "scope", shape: String, flags: 0, merge_key: "" },
+    F { name: "scope", shape: String, flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -4562,7 +4562,7 @@ static NETWORKING_V1_INGRESS_LIST: S = S {
     name: "io.k8s.api.networking.v1.IngressList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_INGRESS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_INGRESS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4664,7 +4664,7 @@ static NETWORKING_V1_NETWORK_POLICY_LIST: S = S {
     name: "io.k8s.api.networking.v1.NetworkPolicyList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_NETWORK_POLICY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_NETWORK_POLICY), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4731,7 +4731,7 @@ static NETWORKING_V1_SERVICE_CIDR_LIST: S = S {
     name: "io.k8s.api.networking.v1.ServiceCIDRList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_SERVICE_CIDR), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&NETWORKING_V1_SERVICE_CIDR), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4774,7 +4774,7 @@ static NODE_V1_RUNTIME_CLASS_LIST: S = S {
     name: "io.k8s.api.node.v1.RuntimeClassList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&NODE_V1_RUNTIME_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&NODE_V1_RUNTIME_CLASS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4813,7 +4813,7 @@ static POLICY_V1_POD_DISRUPTION_BUDGET_LIST: S = S {
     name: "io.k8s.api.policy.v1.PodDisruptionBudgetList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&POLICY_V1_POD_DISRUPTION_BUDGET), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&POLICY_V1_POD_DISRUPTION_BUDGET), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4856,7 +4856,7 @@ static RBAC_V1_CLUSTER_ROLE: S = S {
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
-    F { name: "rules", shape: List(&L { items: Object(&RBAC_V1_POLICY_RULE), kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "rules", shape: List(&L { items: Object(&RBAC_V1_POLICY_RULE), kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -4875,7 +4875,7 @@ static RBAC_V1_CLUSTER_ROLE_BINDING_LIST: S = S {
     name: "io.k8s.api.rbac.v1.ClusterRoleBindingList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&RBAC_V1_CLUSTER_ROLE_BINDING), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&RBAC_V1_CLUSTER_ROLE_BINDING), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4885,7 +4885,7 @@ static RBAC_V1_CLUSTER_ROLE_LIST: S = S {
     name: "io.k8s.api.rbac.v1.ClusterRoleList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&RBAC_V1_CLUSTER_ROLE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&RBAC_V1_CLUSTER_ROLE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4898,7 +4898,7 @@ static RBAC_V1_POLICY_RULE: S = S {
     F { name: "nonResourceURLs", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "resourceNames", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "resources", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "verbs", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "verbs", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -4908,7 +4908,7 @@ static RBAC_V1_ROLE: S = S {
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_OBJECT_META), flags: ALWAYS, merge_key: "" },
-    F { name: "rules", shape: List(&L { items: Object(&RBAC_V1_POLICY_RULE), kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "rules", shape: List(&L { items: Object(&RBAC_V1_POLICY_RULE), kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -4927,7 +4927,7 @@ static RBAC_V1_ROLE_BINDING_LIST: S = S {
     name: "io.k8s.api.rbac.v1.RoleBindingList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&RBAC_V1_ROLE_BINDING), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&RBAC_V1_ROLE_BINDING), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4937,7 +4937,7 @@ static RBAC_V1_ROLE_LIST: S = S {
     name: "io.k8s.api.rbac.v1.RoleList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&RBAC_V1_ROLE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&RBAC_V1_ROLE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -4965,7 +4965,7 @@ static RBAC_V1_SUBJECT: S = S {
 static RESOURCE_V1_ALLOCATED_DEVICE_STATUS: S = S {
     name: "io.k8s.api.resource.v1.AllocatedDeviceStatus", atomic: false,
     fields: &[
-    F { name: "conditions", shape: List(&L { items: Object(&META_V1_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: 0, merge_key: "" },
+    F { name: "conditions", shape: List(&L { items: Object(&META_V1_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: ALWAYS | NULL, merge_key: "" },
     F { name: "data", shape: Any("io.k8s.apimachinery.pkg.runtime.RawExtension"), flags: 0, merge_key: "" },
     F { name: "device", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "driver", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
@@ -4994,7 +4994,7 @@ static RESOURCE_V1_CEL_DEVICE_SELECTOR: S = S {
 static RESOURCE_V1_CAPACITY_REQUEST_POLICY: S = S {
     name: "io.k8s.api.resource.v1.CapacityRequestPolicy", atomic: false,
     fields: &[
-    F { name: "default", shape: Quantity, flags: 0, merge_key: "" },
+    F { name: "default", shape: Quantity, flags: ALWAYS | NULL, merge_key: "" },
     F { name: "validRange", shape: Object(&RESOURCE_V1_CAPACITY_REQUEST_POLICY_RANGE), flags: 0, merge_key: "" },
     F { name: "validValues", shape: List(&L { items: Quantity, kind: Atomic }), flags: 0, merge_key: "" },
     ],
@@ -5094,7 +5094,7 @@ static RESOURCE_V1_DEVICE_CLAIM: S = S {
     fields: &[
     F { name: "config", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_CLAIM_CONFIGURATION), kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "constraints", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_CONSTRAINT), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "requests", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_REQUEST), kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "requests", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_REQUEST), kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -5127,7 +5127,7 @@ static RESOURCE_V1_DEVICE_CLASS_LIST: S = S {
     name: "io.k8s.api.resource.v1.DeviceClassList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_DEVICE_CLASS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5362,7 +5362,7 @@ static RESOURCE_V1_RESOURCE_CLAIM_LIST: S = S {
     name: "io.k8s.api.resource.v1.ResourceClaimList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_RESOURCE_CLAIM), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_RESOURCE_CLAIM), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5398,7 +5398,7 @@ static RESOURCE_V1_RESOURCE_CLAIM_TEMPLATE_LIST: S = S {
     name: "io.k8s.api.resource.v1.ResourceClaimTemplateList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_RESOURCE_CLAIM_TEMPLATE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_RESOURCE_CLAIM_TEMPLATE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5435,7 +5435,7 @@ static RESOURCE_V1_RESOURCE_SLICE_LIST: S = S {
     name: "io.k8s.api.resource.v1.ResourceSliceList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_RESOURCE_SLICE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&RESOURCE_V1_RESOURCE_SLICE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5474,7 +5474,7 @@ static SCHEDULING_V1_PRIORITY_CLASS_LIST: S = S {
     name: "io.k8s.api.scheduling.v1.PriorityClassList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&SCHEDULING_V1_PRIORITY_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&SCHEDULING_V1_PRIORITY_CLASS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5558,7 +5558,7 @@ static STORAGE_V1_CSI_DRIVER_LIST: S = S {
     name: "io.k8s.api.storage.v1.CSIDriverList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_CSI_DRIVER), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_CSI_DRIVER), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5598,7 +5598,7 @@ static STORAGE_V1_CSI_NODE_DRIVER: S = S {
     F { name: "allocatable", shape: Object(&STORAGE_V1_VOLUME_NODE_RESOURCES), flags: 0, merge_key: "" },
     F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "nodeID", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "topologyKeys", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "topologyKeys", shape: List(&L { items: String, kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -5606,7 +5606,7 @@ static STORAGE_V1_CSI_NODE_LIST: S = S {
     name: "io.k8s.api.storage.v1.CSINodeList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_CSI_NODE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_CSI_NODE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5615,7 +5615,7 @@ static STORAGE_V1_CSI_NODE_LIST: S = S {
 static STORAGE_V1_CSI_NODE_SPEC: S = S {
     name: "io.k8s.api.storage.v1.CSINodeSpec", atomic: false,
     fields: &[
-    F { name: "drivers", shape: List(&L { items: Object(&STORAGE_V1_CSI_NODE_DRIVER), kind: Keyed(&[K("name", None)]) }), flags: REQUIRED | MERGE, merge_key: "name" },
+    F { name: "drivers", shape: List(&L { items: Object(&STORAGE_V1_CSI_NODE_DRIVER), kind: Keyed(&[K("name", None)]) }), flags: REQUIRED | MERGE | ALWAYS | NULL, merge_key: "name" },
     ],
 };
 
@@ -5643,7 +5643,7 @@ static STORAGE_V1_CSI_STORAGE_CAPACITY_LIST: S = S {
     name: "io.k8s.api.storage.v1.CSIStorageCapacityList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_CSI_STORAGE_CAPACITY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_CSI_STORAGE_CAPACITY), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5669,7 +5669,7 @@ static STORAGE_V1_STORAGE_CLASS_LIST: S = S {
     name: "io.k8s.api.storage.v1.StorageClassList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_STORAGE_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_STORAGE_CLASS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5718,7 +5718,7 @@ static STORAGE_V1_VOLUME_ATTACHMENT_LIST: S = S {
     name: "io.k8s.api.storage.v1.VolumeAttachmentList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_VOLUME_ATTACHMENT), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_VOLUME_ATTACHMENT), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5766,7 +5766,7 @@ static STORAGE_V1_VOLUME_ATTRIBUTES_CLASS_LIST: S = S {
     name: "io.k8s.api.storage.v1.VolumeAttributesClassList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_VOLUME_ATTRIBUTES_CLASS), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&STORAGE_V1_VOLUME_ATTRIBUTES_CLASS), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5839,7 +5839,7 @@ static STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION_LIST: S = S {
     name: "io.k8s.api.storagemigration.v1beta1.StorageVersionMigrationList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&STORAGEMIGRATION_V1BETA1_STORAGE_VERSION_MIGRATION), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5907,7 +5907,7 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_LIST: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],
@@ -5933,7 +5933,7 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_SPEC: S = S {
     F { name: "names", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_NAMES), flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "preserveUnknownFields", shape: Bool, flags: OMIT_ZERO, merge_key: "" },
     F { name: "scope", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
-    F { name: "versions", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_VERSION), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "versions", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_VERSION), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -5941,9 +5941,9 @@ static APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_STATUS: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinitionStatus", atomic: false,
     fields: &[
     F { name: "acceptedNames", shape: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_NAMES), flags: ALWAYS, merge_key: "" },
-    F { name: "conditions", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: 0, merge_key: "" },
+    F { name: "conditions", shape: List(&L { items: Object(&APIEXTENSIONS_V1_CUSTOM_RESOURCE_DEFINITION_CONDITION), kind: Keyed(&[K("type", None)]) }), flags: ALWAYS | NULL, merge_key: "" },
     F { name: "observedGeneration", shape: Int64, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "storedVersions", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
+    F { name: "storedVersions", shape: List(&L { items: String, kind: Atomic }), flags: ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -6092,7 +6092,7 @@ static APIEXTENSIONS_V1_WEBHOOK_CONVERSION: S = S {
     name: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.WebhookConversion", atomic: false,
     fields: &[
     F { name: "clientConfig", shape: Object(&APIEXTENSIONS_V1_WEBHOOK_CLIENT_CONFIG), flags: 0, merge_key: "" },
-    F { name: "conversionReviewVersions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "conversionReviewVersions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -6104,7 +6104,7 @@ static META_V1_API_GROUP: S = S {
     F { name: "name", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "preferredVersion", shape: Object(&META_V1_GROUP_VERSION_FOR_DISCOVERY), flags: ALWAYS, merge_key: "" },
     F { name: "serverAddressByClientCIDRs", shape: List(&L { items: Object(&META_V1_SERVER_ADDRESS_BY_CLIENT_CIDR), kind: Atomic }), flags: 0, merge_key: "" },
-    F { name: "versions", shape: List(&L { items: Object(&META_V1_GROUP_VERSION_FOR_DISCOVERY), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "versions", shape: List(&L { items: Object(&META_V1_GROUP_VERSION_FOR_DISCOVERY), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -6112,7 +6112,7 @@ static META_V1_API_GROUP_LIST: S = S {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.APIGroupList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "groups", shape: List(&L { items: Object(&META_V1_API_GROUP), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "groups", shape: List(&L { items: Object(&META_V1_API_GROUP), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
@@ -6128,7 +6128,7 @@ static META_V1_API_RESOURCE: S = S {
     F { name: "shortNames", shape: List(&L { items: String, kind: Atomic }), flags: 0, merge_key: "" },
     F { name: "singularName", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "storageVersionHash", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "verbs", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "verbs", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "version", shape: String, flags: OMIT_ZERO, merge_key: "" },
     ],
 };
@@ -6139,7 +6139,7 @@ static META_V1_API_RESOURCE_LIST: S = S {
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "groupVersion", shape: String, flags: REQUIRED | ALWAYS, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "resources", shape: List(&L { items: Object(&META_V1_API_RESOURCE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "resources", shape: List(&L { items: Object(&META_V1_API_RESOURCE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -6148,8 +6148,8 @@ static META_V1_API_VERSIONS: S = S {
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "serverAddressByClientCIDRs", shape: List(&L { items: Object(&META_V1_SERVER_ADDRESS_BY_CLIENT_CIDR), kind: Atomic }), flags: REQUIRED, merge_key: "" },
-    F { name: "versions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "serverAddressByClientCIDRs", shape: List(&L { items: Object(&META_V1_SERVER_ADDRESS_BY_CLIENT_CIDR), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
+    F { name: "versions", shape: List(&L { items: String, kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     ],
 };
 
@@ -6389,7 +6389,7 @@ static APIREGISTRATION_V1_API_SERVICE_LIST: S = S {
     name: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIServiceList", atomic: false,
     fields: &[
     F { name: "apiVersion", shape: String, flags: OMIT_ZERO, merge_key: "" },
-    F { name: "items", shape: List(&L { items: Object(&APIREGISTRATION_V1_API_SERVICE), kind: Atomic }), flags: REQUIRED, merge_key: "" },
+    F { name: "items", shape: List(&L { items: Object(&APIREGISTRATION_V1_API_SERVICE), kind: Atomic }), flags: REQUIRED | ALWAYS | NULL, merge_key: "" },
     F { name: "kind", shape: String, flags: OMIT_ZERO, merge_key: "" },
     F { name: "metadata", shape: Object(&META_V1_LIST_META), flags: ALWAYS, merge_key: "" },
     ],

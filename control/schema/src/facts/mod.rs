@@ -15,8 +15,10 @@ pub(crate) const RETAIN: u8 = 4;
 pub(crate) const REPLACE: u8 = 8;
 /// A string, number or boolean that is no pointer in Go and has `omitempty`: zero means absent.
 pub(crate) const OMIT_ZERO: u8 = 16;
-/// A struct that is no pointer in Go, or such a scalar without `omitempty`: absent means zero. A zero time is null.
+/// A struct that is no pointer in Go, or any field without `omitempty`: absent means zero. A zero time is null.
 pub(crate) const ALWAYS: u8 = 32;
+/// With [`ALWAYS`], a pointer, list or map: its zero is null.
+pub(crate) const NULL: u8 = 64;
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +63,7 @@ pub(crate) struct Struct {
 pub(crate) struct Field {
     pub(crate) name: &'static str,
     pub(crate) shape: Shape,
-    /// [`REQUIRED`], [`MERGE`], [`RETAIN`], [`REPLACE`], [`OMIT_ZERO`], [`ALWAYS`].
+    /// [`REQUIRED`], [`MERGE`], [`RETAIN`], [`REPLACE`], [`OMIT_ZERO`], [`ALWAYS`], [`NULL`].
     pub(crate) flags: u8,
     /// Merge key of strategic merge patches, or empty.
     pub(crate) merge_key: &'static str,

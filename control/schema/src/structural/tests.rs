@@ -73,6 +73,7 @@ fn apply_merges_by_the_schemas_keys_and_owns_status_only_without_the_subresource
             subresource: "",
             api_version: "a/v1",
             time: "2020-01-01T00:00:00Z",
+            ignored: &[],
         };
         let applied = json!({"apiVersion": "a/v1", "kind": "K", "metadata": {"name": "n"}, "spec": spec, "status": {"phase": "A"}});
         apply(live, &applied, Layout::Custom(schema), &writer, false)
@@ -126,6 +127,7 @@ fn an_applied_null_replaces_a_scalar_and_spares_the_items_of_others() {
             subresource: "",
             api_version: "a/v1",
             time: "2020-01-01T00:00:00Z",
+            ignored: &[],
         };
         apply(
             live,

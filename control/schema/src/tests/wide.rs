@@ -11,6 +11,7 @@ const WRITER: Writer<'static> = Writer {
     subresource: "",
     api_version: "v1",
     time: "2026-01-01T00:00:00Z",
+    ignored: &[],
 };
 
 fn pod() -> Type {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{Response, header};
 use serde_json::Value;
+use skiff_json_path::{list, text};
 use skiff_resources::{FieldError, Resource};
 
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
         accept::{self, Accepted, Offer},
         body::{self, Syntax},
         protobuf,
-        query::{FieldValidation, Query, dry_run},
+        query::{FieldValidation, Query, dry_run, dry_run_of},
     },
     response::{Answer, Body},
     status::Status,
@@ -23,6 +24,7 @@ use crate::{
     table::{Include, View},
 };
 
+const DELETE_OPTIONS: &str = "DeleteOptions";
 /// Longest `fieldManager`.
 const MANAGER_MAX: usize = 128;
 
@@ -39,7 +41,7 @@ pub(super) fn context(call: &Call) -> Result<RequestContext, Status> {
     let options = match call.info.verb {
         "patch" => "PatchOptions",
         "update" => "UpdateOptions",
-        "delete" | "deletecollection" => "DeleteOptions",
+        "delete" | "deletecollection" => DELETE_OPTIONS,
         _ => "CreateOptions",
     };
     let manager = call.query.get("fieldManager").unwrap_or_default();
@@ -100,20 +102,14 @@ pub(super) fn view(call: &Call, resource: &Resource) -> Result<(Accepted, View),
 }
 
 /// The response for a written object.
-pub(super) fn written(
-    call_parts: &Parts,
-    resource: &Resource,
-    written: Written,
-    warnings: Vec<String>,
-) -> Response<Body> {
+pub(super) fn written(call_parts: &Parts, resource: &Resource, written: Written) -> Response<Body> {
     let code = if written.created { 201 } else { 200 };
     let value = written.value;
     let bytes = call_parts
         .view
         .object(resource, &written.bytes, || (*value).clone(), true);
     let mut answer = Answer::new(code, bytes, call_parts.accepted);
-    answer.warnings = warnings;
-    answer.warnings.extend(written.warnings);
+    answer.warnings = written.warnings;
     answer.into_response(&call_parts.headers, &call_parts.query)
 }
 
@@ -188,49 +184,72 @@ pub(super) fn parse(
     resource: &Resource,
     parts: &Parts,
     bytes: &[u8],
-) -> Result<(Value, Vec<String>), Status> {
-    let syntax = Syntax::of(body::media_type(&parts.headers))?;
-    let (object, warnings) = body::parse(
-        bytes,
-        syntax,
+) -> Result<Value, Status> {
+    decode(
+        ctx,
         resource.schema.layout(),
-        &api_version_of(resource),
-        &resource.kind,
-        ctx.field_validation,
-    )?;
+        (&api_version_of(resource), &resource.kind),
+        parts,
+        bytes,
+    )
+}
+
+fn decode(
+    ctx: &RequestContext,
+    layout: Option<skiff_schema::Layout<'_>>,
+    (api_version, kind): (&str, &str),
+    parts: &Parts,
+    bytes: &[u8],
+) -> Result<Value, Status> {
+    let syntax = Syntax::of(body::media_type(&parts.headers))?;
+    let validation = if kind == DELETE_OPTIONS {
+        FieldValidation::Ignore
+    } else {
+        ctx.field_validation
+    };
+    let (object, warnings) = body::parse(bytes, syntax, layout, api_version, kind, validation)?;
+    ctx.warnings.extend(warnings.iter().map(String::as_str));
     if let Some(tap) = &parts.tap {
         tap.decoded(&object);
     }
-    Ok((object, warnings))
+    Ok(object)
 }
 
 /// Parses the body of a sub-resource, which has a type of its own; an empty body is an empty object.
 pub(super) fn parse_as(
+    ctx: &RequestContext,
     api_version: &str,
     kind: &str,
-    headers: &http::HeaderMap,
+    parts: &Parts,
     bytes: &[u8],
 ) -> Result<Value, Status> {
     if bytes.is_empty() {
         return Ok(Value::Object(serde_json::Map::new()));
     }
-    let syntax = Syntax::of(body::media_type(headers))?;
-    Ok(body::parse(
-        bytes,
-        syntax,
-        skiff_schema::lookup(api_version, kind).map(Into::into),
-        api_version,
-        kind,
-        FieldValidation::Ignore,
-    )?
-    .0)
+    let layout = skiff_schema::lookup(api_version, kind).map(Into::into);
+    let object = decode(ctx, layout, (api_version, kind), parts, bytes)?;
+    let (given_version, given) = (text(&object, "apiVersion"), text(&object, "kind"));
+    // Every group has DeleteOptions, and old clients send an Eviction or a Scale in a beta version.
+    let is_known_version = ["", api_version].contains(&given_version)
+        || kind == DELETE_OPTIONS
+        || given_version.contains("/v1beta");
+    if is_known_version && ["", kind].contains(&given) {
+        return Ok(object);
+    }
+    let message = format!("{given} in version {given_version:?} cannot be handled as a {kind}");
+    Err(if kind == DELETE_OPTIONS {
+        Status::unclassified(message)
+    } else {
+        Status::bad_request(message)
+    })
 }
 
 /// Whether the `DeleteOptions` in a request body ask for a dry run.
-pub(super) fn asks_dry_run(options: &Value) -> bool {
-    options["dryRun"]
-        .as_array()
-        .is_some_and(|d| d.iter().any(|v| v == "All"))
+pub(super) fn asks_dry_run(options: &Value) -> Result<bool, Status> {
+    dry_run_of(
+        list(options, "dryRun").iter().map(|value| text(value, "")),
+        DELETE_OPTIONS,
+    )
 }
 
 pub(super) fn patch_of(headers: &http::HeaderMap, query: &Query, body: Bytes) -> Result<Patch, Status> {

@@ -16,12 +16,7 @@ use subresource::{bind, subresource};
 use write::{create, delete, delete_collection, patch, review_answer, update};
 
 use super::review;
-use crate::{
-    app::App,
-    request::Call,
-    response::{self, Body},
-    status::Status,
-};
+use crate::{app::App, request::Call, response::Body, status::Status};
 
 pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     let info = &call.info;
@@ -31,17 +26,8 @@ pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>,
     };
     let resource = resource.ok_or_else(Status::no_such_path)?;
     let _stored = exchange::reserve_stored(&app.registry, &call, &resource).await?;
-    let response = dispatch(app, call, &resource).await?;
-    Ok(
-        match resource
-            .custom
-            .as_ref()
-            .and_then(|custom| custom.deprecation.clone())
-        {
-            Some(warning) => response::warned(response, &[warning]),
-            None => response,
-        },
-    )
+    call.warnings.extend(resource.deprecation());
+    dispatch(app, call, &resource).await
 }
 
 async fn dispatch(app: &Arc<App>, call: Call, resource: &Arc<Resource>) -> Result<Response<Body>, Status> {

@@ -86,7 +86,9 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
         && view.is_plain()
         && response::is_sent_as_it_is(headers, &call.query)
     {
-        let (size, pieces) = list.into_pieces(&api_version_of(resource), &resource.list_kind);
+        let (size, pieces) = list
+            .without_item_types(resource)
+            .into_pieces(&api_version_of(resource), &resource.list_kind);
         let response = response::warned(response::pieces(size, pieces), &warnings);
         return Ok(counted(response, reservation));
     }

@@ -61,7 +61,7 @@ async fn scale(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
     let scale = match method {
         Method::GET | Method::HEAD => app.registry.get_scale(&target).await?,
         Method::PUT => {
-            let scale = parse_as("autoscaling/v1", "Scale", &parts.headers, &bytes)?;
+            let scale = parse_as(&ctx, "autoscaling/v1", "Scale", &parts, &bytes)?;
             app.registry.update_scale(&ctx, &target, &scale).await?
         }
         _ => {
@@ -76,7 +76,7 @@ pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<R
     let ctx = context(&call)?;
     let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
     let (parts, bytes) = split(call, resource).await?;
-    let object = parse_as("v1", "Binding", &parts.headers, &bytes)?;
+    let object = parse_as(&ctx, "v1", "Binding", &parts, &bytes)?;
     // The legacy form has the pod's name only in the body, not in the URL.
     let pod = registry::meta::name(&object);
     if !name.is_empty() && pod != name {
@@ -97,8 +97,8 @@ pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<R
     }
     match wrong.as_slice() {
         [] => {}
-        [one] => return Err(Status::bad_request(one)),
-        several => return Err(Status::bad_request(format!("[{}]", several.join(", ")))),
+        [one] => return Err(Status::unclassified(one)),
+        several => return Err(Status::unclassified(format!("[{}]", several.join(", ")))),
     }
     let binding = Binding {
         namespace,
@@ -116,15 +116,15 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
     let info = call.info.clone();
     let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
-    let mut object = parse_as("policy/v1", "Eviction", &parts.headers, &bytes)?;
+    let mut object = parse_as(&ctx, "policy/v1", "Eviction", &parts, &bytes)?;
     let given = registry::meta::name(&object);
-    if !given.is_empty() && given != target.name {
+    if given != target.name {
         return Err(Status::bad_request(
             "name in URL does not match name in Eviction object",
         ));
     }
     let options = &object["deleteOptions"];
-    ctx.dry_run |= asks_dry_run(options);
+    ctx.dry_run |= asks_dry_run(options)?;
     let options = DeleteOptions::from_value(options)?;
     let operation = (Operation::Create, "eviction");
     let ctx = app
@@ -141,7 +141,7 @@ async fn token(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
     let info = call.info.clone();
     let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
-    let mut object = parse_as("authentication.k8s.io/v1", "TokenRequest", &parts.headers, &bytes)?;
+    let mut object = parse_as(&ctx, "authentication.k8s.io/v1", "TokenRequest", &parts, &bytes)?;
     let operation = (Operation::Create, "token");
     app.registry
         .admit_payload(&ctx, &target, operation, &mut object, None)

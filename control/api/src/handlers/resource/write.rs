@@ -7,7 +7,7 @@ use super::exchange::{Parts, asks_dry_run, context, parse, parse_as, patch_of, s
 use crate::{
     app::App,
     handlers::review,
-    registry::DeleteOptions,
+    registry::{DeleteOptions, RequestContext},
     request::{Call, accept::Accepted, query::ListOptions},
     response::{Answer, Body},
     status::Status,
@@ -18,10 +18,10 @@ pub(super) async fn create(app: &App, call: Call, resource: &Resource) -> Result
     let info = call.info.clone();
     let namespace = target(&info, resource).namespace;
     let (parts, bytes) = split(call, resource).await?;
-    let (object, warnings) = parse(&ctx, resource, &parts, &bytes)?;
+    let object = parse(&ctx, resource, &parts, &bytes)?;
     drop(bytes);
     let done = app.registry.create(&ctx, resource, namespace, object).await?;
-    Ok(written(&parts, resource, done, warnings))
+    Ok(written(&parts, resource, done))
 }
 
 pub(super) async fn update(
@@ -34,10 +34,10 @@ pub(super) async fn update(
     let info = call.info.clone();
     let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
-    let (object, warnings) = parse(&ctx, resource, &parts, &bytes)?;
+    let object = parse(&ctx, resource, &parts, &bytes)?;
     drop(bytes);
     let done = app.registry.update(&ctx, &target, part, object).await?;
-    Ok(written(&parts, resource, done, warnings))
+    Ok(written(&parts, resource, done))
 }
 
 pub(super) async fn patch(
@@ -52,12 +52,16 @@ pub(super) async fn patch(
     let (parts, bytes) = split(call, resource).await?;
     let patch = patch_of(&parts.headers, &parts.query, bytes)?;
     let done = app.registry.patch(&ctx, &target, part, &patch).await?;
-    Ok(written(&parts, resource, done, Vec::new()))
+    Ok(written(&parts, resource, done))
 }
 
 /// The options of a delete: the body, with query parameters filling in.
-fn delete_options(parts: &Parts, bytes: &[u8]) -> Result<(DeleteOptions, bool), Status> {
-    let mut value = parse_as("v1", "DeleteOptions", &parts.headers, bytes)?;
+fn delete_options(
+    ctx: &RequestContext,
+    parts: &Parts,
+    bytes: &[u8],
+) -> Result<(DeleteOptions, bool), Status> {
+    let mut value = parse_as(ctx, "v1", "DeleteOptions", parts, bytes)?;
     if let Some(seconds) = parts.query.number::<i64>("gracePeriodSeconds")? {
         value["gracePeriodSeconds"] = seconds.into();
     }
@@ -67,7 +71,7 @@ fn delete_options(parts: &Parts, bytes: &[u8]) -> Result<(DeleteOptions, bool), 
     if let Some(orphan) = parts.query.choice("orphanDependents") {
         value["orphanDependents"] = orphan.into();
     }
-    Ok((DeleteOptions::from_value(&value)?, asks_dry_run(&value)))
+    Ok((DeleteOptions::from_value(&value)?, asks_dry_run(&value)?))
 }
 
 pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
@@ -75,7 +79,7 @@ pub(super) async fn delete(app: &App, call: Call, resource: &Resource) -> Result
     let info = call.info.clone();
     let target = target(&info, resource);
     let (parts, bytes) = split(call, resource).await?;
-    let (options, dry) = delete_options(&parts, &bytes)?;
+    let (options, dry) = delete_options(&ctx, &parts, &bytes)?;
     ctx.dry_run |= dry;
     let deleted = app.registry.delete(&ctx, &target, &options).await?;
     // As in Kubernetes, only for clients that use the legacy option.
@@ -106,7 +110,7 @@ pub(super) async fn delete_collection(
     let info = call.info.clone();
     let namespace = target(&info, resource).namespace;
     let (parts, bytes) = split(call, resource).await?;
-    let (options, dry) = delete_options(&parts, &bytes)?;
+    let (options, dry) = delete_options(&ctx, &parts, &bytes)?;
     ctx.dry_run |= dry;
     let (bytes, warning) = app
         .registry
@@ -126,9 +130,8 @@ pub(super) async fn review_answer(
     let ctx = context(&call)?;
     let namespace = call.info.namespace.clone();
     let (parts, bytes) = split(call, resource).await?;
-    let (object, warnings) = parse(&ctx, resource, &parts, &bytes)?;
-    let value = review::answer(app, &ctx.user, resource, &namespace, object).await?;
-    let mut answer = Answer::new(201, value.to_string(), parts.accepted);
-    answer.warnings = warnings;
+    let object = parse(&ctx, resource, &parts, &bytes)?;
+    let value = review::answer(app, &ctx, resource, &namespace, object).await?;
+    let answer = Answer::new(201, value.to_string(), parts.accepted);
     Ok(answer.into_response(&parts.headers, &parts.query))
 }

@@ -4,11 +4,11 @@ pub(crate) mod token;
 
 use serde_json::{Value, json};
 use skiff_auth::{Attributes, Decision, User};
-use skiff_resources::{FieldError, Resource};
+use skiff_resources::Resource;
 
 use crate::{
     app::App,
-    registry::{api_version_of, meta},
+    registry::{RequestContext, identity, managed, meta},
     status::Status,
 };
 
@@ -20,39 +20,32 @@ pub(crate) fn is_review(resource: &Resource) -> bool {
 /// Answers a review: the object with its status.
 pub(crate) async fn answer(
     app: &App,
-    user: &User,
+    ctx: &RequestContext,
     resource: &Resource,
     namespace: &str,
     mut object: Value,
 ) -> Result<Value, Status> {
-    object["apiVersion"] = json!(api_version_of(resource));
-    object["kind"] = json!(resource.kind);
-    meta::metadata(&mut object);
+    identity::to_storage(resource, &mut object)?;
+    identity::fill_namespace(resource, namespace, &mut object)?;
+    meta::remove_system_fields(&mut object);
+    if let Some(ty) = resource.schema.ty() {
+        skiff_schema::canonicalize(&mut object, ty);
+    }
+    let errors = resource.strategy.validate(&object);
+    if !errors.is_empty() {
+        return Err(Status::invalid(resource, "", &errors));
+    }
+    managed::track(ctx, resource, "", None, &mut object)?;
+    let user = &*ctx.user;
     let status = match &*resource.plural {
-        "selfsubjectreviews" => json!({"userInfo": user}),
+        "selfsubjectreviews" => {
+            object["metadata"] = json!({"creationTimestamp": meta::rfc3339(meta::now())});
+            json!({"userInfo": user})
+        }
         "tokenreviews" => token::review(app, &object["spec"]).await?,
-        "selfsubjectaccessreviews" => access(app, resource, user, &object["spec"])?,
-        "subjectaccessreviews" => access(
-            app,
-            resource,
-            &subject(resource, &object["spec"])?,
-            &object["spec"],
-        )?,
-        "localsubjectaccessreviews" => {
-            let asked = meta::text(&object, "spec.resourceAttributes.namespace");
-            if asked != namespace {
-                return Err(invalid(
-                    resource,
-                    "spec.resourceAttributes.namespace",
-                    &format!("Invalid value: \"{asked}\": must match metadata.namespace"),
-                ));
-            }
-            access(
-                app,
-                resource,
-                &subject(resource, &object["spec"])?,
-                &object["spec"],
-            )?
+        "selfsubjectaccessreviews" => access(app, user, &object["spec"]),
+        "subjectaccessreviews" | "localsubjectaccessreviews" => {
+            access(app, &subject(&object["spec"]), &object["spec"])
         }
         "selfsubjectrulesreviews" => {
             let namespace = meta::text(&object, "spec.namespace");
@@ -68,20 +61,8 @@ pub(crate) async fn answer(
     Ok(object)
 }
 
-fn invalid(resource: &Resource, field: &str, message: &str) -> Status {
-    Status::invalid(
-        resource,
-        "",
-        &[FieldError {
-            reason: "FieldValueInvalid",
-            field: field.to_owned(),
-            message: message.to_owned(),
-        }],
-    )
-}
-
 /// The user a SubjectAccessReview asks about.
-fn subject(resource: &Resource, spec: &Value) -> Result<User, Status> {
+fn subject(spec: &Value) -> User {
     let strings = |v: &Value| -> Vec<String> {
         v.as_array()
             .into_iter()
@@ -89,7 +70,7 @@ fn subject(resource: &Resource, spec: &Value) -> Result<User, Status> {
             .filter_map(|g| g.as_str().map(str::to_owned))
             .collect()
     };
-    let user = User {
+    User {
         name: meta::text(spec, "user").to_owned(),
         uid: meta::text(spec, "uid").to_owned(),
         groups: strings(&spec["groups"]),
@@ -99,22 +80,12 @@ fn subject(resource: &Resource, spec: &Value) -> Result<User, Status> {
             .flatten()
             .map(|(key, values)| (key.clone(), strings(values)))
             .collect(),
-    };
-    if user.name.is_empty() && user.groups.is_empty() {
-        return Err(invalid(
-            resource,
-            "spec.user",
-            "Invalid value: \"\": at least one of user or group must be specified",
-        ));
     }
-    Ok(user)
 }
 
-fn access(app: &App, resource: &Resource, user: &User, spec: &Value) -> Result<Value, Status> {
-    let object = spec.get("resourceAttributes").filter(|v| v.is_object());
-    let path = spec.get("nonResourceAttributes").filter(|v| v.is_object());
-    let what = match (object, path) {
-        (Some(a), None) => Attributes {
+fn access(app: &App, user: &User, spec: &Value) -> Value {
+    let what = match spec.get("resourceAttributes") {
+        Some(a) => Attributes {
             verb: meta::text(a, "verb"),
             group: meta::text(a, "group"),
             resource: meta::text(a, "resource"),
@@ -125,29 +96,16 @@ fn access(app: &App, resource: &Resource, user: &User, spec: &Value) -> Result<V
             field_selector: meta::text(a, "fieldSelector.rawSelector"),
             path: "",
         },
-        (None, Some(a)) => Attributes {
-            verb: meta::text(a, "verb"),
-            path: meta::text(a, "path"),
+        None => Attributes {
+            verb: meta::text(spec, "nonResourceAttributes.verb"),
+            path: meta::text(spec, "nonResourceAttributes.path"),
             ..Attributes::default()
         },
-        (Some(_), Some(a)) => {
-            return Err(invalid(
-                resource,
-                "spec.nonResourceAttributes",
-                &format!("Invalid value: {a}: cannot be specified in combination with resourceAttributes"),
-            ));
-        }
-        (None, None) => {
-            return Err(invalid(
-                resource,
-                "spec.resourceAttributes",
-                "Invalid value: null: exactly one of nonResourceAttributes or resourceAttributes must be specified",
-            ));
-        }
     };
-    Ok(match app.registry.authorize(user, &what) {
+    match app.registry.authorize(user, &what) {
+        Decision::Allow(_) if user.is_in("system:masters") => json!({"allowed": true}),
         Decision::Allow(why) => json!({"allowed": true, "reason": why}),
         Decision::NoOpinion(why) if why.is_empty() => json!({"allowed": false}),
         Decision::NoOpinion(why) => json!({"allowed": false, "reason": why}),
-    })
+    }
 }

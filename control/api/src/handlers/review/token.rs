@@ -83,6 +83,15 @@ pub(crate) fn request(
         };
         Status::invalid_kind("authentication.k8s.io", "TokenRequest", target.name, &[error])
     };
+    if !["", target.name].contains(&meta::name(&object)) {
+        return Err(invalid(
+            "metadata.name",
+            format!(
+                "Invalid value: {:?}: must match the service account name if specified",
+                meta::name(&object)
+            ),
+        ));
+    }
     let seconds = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT);
     if seconds < MIN_SECONDS {
         let message = format!("Invalid value: {seconds}: may not specify a duration less than 10 minutes");
@@ -117,6 +126,7 @@ pub(crate) fn request(
     object["kind"] = json!("TokenRequest");
     let metadata = meta::metadata(&mut object);
     metadata.insert("name".into(), json!(target.name));
+    metadata.insert("uid".into(), json!(meta::uid(&account)));
     metadata.insert("namespace".into(), json!(target.namespace));
     metadata.insert("creationTimestamp".into(), json!(meta::rfc3339(meta::now())));
     object["spec"]["expirationSeconds"] = json!(seconds);

@@ -15,7 +15,7 @@ use crate::{
     expression::Scope,
     meta,
     print::{self, AGE, NAME, column},
-    validate::{Errors, Path, expression, meta as metadata, names, required_text},
+    validate::{Errors, Path, expression, fields, meta as metadata, names, required_text},
     value::{get, get_mut, int, list, set, set_default, text},
 };
 
@@ -93,6 +93,7 @@ impl Strategy for Policy {
         } else {
             rules::validations(&mut errors, &path, spec, &scope);
             rules::audit_annotations(&mut errors, &path, object, &scope);
+            validate_status(&mut errors, &object["status"]);
         }
         errors.into_vec()
     }
@@ -162,4 +163,19 @@ fn validate_param_kind(errors: &mut Errors, path: &Path<'_>, kind: &Value) {
             "may have mixed case, but should otherwise be a DNS-1035 label",
         );
     }
+}
+
+fn validate_status(errors: &mut Errors, status: &Value) {
+    let path = Path::root("status");
+    fields::standard_conditions(errors, &path, status);
+    fields::each(
+        errors,
+        &path,
+        status,
+        "typeChecking.expressionWarnings",
+        |errors, path, warning| {
+            required_text(errors, path, warning, "fieldRef");
+            required_text(errors, path, warning, "warning");
+        },
+    );
 }

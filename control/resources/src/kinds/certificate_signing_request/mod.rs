@@ -53,7 +53,6 @@ pub(crate) struct CertificateSigningRequest;
 impl Strategy for CertificateSigningRequest {
     fn prepare_create(&self, object: &mut Value) {
         meta::clear_status(object);
-        meta::without_generation(object);
     }
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {

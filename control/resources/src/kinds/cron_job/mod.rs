@@ -64,7 +64,9 @@ impl Strategy for CronJob {
     fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::update(&mut errors, new, old);
-        if part != Part::Status {
+        if part == Part::Status {
+            metadata::attachments(&mut errors, &Path::root("metadata"), &new["metadata"]);
+        } else {
             validate(&mut errors, new, old);
         }
         errors.into_vec()
@@ -72,7 +74,13 @@ impl Strategy for CronJob {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let nested = job::spec_warnings(&object["spec"]["jobTemplate"]).into_iter();
-        let nested = nested.map(|warning| format!("spec.jobTemplate.{warning}"));
+        let nested = nested.map(|warning| {
+            if warning.starts_with("spec") {
+                format!("spec.jobTemplate.{warning}")
+            } else {
+                warning
+            }
+        });
         job::name_warning(object).into_iter().chain(nested).collect()
     }
 

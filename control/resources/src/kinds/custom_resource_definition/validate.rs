@@ -46,13 +46,21 @@ pub(super) fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) 
             "must have exactly one version marked as storage version",
         );
     }
+    // Kubernetes reports a field that all versions share under the path that it had in `v1beta1`.
+    let mut shared = vec![
+        "schema",
+        "subresources",
+        "additionalPrinterColumns",
+        "selectableFields",
+    ];
+    shared.retain(|field| versions.windows(2).all(|pair| pair[0][field] == pair[1][field]));
     let known = old.map_or(&[][..], |old| list(old, "spec.versions"));
     for (index, item) in versions
         .iter()
         .enumerate()
         .filter(|(_, item)| !known.contains(item))
     {
-        version(errors, &path.index(index), item);
+        version(errors, &path.index(index), item, &shared);
     }
     conversion(errors, &crd["spec"]["conversion"]);
     stored_versions(errors, crd);
@@ -154,7 +162,9 @@ fn resource_names(errors: &mut Errors, path: &Path<'_>, all: &Value) {
     }
 }
 
-fn version(errors: &mut Errors, path: &Path<'_>, version: &Value) {
+fn version(errors: &mut Errors, path: &Path<'_>, version: &Value, shared: &[&str]) {
+    let spec = Path::root("spec");
+    let owner = |field| if shared.contains(&field) { &spec } else { path };
     let name = text(version, "name");
     errors.invalid_each(&path.field("name"), name, names::dns1035_label(name));
     if let Some(warning) = version["deprecationWarning"].as_str() {
@@ -170,23 +180,30 @@ fn version(errors: &mut Errors, path: &Path<'_>, version: &Value) {
         &version["schema"]["openAPIV3Schema"],
     );
     if root.is_object() {
+        let at = if shared.contains(&"schema") {
+            spec.field("validation.openAPIV3Schema")
+        } else {
+            at
+        };
         schema::root(errors, &at, root);
     } else {
         errors.required(&at, "");
     }
     if let Some(scale) = get(version, "subresources.scale") {
-        scale_paths(errors, &path.field("subresources.scale"), scale);
+        scale_paths(errors, &owner("subresources").field("subresources.scale"), scale);
     }
     for (index, column) in list(version, "additionalPrinterColumns").iter().enumerate() {
         printer_column(
             errors,
-            &path.field("additionalPrinterColumns").index(index),
+            &owner("additionalPrinterColumns")
+                .field("additionalPrinterColumns")
+                .index(index),
             column,
         );
     }
     selectable_fields(
         errors,
-        &path.field("selectableFields"),
+        &owner("selectableFields").field("selectableFields"),
         list(version, "selectableFields"),
         root,
     );

@@ -1,6 +1,8 @@
 //! The kinds of dynamic resource allocation (`resource.k8s.io`).
 
-mod validate;
+mod claim;
+mod slice;
+mod status;
 
 use serde_json::Value;
 
@@ -8,21 +10,27 @@ use super::declared::Declared;
 use crate::{
     print::{AGE, NAME, column},
     validate::{Path, fields, meta},
-    value::{get, get_mut, has, list, list_mut, set_default_int, set_default_text, text},
+    value::{get_mut, has, list, list_mut, set_default_int, set_default_text, text},
 };
 
 const SPEC: Path<'static> = Path::root("spec");
 
 pub(crate) const CLASS: Declared = Declared {
     has_generation: true,
-    validate: |errors, object, _| validate::class(errors, &SPEC, &object["spec"]),
+    validate: |errors, object, _| claim::class(errors, &SPEC, &object["spec"]),
     ..Declared::CLUSTER
 };
 
 pub(crate) const CLAIM: Declared = Declared {
-    status: Some(validate::claim_status),
-    defaults: |object| default_requests(list_mut(object, "spec.devices.requests")),
-    validate: |errors, object, _| fields::member(errors, &SPEC, &object["spec"], "devices", validate::claim),
+    status: Some(status::validate),
+    status_change: status::change,
+    defaults: |object| {
+        default_requests(list_mut(object, "spec.devices.requests"));
+        list_mut(object, "status.allocation.devices.results")
+            .iter_mut()
+            .for_each(default_tolerations);
+    },
+    validate: |errors, object, _| fields::member(errors, &SPEC, &object["spec"], "devices", claim::devices),
     immutable: &["spec"],
     columns: &[
         NAME,
@@ -52,8 +60,8 @@ pub(crate) const CLAIM: Declared = Declared {
 pub(crate) const CLAIM_TEMPLATE: Declared = Declared {
     defaults: |object| default_requests(list_mut(object, "spec.spec.devices.requests")),
     validate: |errors, object, _| {
-        meta::labels_and_annotations(errors, &SPEC.field("metadata"), get(object, "spec.metadata"));
-        fields::member(errors, &SPEC, &object["spec"], "spec.devices", validate::claim);
+        meta::template(errors, &SPEC, &object["spec"]);
+        fields::member(errors, &SPEC, &object["spec"], "spec.devices", claim::devices);
     },
     immutable: &["spec"],
     ..Declared::NAMESPACED
@@ -61,7 +69,7 @@ pub(crate) const CLAIM_TEMPLATE: Declared = Declared {
 
 pub(crate) const SLICE: Declared = Declared {
     has_generation: true,
-    validate: |errors, object, _| validate::slice(errors, &SPEC, &object["spec"]),
+    validate: |errors, object, _| slice::spec(errors, &SPEC, &object["spec"]),
     immutable: &["spec.driver", "spec.nodeName", "spec.pool.name"],
     selectable: &["spec.driver", "spec.nodeName", "spec.pool.name"],
     columns: &[
@@ -82,7 +90,7 @@ pub(crate) const SLICE: Declared = Declared {
 pub(crate) const TAINT_RULE: Declared = Declared {
     has_generation: true,
     status: Some(fields::conditions),
-    validate: |errors, object, _| validate::taint(errors, &SPEC.field("taint"), &object["spec"]["taint"]),
+    validate: |errors, object, _| slice::taint(errors, &SPEC.field("taint"), &object["spec"]["taint"]),
     columns: &[
         NAME,
         column("Key", "string", "The key of the taint."),
@@ -112,6 +120,10 @@ fn default_request(request: &mut Value) {
     if text(request, "allocationMode") == "ExactCount" {
         set_default_int(request, "count", 1);
     }
+    default_tolerations(request);
+}
+
+fn default_tolerations(request: &mut Value) {
     for toleration in list_mut(request, "tolerations") {
         set_default_text(toleration, "operator", "Equal");
     }

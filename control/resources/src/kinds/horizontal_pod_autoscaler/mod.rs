@@ -32,7 +32,7 @@ pub(crate) const V2: Declared = Declared {
         column("Targets", "string", "Current and target values of the metrics."),
         column("MinPods", "string", "The lower limit of replicas."),
         column("MaxPods", "integer", "The upper limit of replicas."),
-        column("Replicas", "integer", "The current number of replicas."),
+        column("Replicas", "string", "The current number of replicas."),
         AGE,
     ],
     cells,

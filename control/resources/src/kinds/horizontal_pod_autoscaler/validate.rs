@@ -138,9 +138,9 @@ fn target(errors: &mut Errors, path: &Path<'_>, target: &Value, source: &str) {
 fn rules(errors: &mut Errors, path: &Path<'_>, rules: &Value) {
     let window = "stabilizationWindowSeconds";
     errors.within(&path.field(window), int(rules, window), 0, MAX_WINDOW_SECONDS);
-    fields::choice(errors, path, rules, "selectPolicy", &["Disabled", "Max", "Min"]);
+    fields::supported(errors, path, rules, "selectPolicy", &["Disabled", "Max", "Min"]);
     fields::each(errors, path, rules, "policies", |errors, path, policy| {
-        fields::choice(errors, path, policy, "type", &["Percent", "Pods"]);
+        fields::supported(errors, path, policy, "type", &["Percent", "Pods"]);
         fields::positive(errors, path, policy, "value");
         errors.within(
             &path.field("periodSeconds"),

@@ -67,6 +67,14 @@ impl Strategy for Job {
         }
     }
 
+    fn tracked_form(&self, object: &Value) -> Option<Value> {
+        (!has(object, "metadata.labels")).then(|| {
+            let mut job = object.clone();
+            inherit_labels(&mut job);
+            job
+        })
+    }
+
     fn prepare_create(&self, object: &mut Value) {
         if !flag(object, "spec.manualSelector") {
             drop_earlier_name(object);
@@ -78,23 +86,25 @@ impl Strategy for Job {
     }
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
+        inherit_labels(new);
         meta::separate_status(part, new, old);
         meta::count_changes(new, old, &["spec"]);
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        validate::job(&mut errors, object);
+        validate::job(&mut errors, object, true);
         errors.into_vec()
     }
 
     fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        metadata::update(&mut errors, new, old);
         if part == Part::Status {
+            metadata::status_update(&mut errors, new, old);
             status::update(&mut errors, new, old);
         } else {
-            validate::job(&mut errors, new);
+            metadata::update(&mut errors, new, old);
+            validate::job(&mut errors, new, false);
             update::spec(&mut errors, new, old);
         }
         errors.into_vec()

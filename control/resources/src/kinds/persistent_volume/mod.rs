@@ -41,7 +41,6 @@ impl Strategy for PersistentVolume {
         if let Some(created) = get(object, "metadata.creationTimestamp").cloned() {
             set(object, "status.lastPhaseTransitionTime", created);
         }
-        meta::without_generation(object);
     }
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {

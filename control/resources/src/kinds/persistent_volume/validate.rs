@@ -157,6 +157,38 @@ fn volume_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: 
     }
 }
 
+/// Validates the `inlineVolumeSpec` of a VolumeAttachment.
+pub(crate) fn inline_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    const CONTEXT: &str = "in the context of inline volumes";
+    access_modes(errors, path, spec, "");
+    fields::forbid(
+        errors,
+        path,
+        spec,
+        &["claimRef", "capacity", "nodeAffinity", "storageClassName"],
+        &format!("may not be specified {CONTEXT}"),
+    );
+    for (field, only) in [
+        ("persistentVolumeReclaimPolicy", "Retain"),
+        ("volumeMode", "Filesystem"),
+    ] {
+        if get(spec, field).is_some_and(|value| value != only) {
+            errors.forbidden(&path.field(field), &format!("may only be {only} {CONTEXT}"));
+        }
+    }
+    if !has(spec, "csi") {
+        errors.required(&path.field("csi"), &format!("has to be specified {CONTEXT}"));
+    }
+    fields::optional_name(
+        errors,
+        path,
+        spec,
+        "volumeAttributesClassName",
+        names::dns1123_subdomain,
+    );
+    source(errors, path, spec, "");
+}
+
 fn capacity(errors: &mut Errors, path: &Path<'_>, capacity: &Value) {
     let count = entries(capacity, "").count();
     if count == 0 {
@@ -171,7 +203,10 @@ fn capacity(errors: &mut Errors, path: &Path<'_>, capacity: &Value) {
 }
 
 fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: &str) {
-    let mut sources = sources(spec);
+    // Kubernetes looks at `csi` last.
+    let mut sources = sources(spec)
+        .filter(|(name, _)| *name != "csi")
+        .chain(get(spec, "csi").map(|csi| ("csi", csi)));
     let Some((name, source)) = sources.next() else {
         return errors.required(path, "must specify a volume type");
     };
@@ -196,7 +231,7 @@ fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: &str)
 }
 
 fn csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
-    volume_source::csi_driver(errors, path, source);
+    volume_source::driver(errors, path, source, "driver");
     required_text(errors, path, source, "volumeHandle");
     for (field, secret) in entries(source, "") {
         // Kubernetes does not check the one for staging.

@@ -51,7 +51,6 @@ impl Strategy for PersistentVolumeClaim {
 
     fn prepare_create(&self, object: &mut Value) {
         set(object, "status", json!({"phase": "Pending"}));
-        meta::without_generation(object);
         mirror_data_source(object);
     }
 

@@ -30,18 +30,13 @@ pub(super) fn create(object: &Value) -> Vec<FieldError> {
             get(object, field).unwrap_or(&Value::Null),
         );
     }
+    allocation(&mut errors, object);
     errors.into_vec()
 }
 
 /// Validates the claim template of a generic ephemeral volume.
 pub(crate) fn template(errors: &mut Errors, path: &Path<'_>, template: &Value) {
-    let at = path.field("metadata");
-    meta::labels_and_annotations(errors, &at, get(template, "metadata"));
-    for (field, value) in entries(template, "metadata") {
-        if !matches!(field, "labels" | "annotations") && !same(Some(value), None) && value != "" {
-            errors.forbidden(&at.field(field), "cannot be set");
-        }
-    }
+    meta::template(errors, path, template);
     spec(errors, &path.field("spec"), &template["spec"]);
 }
 
@@ -71,6 +66,17 @@ fn data_sources(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             errors.invalid(&at, kind, detail);
         }
         optional_name(errors, &at, source, "apiGroup");
+        let namespace = text(source, "namespace");
+        if !namespace.is_empty() {
+            errors.invalid_each(&at.field("namespace"), namespace, names::dns1123_label(namespace));
+            if has(spec, "dataSource") {
+                errors.invalid(
+                    path,
+                    serde_json::json!({}),
+                    "may not be specified when dataSourceRef.namespace is specified",
+                );
+            }
+        }
     }
     if let (Some(source), Some(reference)) = (get(spec, "dataSource"), get(spec, "dataSourceRef"))
         && ["apiGroup", "kind", "name"]
@@ -137,4 +143,27 @@ fn class_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
         );
     }
     may_set
+}
+
+/// Validates the status of a resize.
+fn allocation(errors: &mut Errors, claim: &Value) {
+    const STATUSES: &str = "status.allocatedResourceStatuses";
+    for field in ["status.allocatedResources", STATUSES] {
+        for (name, _) in entries(claim, field) {
+            errors.invalid_each(&Path::root(field), name, names::qualified_name(name));
+            if name != "storage" && !quantity::is_extended(name) {
+                errors.not_supported(&Path::root(field), name, &["storage"]);
+            }
+        }
+    }
+    let known = [
+        "ControllerResizeInProgress",
+        "ControllerResizeInfeasible",
+        "NodeResizeInProgress",
+        "NodeResizeInfeasible",
+        "NodeResizePending",
+    ];
+    for (_, status) in entries(claim, STATUSES) {
+        errors.enumerated(&Path::root(STATUSES), Some(status), &known);
+    }
 }

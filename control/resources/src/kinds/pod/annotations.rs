@@ -1,13 +1,13 @@
 //! Validation of, and warnings about, the annotations that Kubernetes interprets on pods and templates.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::each_container;
+use super::{CONTAINER_LISTS, each_container};
 use crate::{
     validate::{Errors, Path, local_path},
-    value::{entries, get, has, text},
+    value::{entries, get, has, list_mut, set, text},
 };
 
 const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
@@ -143,4 +143,32 @@ pub(super) fn warn(found: &mut Vec<String>, path: &Path<'_>, pod: &Value) {
             ));
         }
     });
+}
+
+/// Gives each container of a new pod the AppArmor profile of its annotation, unless it has one or inherits the same.
+pub(super) fn copy_apparmor_to_fields(pod: &mut Value) {
+    let inherited = get(&pod["spec"], APPARMOR_FIELD);
+    let mut profiles: HashMap<String, Value> = entries(pod, "metadata.annotations")
+        .filter_map(|(key, value)| {
+            let container = key.strip_prefix(APPARMOR)?;
+            let profile = match parse_profile(text(value, ""))? {
+                ("Localhost", name) if name.is_empty() || name.trim() != name => return None,
+                (kind, "") => json!({"type": kind}),
+                (kind, name) => json!({"type": kind, "localhostProfile": name}),
+            };
+            (inherited != Some(&profile)).then(|| (container.to_owned(), profile))
+        })
+        .collect();
+    if profiles.is_empty() || text(pod, "spec.os.name") == "windows" {
+        return;
+    }
+    for field in CONTAINER_LISTS {
+        for container in list_mut(&mut pod["spec"], field) {
+            if let Some(profile) = profiles.remove(text(container, "name"))
+                && !has(container, APPARMOR_FIELD)
+            {
+                set(container, APPARMOR_FIELD, profile);
+            }
+        }
+    }
 }

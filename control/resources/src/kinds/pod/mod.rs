@@ -7,6 +7,7 @@ mod label_keys;
 pub(crate) mod pull_policy;
 mod qos;
 pub mod resources;
+mod subresources;
 mod unsupported;
 pub(crate) mod validate;
 pub(crate) mod warnings;
@@ -47,13 +48,18 @@ impl Strategy for Pod {
             defaults::service_account(spec);
         }
         label_keys::merge(object);
-        let mut status = json!({"phase": "Pending", "qosClass": qos_class(object)});
+        annotations::copy_apparmor_to_fields(object);
+        let class = get(object, "status.qosClass")
+            .and_then(Value::as_str)
+            .unwrap_or_else(|| qos_class(object));
+        let mut status = json!({"phase": "Pending", "qosClass": class});
         // Set here, because the scheduler ignores a gated pod.
         if !list(object, "spec.schedulingGates").is_empty() {
             status["conditions"] = json!([{
                 "type": "PodScheduled",
                 "status": "False",
                 "reason": "SchedulingGated",
+                "lastTransitionTime": object["metadata"]["creationTimestamp"],
                 "message": "Scheduling is blocked due to non-empty scheduling gates",
             }]);
         }
@@ -65,25 +71,18 @@ impl Strategy for Pod {
         match part {
             Part::Main => {
                 carry("status", old, new);
-                carry("spec.ephemeralContainers", old, new);
                 meta::count_changes(new, old, &["spec"]);
             }
             Part::Status => {
                 carry("spec", old, new);
-                carry("metadata.ownerReferences", old, new);
-                carry("metadata.deletionTimestamp", old, new);
-                carry("status.qosClass", old, new);
+                subresources::keep_unset_status(new, old);
                 meta::keep_generation(new, old);
             }
             // The caller sets the node and the condition that goes with it.
             Part::Other("binding") => meta::keep_generation(new, old),
-            Part::Other(_) => {
+            Part::Other(name) => {
                 carry("status", old, new);
-                // The permission to resize a pod must not allow detaching it from its owner. Source: `ResetObjectMetaForStatus`
-                // in Kubernetes.
-                for field in ["labels", "annotations", "finalizers", "ownerReferences"] {
-                    carry(&format!("metadata.{field}"), old, new);
-                }
+                subresources::keep_other_spec(name, new, old);
                 meta::count_changes(new, old, &["spec"]);
             }
         }

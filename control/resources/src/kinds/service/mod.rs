@@ -36,7 +36,6 @@ impl Strategy for Service {
     fn prepare_create(&self, object: &mut Value) {
         set(object, "status", json!({"loadBalancer": {}}));
         addresses(object);
-        meta::without_generation(object);
     }
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {

@@ -13,7 +13,7 @@ use crate::{
     validate::{
         Errors, Path, fields, ip, labels,
         meta::{self, Scope},
-        names, port, port_or_name,
+        names, one_per_family, port, port_or_name,
     },
     value::{get, has, int, list, text},
 };
@@ -46,7 +46,8 @@ pub(super) fn service(object: &Value) -> Errors {
 pub(super) fn update(part: Part, new: &Value, old: &Value) -> Errors {
     let mut errors = Errors::new();
     if part == Part::Status {
-        meta::update(&mut errors, new, old);
+        meta::status_update(&mut errors, new, old);
+        load_balancer_status(&mut errors, new);
         return errors;
     }
     errors = service(new);
@@ -117,11 +118,6 @@ fn affinity(errors: &mut Errors, spec: &Value) {
                 "must be greater than 0 and less than 86400",
             );
         }
-    } else if has(spec, "sessionAffinityConfig") {
-        errors.forbidden(
-            &SPEC.field("sessionAffinityConfig"),
-            "must not be set when session affinity is None",
-        );
     }
 }
 
@@ -177,13 +173,7 @@ fn addresses(errors: &mut Errors, spec: &Value, kind: &str) {
     for (i, address) in addresses.iter().enumerate() {
         ip(errors, &at.index(i), address.as_str().unwrap_or_default());
     }
-    let is_v6 = |address: &Value| address.as_str().is_some_and(|text| text.contains(':'));
-    if let [one, two] = addresses
-        && is_v6(one) == is_v6(two)
-    {
-        let why = "may specify no more than one IP for each IP family";
-        errors.invalid(&at, addresses.to_vec(), why);
-    }
+    one_per_family(errors, &at, addresses, "", "IP");
     families(errors, spec, addresses);
 }
 
@@ -195,7 +185,7 @@ fn families(errors: &mut Errors, spec: &Value, addresses: &[Value]) {
     for (i, family) in families.iter().enumerate() {
         let is_first = seen.insert(family);
         let family = family.as_str().unwrap_or_default();
-        errors.one_of(&at.index(i), family, &["IPv4", "IPv6"], true);
+        errors.enumerated(&at.index(i), families.get(i), &["IPv4", "IPv6"]);
         if !is_first {
             errors.duplicate(&at.index(i), family);
         }
@@ -302,12 +292,12 @@ fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str
         }
         if !list(spec, "loadBalancerSourceRanges").is_empty() {
             errors.forbidden(
-                &SPEC.field("loadBalancerSourceRanges"),
+                &SPEC.field("LoadBalancerSourceRanges"),
                 "may only be used when `type` is 'LoadBalancer'",
             );
         }
     } else {
-        let at = SPEC.field("loadBalancerSourceRanges");
+        let at = SPEC.field("LoadBalancerSourceRanges");
         for (i, range) in list(spec, "loadBalancerSourceRanges").iter().enumerate() {
             source_range(errors, &at.index(i), text(range, ""));
         }
@@ -353,4 +343,39 @@ fn annotations(errors: &mut Errors, object: &Value) {
                 .for_each(|range| source_range(errors, &at, range));
         }
     }
+}
+
+fn load_balancer_status(errors: &mut Errors, service: &Value) {
+    const FIELD: &str = "status.loadBalancer.ingress";
+    let root = Path::root("");
+    if text(service, "spec.type") != "LoadBalancer" {
+        return fields::forbid(
+            errors,
+            &root,
+            service,
+            &[FIELD],
+            "may only be used when `spec.type` is 'LoadBalancer'",
+        );
+    }
+    fields::each(errors, &root, service, FIELD, |errors, path, ingress| {
+        match text(ingress, "ip") {
+            "" => fields::forbid(
+                errors,
+                path,
+                ingress,
+                &["ipMode"],
+                "may not be specified when `ip` is not set",
+            ),
+            address => {
+                ip(errors, &path.field("ip"), address);
+                fields::optional_choice(errors, path, ingress, "ipMode", &["Proxy", "VIP"]);
+            }
+        }
+        fields::optional_name(errors, path, ingress, "hostname", |name| {
+            match name.parse::<std::net::IpAddr>() {
+                Ok(_) => vec!["must be a DNS name, not an IP address".into()],
+                Err(_) => names::dns1123_subdomain(name),
+            }
+        });
+    });
 }

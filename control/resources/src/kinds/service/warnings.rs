@@ -43,6 +43,17 @@ pub(super) fn service(object: &Value) -> Vec<String> {
         "loadBalancerSourceRanges",
         |path, range| warn::cidr(&mut found, path, range),
     );
+    warn::each(
+        &Path::root("spec"),
+        &object["spec"],
+        "externalIPs",
+        |path, address| warn::ip(&mut found, path, address),
+    );
+    warn::ip(
+        &mut found,
+        &Path::root("spec.loadBalancerIP"),
+        &object["spec"]["loadBalancerIP"],
+    );
     let kind = text(object, "spec.type");
     if kind != "ExternalName" && !text(object, "spec.externalName").is_empty() {
         found.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".into());

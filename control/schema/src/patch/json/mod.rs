@@ -33,7 +33,7 @@ pub fn json_patch(object: &Value, patch: &Value) -> Result<Value, PatchError> {
         }
     };
     if operations.len() > MAX_OPERATIONS {
-        return Err(PatchError::BadRequest(format!(
+        return Err(PatchError::TooLarge(format!(
             "The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {}",
             operations.len()
         )));

@@ -195,7 +195,7 @@ fn check_order(list: &[Value], order: &[Value], key: &str) -> Result<(), PatchEr
     let mut expected = order.iter();
     for item in list.iter().filter(|item| directive_of(item).is_none()) {
         if !expected.any(|other| same_item(item, other, key)) {
-            return Err(PatchError::BadRequest(format!(
+            return Err(PatchError::Schema(format!(
                 "The order in patch list:\n{}\n doesn't match $setElementOrder list:\n{}\n",
                 go(&Value::Array(list.to_vec())),
                 go(&Value::Array(order.to_vec())),
@@ -256,7 +256,7 @@ fn merge_list(
             }
             Some(Some("replace")) => replace = true,
             Some(Some("merge")) => {
-                return Err(PatchError::BadRequest(
+                return Err(PatchError::Schema(
                     "merging lists cannot yet be specified in the patch".into(),
                 ));
             }
@@ -285,7 +285,10 @@ fn merge_list(
         let at = *places.entry(key).or_insert(merged.len());
         let is_repeated = !patched.insert(at);
         let (Some(target), Value::Object(patch)) = (merged.get_mut(at), item) else {
-            merged.push(without_directives(item.clone()));
+            let mut added = without_directives(item.clone());
+            // A null key stays, so that validation reports it.
+            added[meta.key] = key.clone();
+            merged.push(added);
             continue;
         };
         if is_repeated {
@@ -353,7 +356,7 @@ fn same_item(a: &Value, b: &Value, key: &str) -> bool {
 
 fn key_of<'a>(item: &'a Value, key: &str) -> Result<&'a Value, PatchError> {
     item.get(key).ok_or_else(|| {
-        PatchError::BadRequest(format!(
+        PatchError::Schema(format!(
             "map: {} does not contain declared merge key: {key}",
             go(item)
         ))
@@ -365,7 +368,7 @@ fn directive_of(item: &Value) -> Option<&Value> {
 }
 
 fn bad_directive(directive: &Value, map: &Object) -> PatchError {
-    PatchError::BadRequest(format!(
+    PatchError::Schema(format!(
         "unknown patch type: {} in map: {}",
         go(directive),
         go(&Value::Object(map.clone()))

@@ -8,6 +8,7 @@ mod probes;
 mod restart;
 mod scheduling;
 mod spec;
+mod status;
 pub(super) mod update;
 mod volumes;
 

@@ -106,6 +106,8 @@ fn user_name(name: &str) -> Vec<String> {
         "runAsUserName cannot contain more than one backslash".into()
     } else if user.is_empty() {
         "runAsUserName's User cannot be empty".into()
+    } else if user.len() > 104 {
+        "runAsUserName's User length must not be longer than 104 characters".into()
     } else if user.trim_matches(['.', ' ']).is_empty() {
         "runAsUserName's User cannot contain only periods or spaces".into()
     } else if user.contains(|c| RESERVED.contains(c)) {

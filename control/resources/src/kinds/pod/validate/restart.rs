@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    validate::{Errors, Path},
+    validate::{Errors, Path, fields},
     value::{get, list, text},
 };
 
@@ -32,23 +32,13 @@ pub(super) fn policy(errors: &mut Errors, path: &Path<'_>, container: &Value) {
     }
     for (i, rule) in rules.iter().enumerate() {
         let at = at.index(i);
-        errors.one_of(
-            &at.field("action"),
-            text(rule, "action"),
-            &["Restart", RESTART_ALL],
-            true,
-        );
+        fields::supported(errors, &at, rule, "action", &["Restart", RESTART_ALL]);
         let at = at.field("exitCodes");
         let Some(codes) = get(rule, "exitCodes") else {
             errors.required(&at, "must be specified");
             continue;
         };
-        errors.one_of(
-            &at.field("operator"),
-            text(codes, "operator"),
-            &["In", "NotIn"],
-            true,
-        );
+        fields::supported(errors, &at, codes, "operator", &["In", "NotIn"]);
         let count = list(codes, "values").len();
         if count > MAX_EXIT_CODES {
             errors.too_many(&at.field("values"), count, MAX_EXIT_CODES);

@@ -204,10 +204,10 @@ fn pod_term(errors: &mut Errors, path: &Path<'_>, term: &Value) {
     for name in list(term, "namespaces").iter().filter_map(Value::as_str) {
         errors.invalid_each(&at, name, names::dns1123_label(name));
     }
-    match text(term, "topologyKey") {
-        "" => errors.required(&path.field("topologyKey"), "can not be empty"),
-        key => errors.invalid_each(&path.field("topologyKey"), key, names::qualified_name(key)),
+    if text(term, "topologyKey").is_empty() {
+        errors.required(&path.field("topologyKey"), "can not be empty");
     }
+    crate::validate::fields::formatted(errors, path, term, "topologyKey", names::qualified_name);
 }
 
 fn spread(errors: &mut Errors, path: &Path<'_>, spec: &Value) {

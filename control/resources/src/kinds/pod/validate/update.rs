@@ -16,8 +16,9 @@ use crate::{
 pub(in crate::kinds::pod) fn update(part: Part, new: &Value, old: &Value) -> Errors {
     if part == Part::Status {
         let mut errors = Errors::new();
-        meta::update(&mut errors, new, old);
-        status(&mut errors, new, old);
+        meta::status_update(&mut errors, new, old);
+        super::status::validate(&mut errors, new, old);
+        terminated(&mut errors, new, old);
         return errors;
     }
     let mut errors = whole(new);
@@ -42,16 +43,8 @@ fn by_name(items: &[Value]) -> HashMap<&str, &Value> {
         .collect()
 }
 
-fn status(errors: &mut Errors, new: &Value, old: &Value) {
-    let nominated = text(new, "status.nominatedNodeName");
-    if !nominated.is_empty() {
-        errors.invalid_each(
-            &Path::root("status.nominatedNodeName"),
-            nominated,
-            crate::validate::names::dns1123_subdomain(nominated),
-        );
-    }
-    // A container that has terminated permanently cannot run again.
+/// A container that has terminated permanently cannot run again.
+fn terminated(errors: &mut Errors, new: &Value, old: &Value) {
     if text(old, "spec.restartPolicy") == "Never" {
         let path = Path::root("status.containerStatuses");
         let statuses = by_name(list(new, "status.containerStatuses"));
@@ -141,10 +134,10 @@ fn munged(new: &Value, old: &Value) -> Value {
 
 fn gates(errors: &mut Errors, new: &Value, old: &Value) {
     let before: HashSet<&Value> = list(old, "spec.schedulingGates").iter().collect();
-    for gate in list(new, "spec.schedulingGates") {
+    for (i, gate) in list(new, "spec.schedulingGates").iter().enumerate() {
         if !before.contains(gate) {
             errors.forbidden(
-                &SPEC.field("schedulingGates"),
+                &SPEC.field("schedulingGates").index(i).field("name"),
                 &format!(
                     "only deletion is allowed, but found new scheduling gate '{}'",
                     text(gate, "name")
@@ -190,11 +183,6 @@ fn ephemeral(errors: &mut Errors, new: &Value, old: &Value) {
             Some(_) => {}
         }
     }
-    let mut munged = new.clone();
-    carry("spec.ephemeralContainers", old, &mut munged);
-    if !same(get(&munged, "spec"), get(old, "spec")) {
-        errors.forbidden(&SPEC, "may only change `spec.ephemeralContainers`");
-    }
 }
 
 fn resize(errors: &mut Errors, new: &Value, old: &Value) {
@@ -202,6 +190,7 @@ fn resize(errors: &mut Errors, new: &Value, old: &Value) {
     for field in ["spec.containers", "spec.initContainers"] {
         let before = list(old, field);
         for (i, (container, before)) in list_mut(&mut munged, field).iter_mut().zip(before).enumerate() {
+            carry("resizePolicy", before, container);
             for kind in ["requests", "limits"] {
                 let amounts = &format!("resources.{kind}");
                 let now = get(container, amounts);

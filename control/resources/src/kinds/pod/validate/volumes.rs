@@ -54,8 +54,15 @@ pub(super) fn volumes<'a>(errors: &mut Errors, path: &Path<'_>, volumes: &'a [Va
     Volumes(found)
 }
 
+/// Of several sources, Kubernetes validates the first in this order and refuses the others.
+const SOURCE_ORDER: &str = "emptyDir hostPath gitRepo gcePersistentDisk awsElasticBlockStore secret nfs iscsi glusterfs flocker \
+    persistentVolumeClaim rbd cinder cephfs quobyte downwardAPI fc flexVolume configMap azureFile vsphereVolume photonPersistentDisk \
+    portworxVolume azureDisk storageos projected scaleIO csi ephemeral image";
+
 fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
-    let mut sources = source_names(volume);
+    let mut sources: Vec<&str> = source_names(volume).collect();
+    sources.sort_by_key(|name| SOURCE_ORDER.split(' ').position(|known| known == *name));
+    let mut sources = sources.into_iter();
     let Some(first) = sources.next() else {
         errors.required(path, "must specify a volume type");
         return;
@@ -99,7 +106,7 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
         }
         "nfs" => nfs(errors, &at, source),
         "csi" => {
-            volume_source::csi_driver(errors, &at, source);
+            volume_source::driver(errors, &at, source, "driver");
             if has(source, "nodePublishSecretRef")
                 && required_text(errors, &at, source, "nodePublishSecretRef.name")
             {

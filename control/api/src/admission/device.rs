@@ -1,0 +1,43 @@
+//! Allows `adminAccess` to devices only in namespaces that are labelled for it.
+
+use serde_json::Value;
+use skiff_json_path::{flag, list};
+use skiff_resources::FieldError;
+
+use super::Attributes;
+use crate::{status::Status, storage::meta};
+
+const LABEL: &str = "resource.kubernetes.io/admin-access";
+/// The lists of a ResourceClaim or its template whose items can ask for it, and the field that does.
+const REQUESTS: [(&str, &str); 3] = [
+    ("spec.devices.requests", "exactly.adminAccess"),
+    ("spec.spec.devices.requests", "exactly.adminAccess"),
+    ("status.allocation.devices.results", "adminAccess"),
+];
+
+pub(super) fn check_admin_access(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+    let resource = attributes.resource;
+    if resource.group != "resource.k8s.io" || resource.custom.is_some() {
+        return Ok(());
+    }
+    let namespace = attributes
+        .storage
+        .peek("", "namespaces", "", meta::namespace(object));
+    if namespace.is_some_and(|namespace| namespace["metadata"]["labels"][LABEL] == "true") {
+        return Ok(());
+    }
+    for (items, field) in REQUESTS {
+        let position = |object| list(object, items).iter().position(|item| flag(item, field));
+        if let (Some(index), None) = (position(object), attributes.old.and_then(position)) {
+            let error = FieldError {
+                reason: "FieldValueForbidden",
+                field: format!("{}[{index}].adminAccess", items.replace("spec.spec", "spec")),
+                message: format!(
+                    "Forbidden: admin access to devices requires the `{LABEL}: true` label on the containing namespace"
+                ),
+            };
+            return Err(Status::invalid(resource, meta::name(object), &[error]));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! The metadata that a write through a subresource cannot change or own. Kubernetes decides both for each kind, and not always alike.
+
+use serde_json::Value;
+
+use crate::{Part, Resource, value::carry};
+
+/// Source: `ResetObjectMetaForStatus` in Kubernetes.
+const ATTACHED: &[&str] = &["labels", "annotations", "finalizers", "ownerReferences"];
+
+impl Resource {
+    /// Returns the fields of `metadata` that a write of `part` leaves as they are stored.
+    pub fn kept_metadata(&self, part: Part) -> &'static [&'static str] {
+        match (&*self.kind, part.name()) {
+            _ if self.custom.is_some() => &[],
+            ("Deployment", "status") => &["labels"],
+            ("Pod", "status") => &["ownerReferences"],
+            ("Pod", "ephemeralcontainers" | "resize")
+            | (
+                "FlowSchema"
+                | "PriorityLevelConfiguration"
+                | "ResourceClaim"
+                | "ServiceCIDR"
+                | "ValidatingAdmissionPolicy"
+                | "VolumeAttachment",
+                "status",
+            ) => ATTACHED,
+            _ => &[],
+        }
+    }
+
+    /// Restores the [`kept_metadata`](Self::kept_metadata).
+    pub fn keep_metadata(&self, part: Part, new: &mut Value, old: &Value) {
+        for field in self.kept_metadata(part) {
+            carry(&format!("metadata.{field}"), old, new);
+        }
+    }
+
+    /// Returns the paths that the managed fields of a subresource leave out, apart from `spec` or `status`.
+    pub fn unowned_metadata(&self, subresource: &str) -> &'static [&'static str] {
+        match &*self.kind {
+            _ if subresource != "status" => &[],
+            _ if self.custom.is_some() => &["metadata"],
+            "Deployment" => &["metadata.labels"],
+            "Pod" => &["metadata.deletionTimestamp", "metadata.ownerReferences"],
+            "FlowSchema"
+            | "PriorityLevelConfiguration"
+            | "ValidatingAdmissionPolicy"
+            | "VolumeAttachment" => &["metadata"],
+            _ => &[],
+        }
+    }
+}

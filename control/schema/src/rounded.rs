@@ -1,0 +1,67 @@
+//! Quantities that releases up to 0.2.0 rounded up to whole units: they stored `1.1Gi` as `1181116007`.
+
+use serde_json::Value;
+use skiff_quantity::Quantity;
+
+use crate::{Type, facts::Shape};
+
+/// Smaller quantities were never rounded.
+const ROUNDED_FROM: i64 = 1024;
+
+/// Keeps each stored quantity that is the new one rounded up. Otherwise an unchanged manifest would start a rollout, shrink a claim
+/// or change an immutable field.
+pub fn keep_rounded_quantities(new: &mut Value, old: &Value, ty: Type) {
+    keep(new, old, Shape::Object(ty.0));
+}
+
+fn keep(new: &mut Value, old: &Value, shape: Shape) {
+    match (shape, new) {
+        (_, new) if new == old => {}
+        (Shape::Quantity, new) => {
+            if let (Ok(exact), Ok(stored)) = (Quantity::from_value(new), Quantity::from_value(old))
+                && !exact.is_whole()
+                && exact.to_units() > ROUNDED_FROM
+                && stored == Quantity::units(exact.to_units())
+            {
+                new.clone_from(old);
+            }
+        }
+        (Shape::List(list), Value::Array(items)) => {
+            for (index, item) in items.iter_mut().enumerate() {
+                keep(item, &old[index], list.items);
+            }
+        }
+        (_, Value::Object(members)) => {
+            for (name, member) in members {
+                if let (Some(shape), Some(old)) = (shape.member(name), old.get(name)) {
+                    keep(member, old, shape);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_rounded_form_of_the_same_quantity_is_kept() {
+        let ty = crate::lookup("v1", "Pod").unwrap();
+        let pod =
+            |amount: &str| json!({"spec": {"containers": [{"resources": {"limits": {"memory": amount}}}]}});
+        for (sent, stored, expected) in [
+            ("1.1Gi", "1181116007", "1181116007"),
+            ("1.1Gi", "1Gi", "1181116006400m"),
+            ("1500m", "2", "1500m"),
+        ] {
+            let mut new = pod(sent);
+            crate::prune(&mut new, ty).unwrap();
+            keep_rounded_quantities(&mut new, &pod(stored), ty);
+            assert_eq!(new, pod(expected));
+        }
+    }
+}
