@@ -248,7 +248,7 @@ fn is_on_this_host(server: &str) -> bool {
         .any(|ip: IpAddr| ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok())
 }
 
-/// Returns `host:port` of each endpoint of a slice.
+/// Returns `host:port` of each endpoint of a slice; none if its port is out of range.
 fn addresses(slice: &EndpointSlice) -> Vec<String> {
     let port = slice
         .ports
@@ -256,13 +256,16 @@ fn addresses(slice: &EndpointSlice) -> Vec<String> {
         .flatten()
         .find_map(|port| port.port)
         .unwrap_or(443);
+    let Ok(port) = u16::try_from(port) else {
+        return Vec::new();
+    };
     slice
         .endpoints
         .iter()
         .flatten()
         .filter_map(|endpoint| endpoint.addresses.first())
         .map(|address| match address.parse() {
-            Ok(ip) => SocketAddr::new(ip, port as u16).to_string(),
+            Ok(ip) => SocketAddr::new(ip, port).to_string(),
             Err(_) => format!("{address}:{port}"),
         })
         .collect()
@@ -293,5 +296,15 @@ mod tests {
         let copy = dir.path().join("servers");
         write(&copy, &servers).unwrap();
         assert_eq!(std::fs::read(copy).unwrap(), std::fs::read(golden).unwrap());
+    }
+
+    #[test]
+    fn a_port_that_is_out_of_range_names_no_server() {
+        let with_port = |port: i32| {
+            let slice = serde_json::json!({"endpoints": [{"addresses": ["::1"]}], "ports": [{"port": port}]});
+            addresses(&serde_json::from_value(slice).unwrap())
+        };
+        assert_eq!(with_port(6443), ["[::1]:6443"]);
+        assert_eq!(with_port(65_536 + 6443), [""; 0]);
     }
 }
