@@ -288,6 +288,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
         ingress: node.ingress.config(),
         kubelet: node.kubelet.config(),
         allowed_unsafe_sysctls: node.allowed_unsafe_sysctls.clone(),
+        seccomp_default: node.seccomp_default.unwrap_or(true),
         eviction: skiff_node_agent::EvictionConfig {
             hard: node.eviction_hard.clone().unwrap_or_default(),
             transition_period: node

@@ -60,6 +60,8 @@ pub struct Config {
     pub kubelet: KubeletConfig,
     /// Sysctls that pods may set besides the safe ones; a trailing `*` is a wildcard.
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// Whether containers without a seccomp profile get `RuntimeDefault`.
+    pub seccomp_default: bool,
     /// When pods are evicted to protect the node.
     pub eviction: EvictionConfig,
     /// Registries that may use plain HTTP or an unverified certificate.
@@ -143,6 +145,7 @@ impl Config {
             cluster_domain: self.cluster_domain.clone(),
             cluster_dns: self.cluster_dns,
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
+            seccomp_default: self.seccomp_default,
         }
     }
 

@@ -29,6 +29,7 @@ fn main() {
         ingress: Default::default(),
         kubelet: Default::default(),
         allowed_unsafe_sysctls: Vec::new(),
+        seccomp_default: true,
         eviction: Default::default(),
         insecure_registries: Vec::new(),
         mirrors: Vec::new(),

@@ -449,6 +449,9 @@ pub struct NodeArgs {
     /// Unsafe sysctls that pods may set, separated by commas; may end in a wildcard (kernel.msg*)
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = sysctls)]
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// Whether containers without a seccomp profile get RuntimeDefault; false leaves them unconfined [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub seccomp_default: Option<bool>,
     /// Evict pods below these levels, such as 'memory.available<500Mi,nodefs.available<10%'; '' evicts none [default: 100Mi of
     /// memory; 5% of the disk, its inodes and the PIDs, but at most 1Gi, 10000 and 500]
     #[arg(long, value_name = "THRESHOLDS")]

@@ -454,6 +454,10 @@ fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
     }
     out.extend(node.ingress.arguments());
     out.extend(node.kubelet.arguments());
+    out.extend(
+        node.seccomp_default
+            .map(|is_on| format!("--seccomp-default={is_on}")),
+    );
     out.extend(node.node_name.iter().map(|n| format!("--node-name={n}")));
     out.extend(
         node.volume_dir

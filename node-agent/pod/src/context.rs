@@ -38,6 +38,8 @@ pub struct Config {
     pub cluster_dns: Ipv4Addr,
     /// The sysctls that pods may set beside the safe ones; a trailing `*` matches any suffix.
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// Whether containers without a seccomp profile get `RuntimeDefault`.
+    pub seccomp_default: bool,
 }
 
 /// The other parts of the agent that pods depend on.

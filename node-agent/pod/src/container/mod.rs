@@ -275,7 +275,12 @@ fn build(
         RootFs::Overlay { upper, .. } => upper.clone(),
     };
     volume::make_mount_points(&dirs, &binds)?;
-    let filter = seccomp::filter(context, &pod_security, &security)?;
+    let filter = seccomp::filter(
+        &context.config.dirs.data,
+        context.config.seccomp_default,
+        &pod_security,
+        &security,
+    )?;
     let value = spec::spec(&spec::Input {
         pod,
         container,

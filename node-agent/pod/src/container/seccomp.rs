@@ -8,7 +8,6 @@ use std::{
 use k8s_openapi::api::core::v1::{PodSecurityContext, SecurityContext};
 
 use super::spec;
-use crate::context::Context;
 
 /// A `Localhost` profile could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +29,8 @@ enum LoadError {
 
 /// Returns the seccomp filter of a container. `Localhost` profiles are files below `<data>/seccomp`.
 pub(super) fn filter(
-    context: &Context,
+    data_dir: &Path,
+    is_default_on: bool,
     pod: &PodSecurityContext,
     container: &SecurityContext,
 ) -> Result<spec::Filter, Error> {
@@ -39,13 +39,17 @@ pub(super) fn filter(
         .as_ref()
         .or(pod.seccomp_profile.as_ref())
     else {
-        return Ok(spec::Filter::Default);
+        return Ok(if is_default_on {
+            spec::Filter::Default
+        } else {
+            spec::Filter::Unconfined
+        });
     };
     match profile.type_.as_str() {
         "Unconfined" => Ok(spec::Filter::Unconfined),
         "Localhost" => {
             let name = profile.localhost_profile.as_deref().unwrap_or_default();
-            let dir = context.config.dirs.data.join("seccomp");
+            let dir = data_dir.join("seccomp");
             load(&dir, Path::new(name))
                 .map(spec::Filter::Profile)
                 .map_err(|source| Error {
@@ -66,4 +70,29 @@ fn load(dir: &Path, name: &Path) -> Result<serde_json::Value, LoadError> {
     let text = fs::read(dir.join(name))?;
     let profile: oci_spec::runtime::LinuxSeccomp = serde_json::from_slice(&text)?;
     Ok(serde_json::to_value(profile)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn without_the_default_only_those_who_ask_are_filtered() {
+        let (silent, asks) = (json!({}), json!({"seccompProfile": {"type": "RuntimeDefault"}}));
+        for (is_default_on, pod, container, is_filtered) in [
+            (true, &silent, &silent, true),
+            (false, &silent, &silent, false),
+            (false, &asks, &silent, true),
+            (false, &silent, &asks, true),
+        ] {
+            let (pod, container) = (
+                from_value(pod.clone()).unwrap(),
+                from_value(container.clone()).unwrap(),
+            );
+            let found = filter(Path::new(""), is_default_on, &pod, &container).unwrap();
+            assert_eq!(matches!(found, spec::Filter::Default), is_filtered);
+        }
+    }
 }
