@@ -25,7 +25,7 @@ use crate::{
     endpoint::{kubelet::KubeletSocket, stream::Streams},
     enter::Entered,
     fatal, host,
-    node::{Reporter, eviction, images::ImageCollector, shutdown},
+    node::{Reporter, configz, eviction, images::ImageCollector, shutdown},
 };
 
 /// Runs the agent until SIGTERM or SIGINT, which leave the pods running, or until SIGPWR, which terminates them.
@@ -109,6 +109,7 @@ pub(crate) async fn run(
         pods.clone(),
         traffic.clone(),
         volumes,
+        configz::render(&config, kubelet.port()),
     ));
     kubelet.serve(Arc::clone(&node), Arc::clone(&streams), &tasks);
     tasks.spawn(skiff_streaming::tunnel::run(

@@ -160,6 +160,12 @@ impl Pods {
         self.pods.read().values().cloned().collect()
     }
 
+    /// Returns the results of the pods' probes, as Prometheus text.
+    pub fn probe_metrics(&self) -> String {
+        let states = self.workers().into_iter().map(|worker| worker.state);
+        crate::probe::metrics::render(states.map(|state| (state.pod(), state.probes.clone())).collect())
+    }
+
     /// Returns whether the API has listed this node's pods. Until then some may be unknown.
     pub fn is_synced(&self) -> bool {
         self.is_synced.load(Ordering::Acquire)

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::RwLock;
 use tokio::sync::{mpsc, watch};
 
-use crate::{handle::Handle, message::Msg, model::View};
+use crate::{handle::Handle, message::Msg, model::View, probe::metrics::ProbeMetrics};
 
 /// The state that a pod's worker publishes.
 #[derive(Debug)]
@@ -14,6 +14,7 @@ pub struct PodState {
     pub(crate) pod: RwLock<Arc<Pod>>,
     pub(crate) view: RwLock<View>,
     pub(crate) handle: RwLock<Option<Arc<Handle>>>,
+    pub(crate) probes: ProbeMetrics,
     /// Counts changes of the view, and the API showing that the pod has ended.
     pub(crate) changed: watch::Sender<u64>,
 }
@@ -115,6 +116,7 @@ mod tests {
             pod: RwLock::default(),
             view: RwLock::new(view),
             handle: RwLock::default(),
+            probes: Default::default(),
             changed: watch::Sender::new(0),
         });
         let stopped = |attempt| Arc::clone(&shared).stopped("c".into(), attempt).now_or_never();

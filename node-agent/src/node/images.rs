@@ -18,9 +18,9 @@ use tracing::warn;
 
 /// The kubelet's defaults: the check interval, the thresholds in percent of the disk, and the minimum age of an image.
 const PERIOD: Duration = Duration::from_secs(300);
-const HIGH_THRESHOLD_PERCENT: u64 = 85;
-const LOW_THRESHOLD_PERCENT: u64 = 80;
-const MIN_AGE: Duration = Duration::from_secs(120);
+pub(super) const HIGH_THRESHOLD_PERCENT: u64 = 85;
+pub(super) const LOW_THRESHOLD_PERCENT: u64 = 80;
+pub(super) const MIN_AGE: Duration = Duration::from_secs(120);
 
 /// A goal that removes all unused images, and is not expected to be met.
 const EVERYTHING: u64 = u64::MAX;

@@ -1,6 +1,7 @@
 //! This node's Node object, its status and its lease.
 
 mod condition;
+pub(crate) mod configz;
 pub(crate) mod eviction;
 mod extended;
 pub(crate) mod images;

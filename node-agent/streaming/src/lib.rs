@@ -142,6 +142,10 @@ pub trait Node: Send + Sync + 'static {
     async fn pods(&self) -> Result<serde_json::Value, NodeError>;
     /// `/metrics` in Prometheus text format.
     async fn metrics(&self) -> String;
+    /// `/metrics/probes` in Prometheus text format.
+    fn probe_metrics(&self) -> String;
+    /// `/configz` as JSON.
+    fn configuration(&self) -> String;
     /// The resource usage of the node and its pods.
     async fn usage(&self, format: monitoring::UsageFormat) -> Result<String, NodeError>;
     /// The listeners and routes of the built-in Ingress.

@@ -29,6 +29,10 @@ pub enum Report {
     Health,
     /// `/metrics`.
     Metrics,
+    /// `/metrics/probes`.
+    Probes,
+    /// `/configz`.
+    Configuration,
     /// Resource usage.
     Usage(UsageFormat),
 }
@@ -41,6 +45,8 @@ impl Report {
         Some(match path.strip_suffix('/').unwrap_or(&path) {
             "/healthz" => Self::Health,
             "/metrics" => Self::Metrics,
+            "/metrics/probes" => Self::Probes,
+            "/configz" => Self::Configuration,
             "/metrics/resource" => Self::Usage(UsageFormat::Resource),
             "/metrics/cadvisor" => Self::Usage(UsageFormat::Cadvisor),
             "/stats/summary" if query.is_set("only_cpu_and_memory") => Self::Usage(UsageFormat::CpuAndMemory),
@@ -57,6 +63,8 @@ impl Report {
         let (body, content_type) = match self {
             Self::Health => ("ok".into(), "text/plain"),
             Self::Metrics => (node.metrics().await, PROMETHEUS_TEXT),
+            Self::Probes => (node.probe_metrics(), PROMETHEUS_TEXT),
+            Self::Configuration => (node.configuration(), "application/json"),
             Self::Usage(format @ (UsageFormat::Resource | UsageFormat::Cadvisor)) => {
                 (node.usage(format).await?, PROMETHEUS_TEXT)
             }

@@ -3,6 +3,7 @@
 
 mod connect;
 mod http;
+pub(crate) mod metrics;
 mod threshold;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
@@ -51,6 +52,7 @@ pub(crate) struct Target {
     pub container: Container,
     pub attempt: u32,
     pub handle: Arc<Handle>,
+    pub metrics: metrics::ProbeMetrics,
     /// Address of the pod.
     pub ip: IpAddr,
     /// Start of the process.
@@ -100,7 +102,15 @@ pub(crate) fn start(target: Target) -> Vec<AbortHandle> {
 async fn watch(target: &Target, probe: &Probe, kind: &'static str) {
     let timeout = seconds(probe.timeout_seconds, 1);
     let ran = Timestamp::now().duration_since(target.started_at).unsigned_abs();
-    follow(probe, kind, ran, || run(target, probe, timeout), &*target.report).await;
+    let name = &target.container.name;
+    let record = |is_success, took| target.metrics.record(name, kind, is_success, took);
+    let attempt = || run(target, probe, timeout);
+    follow(probe, kind, ran, attempt, &*target.report, record).await;
+}
+
+/// Returns the kind of a probe as events and metrics spell it.
+fn title(kind: &str) -> String {
+    format!("{}{}", kind[..1].to_uppercase(), &kind[1..])
 }
 
 /// Returns a setting in seconds, or `default` if it is absent or zero.
@@ -122,6 +132,7 @@ async fn follow<F>(
     ran: Duration,
     attempt: impl Fn() -> F,
     report: impl Fn(Verdict) -> bool,
+    record: impl Fn(bool, Duration),
 ) where
     F: Future<Output = Result<(), ProbeFailure>>,
 {
@@ -140,6 +151,7 @@ async fn follow<F>(
             _ = ticks.tick() => false,
             () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => true,
         };
+        let began = tokio::time::Instant::now();
         let result = attempt().await;
         early = match early {
             [_, left @ ..] if is_early && result.is_err() => left,
@@ -149,8 +161,7 @@ async fn follow<F>(
             Ok(()) => true,
             Err(_) if !early.is_empty() => continue,
             Err(failure) => {
-                let title = format!("{}{}", kind[..1].to_uppercase(), &kind[1..]);
-                if !report(Verdict::Unhealthy(format!("{title} probe {failure}"))) {
+                if !report(Verdict::Unhealthy(format!("{} probe {failure}", title(kind)))) {
                     return;
                 }
                 // A probe that could not run says nothing about the container.
@@ -160,6 +171,7 @@ async fn follow<F>(
                 false
             }
         };
+        record(is_success, began.elapsed());
         let verdict = match (counter.record(is_success), kind) {
             (Some(Outcome::Up), "startup") => {
                 report(Verdict::Started);
@@ -361,7 +373,7 @@ mod tests {
             told.lock().push((start.elapsed().as_millis(), verdict));
             true
         };
-        let probing = follow(&probe, kind, ran, attempt, report);
+        let probing = follow(&probe, kind, ran, attempt, report, |_, _| {});
         let _ = tokio::time::timeout(Duration::from_secs(60), probing).await;
         told.into_inner()
     }

@@ -381,6 +381,7 @@ impl Worker {
             container,
             attempt,
             handle,
+            metrics: self.shared.probes.clone(),
             ip: self.ip(),
             started_at,
             started: instance.started,

@@ -51,6 +51,7 @@ pub(crate) fn start(
         pod: RwLock::new(Arc::clone(&pod)),
         view: RwLock::default(),
         handle: RwLock::default(),
+        probes: Default::default(),
         changed: watch::Sender::new(0),
     });
     let span = info_span!("pod", namespace = pod::namespace(&pod), name = pod::name(&pod));

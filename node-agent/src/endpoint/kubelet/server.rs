@@ -138,7 +138,7 @@ impl Server {
             return Ok(refusal(StatusCode::UNAUTHORIZED, "Unauthorized"));
         };
         let Some(report) = Report::of(&request.uri) else {
-            let served = "this port serves only /healthz, /metrics, /metrics/cadvisor, /metrics/resource and /stats/summary";
+            let served = "this port serves only /configz, /healthz, /metrics, /metrics/cadvisor, /metrics/probes, /metrics/resource and /stats/summary";
             return Ok(refusal(StatusCode::NOT_FOUND, served));
         };
         if !matches!(request.method, Method::GET | Method::HEAD) {
@@ -146,12 +146,16 @@ impl Server {
         }
         let subresource = match report {
             Report::Health => "healthz",
+            Report::Configuration => "configz",
             Report::Usage(UsageFormat::Summary | UsageFormat::CpuAndMemory) => "stats",
-            Report::Metrics | Report::Usage(UsageFormat::Resource | UsageFormat::Cadvisor) => "metrics",
+            Report::Metrics
+            | Report::Probes
+            | Report::Usage(UsageFormat::Resource | UsageFormat::Cadvisor) => "metrics",
         };
-        // The kubelet also accepts nodes/proxy for /healthz, as it did before nodes/healthz existed.
+        // The kubelet also accepts nodes/proxy for these two, as it did before they had their own subresources.
         let is_allowed = self.access.authorize(&user, subresource).await?
-            || report == Report::Health && self.access.authorize(&user, "proxy").await?;
+            || matches!(report, Report::Health | Report::Configuration)
+                && self.access.authorize(&user, "proxy").await?;
         if !is_allowed {
             let name = user.username.unwrap_or_default();
             let message =

@@ -38,16 +38,24 @@ pub(crate) struct Streams {
     traffic: Traffic,
     volumes: Volumes,
     usage: stats::Collector,
+    configz: String,
 }
 
 impl Streams {
-    pub fn new(node: Arc<NodeContext>, pods: Pods, traffic: Traffic, volumes: Volumes) -> Self {
+    pub fn new(
+        node: Arc<NodeContext>,
+        pods: Pods,
+        traffic: Traffic,
+        volumes: Volumes,
+        configz: String,
+    ) -> Self {
         Self {
             usage: stats::Collector::new(node.name.clone(), pods.clone(), volumes.clone()),
             node,
             pods,
             traffic,
             volumes,
+            configz,
         }
     }
 
@@ -281,6 +289,14 @@ impl Node for Streams {
         metrics.append(descriptors::metrics());
         metrics.collector(self.volumes.stats().metrics());
         metrics.into_text()
+    }
+
+    fn probe_metrics(&self) -> String {
+        self.pods.probe_metrics()
+    }
+
+    fn configuration(&self) -> String {
+        self.configz.clone()
     }
 
     async fn usage(&self, format: UsageFormat) -> Result<String, NodeError> {

@@ -116,6 +116,15 @@ impl Thresholds {
     pub(super) fn iter(&self) -> impl Iterator<Item = Threshold> {
         self.0.iter().copied()
     }
+
+    /// Returns the signals with their levels, except the default levels that the kubelet's syntax cannot express.
+    pub(crate) fn levels(&self) -> impl Iterator<Item = (&'static str, String)> {
+        self.iter().filter_map(|Threshold { signal, level }| match level {
+            Level::Amount(amount) => Some((signal.name(), signal.format(amount))),
+            Level::Percent(percent) => Some((signal.name(), format!("{percent}%"))),
+            Level::Default(_) => None,
+        })
+    }
 }
 
 impl Default for Thresholds {
@@ -141,12 +150,7 @@ impl fmt::Display for Thresholds {
         if *self == Self::default() {
             return f.write_str(DEFAULT);
         }
-        let each = self.iter().map(|Threshold { signal, level }| match level {
-            Level::Amount(amount) | Level::Default(amount) => {
-                format!("{}<{}", signal.name(), signal.format(amount))
-            }
-            Level::Percent(percent) => format!("{}<{percent}%", signal.name()),
-        });
+        let each = self.levels().map(|(signal, level)| format!("{signal}<{level}"));
         f.write_str(&each.collect::<Vec<_>>().join(","))
     }
 }

@@ -43,6 +43,14 @@ impl Node for Untouched {
         unreachable!("metrics")
     }
 
+    fn probe_metrics(&self) -> String {
+        unreachable!("probe_metrics")
+    }
+
+    fn configuration(&self) -> String {
+        unreachable!("configuration")
+    }
+
     async fn usage(&self, _: crate::monitoring::UsageFormat) -> Result<String, NodeError> {
         unreachable!("usage")
     }
