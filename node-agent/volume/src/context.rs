@@ -9,6 +9,7 @@ use skiff_node_client::NodeContext;
 use skiff_pod_spec::{Capacity, NodeDirs};
 
 use crate::{
+    certificate::Certificates,
     local::{Store, stats::Stats},
     objects::Objects,
 };
@@ -40,6 +41,7 @@ pub(crate) struct Context {
     pub objects: Arc<Objects>,
     /// By pod UID, then by account, audience and lifetime.
     pub tokens: Mutex<HashMap<String, HashMap<String, Token>>>,
+    pub certificates: Certificates,
     /// The latest usage of provisioned volumes.
     pub stats: Stats,
 }

@@ -2,7 +2,11 @@
 
 use std::{io, path::PathBuf};
 
-use crate::{ids::IdError, local::StoreError};
+use crate::{
+    certificate::{KeyError, Refusal},
+    ids::IdError,
+    local::StoreError,
+};
 
 /// Why one volume could not be set up or torn down.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +39,12 @@ pub enum Error {
     NotFound { kind: &'static str, name: String },
     #[error("no ClusterTrustBundle of the signer {0:?} matches the label selector")]
     NoTrustBundle(String),
+    #[error("credential bundle is not issued yet")]
+    NotIssued,
+    #[error(transparent)]
+    CertificateRefused(#[from] Refusal),
+    #[error(transparent)]
+    Key(#[from] KeyError),
     #[error("references non-existent {object} key: {key}")]
     MissingKey { object: String, key: String },
     /// A field of the downward API cannot be resolved.

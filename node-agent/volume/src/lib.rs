@@ -8,6 +8,7 @@
 
 mod atomic;
 mod bind;
+mod certificate;
 mod claim;
 mod context;
 mod emptydir;
@@ -68,6 +69,7 @@ impl Volumes {
             objects: Objects::start(node.client.clone(), tasks),
             stats: Stats::default(),
             tokens: Default::default(),
+            certificates: Default::default(),
             config,
             node,
             puller,
@@ -91,9 +93,10 @@ impl Volumes {
         Refresher::start(&self.0, pod)
     }
 
-    /// Drops the cached ServiceAccount tokens of a pod that is gone.
+    /// Drops the cached ServiceAccount tokens and the keys of a pod that is gone.
     pub fn forget(&self, pod_uid: &str) {
         self.0.tokens.lock().remove(pod_uid);
+        self.0.certificates.forget(pod_uid);
     }
 
     /// Returns the latest usage of the provisioned volumes.

@@ -17,6 +17,7 @@ use skiff_pod_spec::{
 
 use crate::{
     atomic::{File, Files},
+    certificate::Requester,
     context::{Context, Token},
     error::Error,
     fsgroup::FsGroup,
@@ -89,7 +90,8 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
         return Ok(Files::new());
     };
     let defaults = DEFAULTS.with(projected.default_mode, projected.default_user);
-    let parts = projected.sources.iter().flatten().map(|source| async move {
+    let sources = projected.sources.iter().flatten().enumerate();
+    let parts = sources.map(|(index, source)| async move {
         if let Some(part) = &source.config_map {
             let items = part.items.as_deref();
             return reader
@@ -106,20 +108,24 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
             return downward(context, pod, part.items.as_deref(), defaults);
         }
         if let Some(part) = &source.service_account_token {
-            // A user that is out of range is reported when its container is created.
-            let user = sole_user(pod).filter(|uid| {
-                IdRanges::of(pod, context.config.rootless)
-                    .check_user(*uid)
-                    .is_ok()
-            });
-            let mut ownership = defaults.with(None, part.user);
-            ownership.owner = ownership.owner.or(user);
-            // Source: Kubernetes, "Projected Volumes", SecurityContext interactions.
-            if user.is_some() || FsGroup::of(pod).is_some() {
-                ownership.mode = 0o600;
-            }
+            let ownership = defaults.with(None, part.user).of_credential(context, pod);
             let file = ownership.file(token(context, pod, part).await?.into_bytes());
             return Ok([(part.path.clone(), file)].into());
+        }
+        if let Some(part) = &source.pod_certificate {
+            let requester = Requester {
+                client: &context.node.client,
+                node: &context.node.name,
+                pod,
+                source: part,
+                warn: &|reason, message| context.node.events.pod(pod, None, true, reason, message),
+            };
+            let now = jiff::Timestamp::now();
+            // Boxed, so that other sources do not pay for its size.
+            let files = Box::pin(context.certificates.files(&requester, &volume.name, index, now)).await?;
+            let ownership = defaults.with(None, part.user).of_credential(context, pod);
+            let file = |(path, text): (String, String)| (path, ownership.file(text.into_bytes()));
+            return Ok(files.into_iter().map(file).collect());
         }
         if let Some(part) = &source.cluster_trust_bundle {
             let data = reader
@@ -140,7 +146,9 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
         }
         Err(Error::UnsupportedProjection)
     });
-    let parts: Vec<Files> = futures::future::try_join_all(parts).await?;
+    // A source that fails must not cancel another halfway through its request for a certificate.
+    let parts = futures::future::join_all(parts).await;
+    let parts = parts.into_iter().collect::<Result<Vec<Files>, _>>()?;
     Ok(parts.into_iter().flatten().collect())
 }
 
@@ -162,6 +170,21 @@ impl Ownership {
         Self {
             mode: mode.map_or(self.mode, |mode| mode.cast_unsigned() & 0o777),
             owner: user.and_then(|uid| uid.try_into().ok()).or(self.owner),
+        }
+    }
+
+    /// Narrows the access to a token or a key. Source: Kubernetes, "Projected Volumes", SecurityContext interactions.
+    fn of_credential(self, context: &Context, pod: &Pod) -> Self {
+        // A user that is out of range is reported when its container is created.
+        let user = sole_user(pod).filter(|uid| {
+            IdRanges::of(pod, context.config.rootless)
+                .check_user(*uid)
+                .is_ok()
+        });
+        let is_private = user.is_some() || FsGroup::of(pod).is_some();
+        Self {
+            mode: if is_private { 0o600 } else { self.mode },
+            owner: self.owner.or(user),
         }
     }
 

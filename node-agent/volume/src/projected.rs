@@ -36,7 +36,12 @@ impl Plugin for Projected {
 
     async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
         let path = request.scratch_dir();
-        let files = payload::collect(request.context, request.pod, request.volume, Freshness::Latest).await?;
+        let files = payload::collect(request.context, request.pod, request.volume, Freshness::Latest);
+        let files = request
+            .leaving
+            .run_until_cancelled(files)
+            .await
+            .ok_or(Error::PodEnded)??;
         let (dir, is_secret, group) = (
             path.clone(),
             payload::is_secret(request.volume),

@@ -237,6 +237,12 @@ fn unsupported_values_of_honoured_fields_are_warned_about() {
         ("Pod", mount, json!("Bidirectional"), json!("HostToContainer")),
         (
             "Pod",
+            "spec.volumes[0].projected.sources[0].podCertificate.keyType",
+            json!("ECDSAP521"),
+            json!("ED25519"),
+        ),
+        (
+            "Pod",
             "spec.volumes[0].emptyDir.medium",
             json!("HugePages-2Mi"),
             json!("Memory"),

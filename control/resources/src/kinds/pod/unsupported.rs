@@ -55,7 +55,9 @@ fn volume(found: &mut Vec<String>, path: &Path<'_>, volume: &Value) {
         if_set(found, path, volume, &["emptyDir.medium"], NO_START);
     }
     each(path, volume, "projected.sources", |at, source| {
-        if_set(found, at, source, &["podCertificate"], NO_START);
+        if text(source, "podCertificate.keyType") == "ECDSAP521" {
+            if_set(found, at, source, &["podCertificate.keyType"], NO_START);
+        }
     });
 }
 
