@@ -4,6 +4,7 @@
 //! of its node. `tls` runs over that stream, and `pool` keeps connections for the next request.
 
 mod answer;
+mod ecdsa;
 mod get;
 mod lenient_eof;
 mod pool;

@@ -33,8 +33,7 @@ pub(crate) enum Trust {
     Anyone,
 }
 
-const UNSUPPORTED_ALGORITHM: &str = "the certificate's signature algorithm is not supported; use RSA, Ed25519, or P-256 or \
-                                     P-384 with SHA-256 or SHA-384";
+const UNSUPPORTED_ALGORITHM: &str = "the certificate's signature algorithm is not supported; use Ed25519, or RSA or ECDSA with SHA-256, SHA-384 or SHA-512";
 
 static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
@@ -67,7 +66,7 @@ impl Trust {
         let provider = Arc::new(crypto::ring::default_provider());
         let verifier = Verifier {
             roots,
-            algorithms: provider.signature_verification_algorithms,
+            algorithms: *super::ecdsa::ALGORITHMS,
         };
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config
