@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `parse` | limits on length and nesting |
 //! | `rewrite` | checks names, expands the macros that `cel` lacks and inserts the calls that charge for work |
-//! | `types` | finds clear type errors in the rules of custom resources |
+//! | `types` | checks the types in the rules of custom resources |
 //! | `cost` | the meter, and the stack and thread that an evaluation runs on |
 //! | `bindings`, `json` | variables: JSON values read in place, typed by a [`Schema`] |
 //! | `library` | Kubernetes' functions |
@@ -127,6 +127,8 @@ pub enum Output {
     List,
     /// A map or an object literal.
     Map,
+    /// Any other type.
+    Other,
     /// Known only at evaluation.
     Dynamic,
 }

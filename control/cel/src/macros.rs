@@ -83,6 +83,20 @@ fn map(range: IdedExpr, item: &str, filter: Option<IdedExpr>, value: IdedExpr) -
     fold(range, item, list(Vec::new()), boolean(true), step)
 }
 
+/// Passes the arguments of `string` and `format` through `library::text`. Other calls stay as they are.
+pub(crate) fn convert_text_arguments(mut expr: CallExpr) -> IdedExpr {
+    const FORMAT: &str = "@format";
+    match (expr.func_name.as_str(), &mut expr.target) {
+        ("string", None) => call("string", vec![call("@stringArgument", expr.args)]),
+        ("format", Some(target)) => {
+            expr.args.insert(0, ident(FORMAT));
+            let body = method(ident(FORMAT), "format", vec![call("@formatArguments", expr.args)]);
+            bind(FORMAT, std::mem::take(&mut **target), body)
+        }
+        _ => node(Expr::Call(expr)),
+    }
+}
+
 fn name_of(expr: &IdedExpr) -> Option<String> {
     match &expr.expr {
         Expr::Ident(name) => Some(name.clone()),

@@ -17,7 +17,7 @@ use crate::macros::{self, RESULT, boolean, call, ident, int, node, string};
 use crate::{CompileError, Environment, Output, Program, bindings, library};
 
 /// The identifiers that name a type, and the first segments of those with qualified names.
-const TYPES: [&str; 12] = [
+const TYPES: [&str; 13] = [
     "bool",
     "bytes",
     "double",
@@ -30,6 +30,7 @@ const TYPES: [&str; 12] = [
     "type",
     "optional_type",
     "google",
+    "net",
 ];
 
 type Rewritten = Result<IdedExpr, CompileError>;
@@ -134,9 +135,10 @@ impl Rewriter<'_> {
 
     fn identifier(&mut self, name: String) -> Rewritten {
         if !self.is_local(&name) {
-            if self.environment.names.contains(&name.as_str()) {
-                self.names.insert(name.clone());
-            } else if !TYPES.contains(&name.as_str()) {
+            let global = name.trim_start_matches('.');
+            if self.environment.names.contains(&global) {
+                self.names.insert(global.to_owned());
+            } else if !TYPES.contains(&global) {
                 return Err(self.undeclared(&name));
             }
         }
@@ -200,7 +202,7 @@ impl Rewriter<'_> {
         }
         Ok(match renamed {
             Some(name) => call(name, expr.args),
-            None => node(Expr::Call(expr)),
+            None => macros::convert_text_arguments(expr),
         })
     }
 

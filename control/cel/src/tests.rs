@@ -31,7 +31,7 @@ fn assert_true(lines: &str, run: impl Fn(&str) -> Result<Value, String>) {
 #[test]
 fn json_values_behave_like_cel_values() {
     let lines = r#"
-        self.n == 3 && self.n > self.x && self.n == 3.0 && 2u < self.n && self.none == null
+        .self.n == 3 && self.n > self.x && self.n == 3.0 && 2u < self.n && self.none == null
         self.list == [3, 1, 2] && [3, 1, 2] == self.list && self.list != [1, 2, 3]
         self.map == {'b': 2, 'a': 1} && {'a': 1, 'b': 2} == self.map && self.map != {'a': 1, 'c': 2}
         1 in self.list && 'a' in self.map && !('c' in self.map) && {'name': 'a'} in self.items
@@ -342,4 +342,19 @@ fn durations_and_base64_are_parsed_as_in_go() {
             .starts_with("type conversion error")
     );
     assert_eq!(library::formats::decode_base64("aGl="), Some(b"hi".to_vec()));
+}
+
+#[test]
+fn values_have_the_text_of_kubernetes() {
+    let lines = r#"
+        [1e21, 1e6, 999999.0, 1234567.5, 0.0001, 0.00001].map(x, string(x)).join(' ') == '1e+21 1e+06 999999 1.2345675e+06 0.0001 1e-05'
+        [1.0, -1.0, 0.0].map(x, string(x / 0.0)) == ['+Inf', '-Inf', 'NaN'] && string(duration('1h')) == '3600s'
+        ['2020-01-01T00:00:00.5Z', '2020-01-01T00:00:00+01:00'].all(t, string(timestamp(t)) == t)
+        '%.1f%% %s %s'.format([1.5, 1e6, '%s'.format([self.items[0]])]) == '1.5% 1e+06 {"name":"a"}'
+        '%s'.format([['a', 'é\n"\x01\u00a0']]) == r'["a", "é\n\"\x01\u00a0"]'
+        '%s %s'.format([{'b': 1.5, 'a': [null, true, 1u]}, {10: 1, 9: 2}]) == '{"a":[null, true, 1], "b":1.500000} {10:1, 9:2}'
+        '%s'.format([[b'a', duration('1h'), int, 1.0 / 0.0]]) == '[b"a", duration("3600s"), int, "+Inf"]'
+        '%s'.format([net.IP]) == 'net.IP' && type(cidr('::1/128')) == net.CIDR
+    "#;
+    assert_true(lines, run);
 }

@@ -12,6 +12,7 @@ pub(crate) mod opaque;
 mod quantities;
 pub(crate) mod regex;
 mod strings;
+pub(crate) mod text;
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -56,6 +57,7 @@ fn overloads() -> impl Iterator<Item = &'static Overload> {
         quantities::FUNCTIONS,
         regex::FUNCTIONS,
         strings::FUNCTIONS,
+        text::FUNCTIONS,
     ];
     tables.into_iter().flatten()
 }
@@ -141,6 +143,8 @@ fn build() -> Result<Env, DeclarationError> {
         network::to_string,
     )?;
     let mut env = env.with_stdlib();
+    env.add_type(opaque::IP.to_owned())?;
+    env.add_type(opaque::CIDR.to_owned())?;
     env.add_extension(cel::extensions::strings)?;
     env.add_extension(cel::extensions::lists)?;
     Ok(env)

@@ -248,14 +248,7 @@ pub(crate) fn check(
     scope: RuleScope<'_>,
     is_correlatable: bool,
 ) {
-    let checked = |source: &str| {
-        let program = compile(source)?;
-        let output = match scope.check(source)? {
-            Output::Dynamic => program.output(),
-            known => known,
-        };
-        Ok::<_, CompileError>((program, output))
-    };
+    let checked = |source: &str| Ok::<_, CompileError>((compile(source)?, scope.check(source)?));
     let (at, source) = (path.field("rule"), text(rule, "rule"));
     match checked(source) {
         _ if source.trim().is_empty() => errors.required(&at, "rule is not specified"),
@@ -270,18 +263,24 @@ pub(crate) fn check(
                 "oldSelf cannot be used on the uncorrelatable portion of the schema",
             );
         }
-        Ok((program, _)) if !program.references("oldSelf") && flag(rule, "optionalOldSelf") => {
+        Ok((program, _)) if !program.references("oldSelf") && rule["optionalOldSelf"].is_boolean() => {
             errors.invalid(
                 &path.field("optionalOldSelf"),
-                true,
+                flag(rule, "optionalOldSelf"),
                 "may not be set if oldSelf is not used in rule",
             );
         }
         Ok(_) => {}
     }
-    if let Some(source) = rule["messageExpression"].as_str() {
+    if let Some(source) = rule["messageExpression"]
+        .as_str()
+        .filter(|source| !source.is_empty())
+    {
         let at = path.field("messageExpression");
         match checked(source).map(|(_, output)| output) {
+            _ if source.trim().is_empty() => {
+                errors.required(&at, "messageExpression must be non-empty if specified")
+            }
             Ok(Output::String | Output::Dynamic) => {}
             Ok(_) => errors.invalid(&at, source, "messageExpression must evaluate to a string"),
             Err(error) => errors.invalid(
@@ -291,12 +290,14 @@ pub(crate) fn check(
             ),
         }
     }
-    if text(rule, "message").trim().contains('\n') {
-        errors.invalid(
-            &path.field("message"),
-            text(rule, "message"),
-            "must not contain line breaks",
-        );
+    let (at, message) = (path.field("message"), text(rule, "message"));
+    match message.trim() {
+        "" if !message.is_empty() => errors.invalid(&at, message, "must be non-empty if specified"),
+        "" if source.trim().contains('\n') && text(rule, "messageExpression").is_empty() => {
+            errors.required(&at, "message must be specified if rule contains line breaks")
+        }
+        trimmed if trimmed.contains('\n') => errors.invalid(&at, message, "must not contain line breaks"),
+        _ => {}
     }
     errors.one_of(&path.field("reason"), text(rule, "reason"), &REASONS, false);
     if JsonPath::parse(text(rule, "fieldPath")).is_none() {
