@@ -138,6 +138,8 @@ fn status(errors: &mut Errors, new: &Value, old: &Value) {
         |errors, path, condition| {
             fields::choice(errors, path, condition, "type", &["Denied", "Failed", "Issued"]);
             fields::choice(errors, path, condition, "status", &["True"]);
+            required_text(errors, path, condition, "lastTransitionTime");
+            required_text(errors, path, condition, "reason");
         },
     );
     if outcome(new) == Some("Issued") {

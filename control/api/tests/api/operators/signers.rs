@@ -72,7 +72,7 @@ async fn a_pod_certificate_is_issued_once_and_for_the_requested_key() -> anyhow:
         Ok(
             json!({"status": {"certificateChain": certificate(key, IsCa::NoCa)?, "beginRefreshAt": format!("2030-01-01T{refresh}:00Z"),
             "notBefore": "2030-01-01T00:00:00Z", "notAfter": "2030-01-02T00:00:00Z",
-            "conditions": [{"type": "Issued", "status": "True", "reason": "Test"}]}}),
+            "conditions": [{"type": "Issued", "status": "True", "reason": "Test", "lastTransitionTime": "2030-01-01T00:00:00Z"}]}}),
         )
     };
     for (name, patch, code) in [
