@@ -23,7 +23,7 @@ def ask(side: Side, rule: str) -> str:
     version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}
     spec = {"group": "a.test", "scope": "Cluster", "names": {"plural": "ws", "kind": "W"}, "versions": [version]}
     status, _, body = side.request("POST", DRY_RUN, {"metadata": {"name": "ws.a.test"}, "spec": spec})
-    for cause in [] if status == 201 else body["details"]["causes"]:
+    for cause in [] if status == 201 else json.loads(body)["details"]["causes"]:
         if cause["reason"] != "FieldValueForbidden":
             message = re.sub(r".*}: (compilation failed: ERROR: \S+ )?", "", cause["message"].splitlines()[0])
             return re.sub(r"selfType\d+(\.[\w@]+)*", "object", message)
