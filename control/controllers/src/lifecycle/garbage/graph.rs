@@ -54,6 +54,7 @@ impl fmt::Display for Uid {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     pub uid: Uid,
+    pub api_version: String,
     pub group: String,
     pub kind: String,
     pub name: String,
@@ -113,8 +114,8 @@ pub struct Graph {
 struct State {
     entries: HashMap<Uid, Arc<Entry>>,
     dependents: HashMap<Uid, HashSet<Uid>>,
-    /// Owners whose deletion was seen. The API cannot be asked about one whose definition has gone too.
-    deleted: HashSet<Uid>,
+    /// Owners whose deletion was seen, and whether each was namespaced. The API cannot be asked about one whose definition has gone too.
+    deleted: HashMap<Uid, bool>,
 }
 
 impl Graph {
@@ -146,9 +147,10 @@ impl Graph {
             .cloned()
     }
 
-    /// Whether the deletion of this owner was seen.
-    pub fn was_deleted(&self, owner: &Uid) -> bool {
-        self.state.lock().deleted.contains(owner)
+    /// Whether the deletion of this owner was seen, and its scope let it own `dependent`.
+    pub fn was_deleted(&self, owner: &Uid, dependent: &Entry) -> bool {
+        let namespaced = self.state.lock().deleted.get(owner).copied();
+        namespaced.is_some_and(|namespaced| !namespaced || dependent.kind.namespaced)
     }
 
     /// Returns an object without its dependents.
@@ -341,7 +343,7 @@ impl Graph {
     fn note_deleted(&self, kind: &ResourceKind, uid: &str) {
         let mut state = self.state.lock();
         if (kind.is_custom || kind.is_aggregated) && state.dependents.contains_key(uid) {
-            state.deleted.insert(Uid::new(uid));
+            state.deleted.insert(Uid::new(uid), kind.namespaced);
         }
     }
 
@@ -413,6 +415,7 @@ impl State {
     fn owners(&self, meta: &Meta<'_>) -> Arc<[Owner]> {
         let owners = meta.owner_references.iter().map(|owner| Owner {
             uid: Uid::new(&owner.uid),
+            api_version: owner.api_version.clone(),
             group: owner
                 .api_version
                 .rsplit_once('/')

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 pub use graph::Graph;
 
 use crate::{
-    DeleteOptions, PatchKind,
+    DeleteOptions, PatchKind, ResourceKind,
     machinery::{self, Client, Error, Outcome, Queue, Worker, client::api_error},
 };
 use graph::{Entry, Uid};
@@ -78,6 +78,14 @@ impl Controller {
     }
 
     async fn owner_state(&self, entry: &Entry, owner: &graph::Owner) -> Result<OwnerState, Error> {
+        let kind = self.graph.kind(&owner.group, &owner.kind);
+        let Some(kind) = kind.filter(|kind| can_resolve(owner, kind, entry)) else {
+            return Ok(if self.graph.was_deleted(&owner.uid, entry) {
+                OwnerState::Gone
+            } else {
+                OwnerState::Unknown
+            });
+        };
         if let Some(owner) = self.graph.entry(&owner.uid) {
             if !owner.namespace.is_empty() && owner.namespace != entry.namespace {
                 // An owner in another namespace is no owner (Kubernetes, "Owners and dependents").
@@ -90,14 +98,8 @@ impl Controller {
                 OwnerState::Exists
             });
         }
-        if self.graph.was_deleted(&owner.uid) {
+        if self.graph.was_deleted(&owner.uid, entry) {
             return Ok(OwnerState::Gone);
-        }
-        let Some(kind) = self.graph.kind(&owner.group, &owner.kind) else {
-            return Ok(OwnerState::Unknown);
-        };
-        if kind.namespaced && entry.namespace.is_empty() {
-            return Ok(OwnerState::Unknown);
         }
         let namespace = if kind.namespaced {
             entry.namespace.as_str()
@@ -178,4 +180,13 @@ impl Controller {
             _ => Ok(None),
         }
     }
+}
+
+/// Whether Kubernetes can look the owner up: a built-in kind must be named in a served version, and a namespaced owner needs the
+/// dependent's namespace.
+fn can_resolve(owner: &graph::Owner, kind: &ResourceKind, dependent: &Entry) -> bool {
+    let is_served = kind.is_custom
+        || kind.is_aggregated
+        || skiff_resources::find_kind(&owner.api_version, &owner.kind).is_some();
+    is_served && (dependent.kind.namespaced || !kind.namespaced)
 }

@@ -11,7 +11,7 @@ pub enum OwnerState {
     WaitsForDependents,
     /// The API says that it does not exist.
     Gone,
-    /// Its kind is unknown, or its scope does not fit the reference. The dependent is left alone.
+    /// Its kind or version is unknown, or its scope does not fit the reference. The dependent is left alone.
     Unknown,
 }
 

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
-    core::v1::{ConfigMap, Event, Namespace, Pod, ServiceAccount},
+    core::v1::{ConfigMap, Event, Namespace, PersistentVolume, Pod, ServiceAccount},
 };
 use serde_json::{Value, json};
 
@@ -320,4 +320,21 @@ async fn a_namespace_has_its_account_and_ca_and_goes_with_all_it_contains() {
         .filter(|e| e.type_.as_deref() == Some("Warning"));
     assert_eq!(warnings.count(), 0);
     cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_reference_that_cannot_be_resolved_deletes_nothing() {
+    let cluster = running().await;
+    let api = &cluster.api;
+    let mut owner = api.all::<ReplicaSet>()[0].controller_reference();
+    api.put::<PersistentVolume>(json!({"metadata": {"name": "data", "ownerReferences": [owner]}}));
+    owner.api_version = "apps/v1beta2".into();
+    api.put::<ConfigMap>(
+        json!({"metadata": {"namespace": "default", "name": "old", "ownerReferences": [owner]}}),
+    );
+    cluster.settle(MINUTE).await;
+    api.remove::<Deployment>("default", "web", &delete("Background"));
+    cluster.settle(MINUTE).await;
+    assert!(!api.one::<PersistentVolume>("", "data").unwrap().is_terminating());
+    assert!(api.one::<ConfigMap>("default", "old").is_some());
 }
