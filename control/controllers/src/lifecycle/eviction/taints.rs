@@ -5,6 +5,8 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
+use crate::machinery::pods;
+
 /// Returns a node's NoExecute taints.
 pub fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
     node.spec
@@ -29,12 +31,13 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 }
 
 /// Returns the time until a pod is evicted: zero if it is due, `None` if no taint evicts it. Each toleration period starts when its taint was
-/// added, or when the pod was created if that is later.
+/// added, or when the pod came to the node if that is later.
 pub fn time_until_eviction(node: &Node, pod: &Pod, now: Timestamp) -> Option<Duration> {
     let made = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
+    let bound = pods::condition(pod, "PodScheduled").and_then(|c| Some(c.last_transition_time.as_ref()?.0));
     let left = taints(node).filter_map(|taint| {
         let added = taint.time_added.as_ref().map(|t| t.0);
-        let since = added.max(made).unwrap_or(now);
+        let since = added.max(made).max(bound).unwrap_or(now);
         Some((since + tolerated(pod, taint)?).duration_since(now))
     });
     // An overdue eviction is negative, which a `Duration` cannot hold.
@@ -42,15 +45,13 @@ pub fn time_until_eviction(node: &Node, pod: &Pod, now: Timestamp) -> Option<Dur
         .map(|left| Duration::try_from(left).unwrap_or_default())
 }
 
-/// Returns how long a pod tolerates a taint; `None` means forever.
+/// Returns how long a pod tolerates a taint, by its first matching toleration; `None` means forever.
 fn tolerated(pod: &Pod, taint: &Taint) -> Option<SignedDuration> {
-    let tolerations = pod.spec.iter().flat_map(|s| s.tolerations.iter().flatten());
-    let mut covering = tolerations.filter(|t| tolerates(t, taint)).peekable();
-    if covering.peek().is_none() {
+    let mut tolerations = pod.spec.iter().flat_map(|s| s.tolerations.iter().flatten());
+    let Some(first) = tolerations.find(|t| tolerates(t, taint)) else {
         return Some(SignedDuration::ZERO);
-    }
-    // The shortest matching toleration applies.
-    let seconds = covering.filter_map(|t| t.toleration_seconds).min()?;
+    };
+    let seconds = first.toleration_seconds?;
     Some(SignedDuration::from_secs(seconds.clamp(0, 10 * 365 * 86_400)))
 }
 
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_toleration_in_use_counts_from_the_taint_or_the_pods_creation() {
+    fn the_first_matching_toleration_counts_from_the_taint_or_the_pods_arrival() {
         let node = |taints: Value| serde_json::from_value(json!({"spec": {"taints": taints}})).unwrap();
         let at = |second: i64| Timestamp::from_second(1_767_225_600 + second).unwrap();
         let pod = |tolerations: Value| {
@@ -101,7 +102,16 @@ mod tests {
         assert_eq!(stay(&taint, json!([]), 10), Some(0));
         assert_eq!(stay(&taint, json!([tolerated(json!(null))]), 10), None);
         let both = json!([tolerated(json!(30)), tolerated(json!(20))]);
-        assert_eq!(stay(&taint, both.clone(), 15), Some(15));
+        assert_eq!(stay(&taint, both.clone(), 15), Some(25));
+        assert_eq!(stay(&taint, json!([tolerated(json!(null)), both[0]]), 99), None);
+        let mut late: Pod = pod(both.clone());
+        let bound =
+            json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": at(99).to_string()});
+        late.status = serde_json::from_value(json!({"conditions": [bound]})).unwrap();
+        assert_eq!(
+            time_until_eviction(&node(taint.clone()), &late, at(99)),
+            Some(Duration::from_secs(30))
+        );
         assert_eq!(stay(&taint, both.clone(), 99), Some(0));
         // An old taint that is tolerated forever does not shorten the period of a new one.
         let old = json!({"key": "old", "effect": "NoExecute", "timeAdded": at(5).to_string()});
