@@ -14,6 +14,7 @@ use super::{claims, identity};
 use crate::{
     DeleteOptions,
     machinery::{Client, Error, EventType, Object, podcontrol::api_message, pods, replica::Replica},
+    storage::volume::matching::is_controlled_by,
 };
 
 /// Writes on behalf of one set.
@@ -88,15 +89,22 @@ impl Writer<'_> {
     }
 
     /// Gives the claims the owners that the retention policy asks for. Must succeed before a pod is deleted.
-    pub async fn apply_retention_policy(&self, replicas: &BTreeMap<i64, Replica>) -> Result<(), Error> {
+    pub async fn apply_retention_policy(
+        &self,
+        replicas: &BTreeMap<i64, Replica>,
+        may_scale_down: bool,
+    ) -> Result<(), Error> {
         let cache = &self.client.caches.claims;
         for Replica { pod, .. } in replicas.values() {
-            let owner = claims::owner(self.set, Some(&**pod).filter(|pod| !self.is_in_range(pod)));
             for template in identity::claim_templates(self.set) {
                 if let Some(claim) =
                     cache.get(self.set.namespace(), &identity::claim_name(template, pod.name()))
                 {
-                    self.set_owner(&claim, pod.name(), owner.clone()).await?;
+                    // While a scale-down waits for unavailable pods, the surplus ones may hold the only good data.
+                    let has_begun = may_scale_down || is_controlled_by(&claim, pod);
+                    let scaled_down = (has_begun && !self.is_in_range(pod)).then_some(&**pod);
+                    self.set_owner(&claim, pod.name(), claims::owner(self.set, scaled_down))
+                        .await?;
                 }
             }
         }

@@ -32,6 +32,8 @@ pub fn new_claim(
 ) -> PersistentVolumeClaim {
     let mut labels = template.labels().clone();
     labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
+    let mut owners = template.metadata.owner_references.clone().unwrap_or_default();
+    owners.extend(owner(set, None).filter(|_| template.controller().is_none()));
     PersistentVolumeClaim {
         metadata: ObjectMeta {
             namespace: set.metadata.namespace.clone(),
@@ -39,7 +41,7 @@ pub fn new_claim(
             labels: Some(labels),
             annotations: template.metadata.annotations.clone(),
             finalizers: template.metadata.finalizers.clone(),
-            owner_references: owner(set, None).map(|owner| vec![owner]),
+            owner_references: Some(owners).filter(|owners| !owners.is_empty()),
             ..ObjectMeta::default()
         },
         spec: template.spec.clone(),
@@ -49,9 +51,9 @@ pub fn new_claim(
 
 /// Whether a reference names the set or the pod, whatever its uid.
 fn is_retention_reference(reference: &OwnerReference, set: &StatefulSet, pod_name: &str) -> bool {
-    match reference.kind.as_str() {
-        "StatefulSet" => reference.name == set.name(),
-        "Pod" => reference.name == pod_name,
+    match (reference.api_version.as_str(), reference.kind.as_str()) {
+        ("apps/v1", "StatefulSet") => reference.name == set.name(),
+        ("v1", "Pod") => reference.name == pod_name,
         _ => false,
     }
 }

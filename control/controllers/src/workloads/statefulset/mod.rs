@@ -152,8 +152,10 @@ impl Controller {
             client: &self.client,
             set,
         };
-        writer.apply_retention_policy(&observed.replicas).await?;
         let plan = plan::plan(observed, self.client.now());
+        writer
+            .apply_retention_policy(&observed.replicas, plan.may_scale_down)
+            .await?;
         let mut results = Vec::new();
         for batch in plan.delete.chunks(BATCH) {
             results.extend(join_all(batch.iter().map(|pod| writer.delete_pod(pod))).await);

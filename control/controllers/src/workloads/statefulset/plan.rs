@@ -44,6 +44,8 @@ pub enum Revision {
 pub struct Plan {
     pub create: Vec<(i64, Revision)>,
     pub delete: Vec<Arc<Pod>>,
+    /// Whether the pods in range let a scale-down go ahead.
+    pub may_scale_down: bool,
     /// The time until a rejected pod may be replaced.
     pub again: Option<Duration>,
 }
@@ -51,7 +53,8 @@ pub struct Plan {
 /// Plans the next step: missing pods first, then surplus ones, then outdated ones.
 pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
-    if scale_up(observed, now, &mut plan).is_continue() && scale_down(observed, &mut plan).is_continue() {
+    plan.may_scale_down = scale_up(observed, now, &mut plan).is_continue();
+    if plan.may_scale_down && scale_down(observed, &mut plan).is_continue() {
         roll(observed, &mut plan);
     }
     plan

@@ -392,3 +392,27 @@ async fn killed_after_any_write_a_rollout_with_scale_down_ends_the_same() {
         (vec!["data-db-0".into(), "data-db-1".into()], vec![1, 2])
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_scale_down_that_waits_deletes_no_claim() {
+    let cluster = running(with_claims("Delete", "Retain")).await;
+    remove_pod(&cluster, "db-0");
+    cluster.settle_with(LIMIT, |_| false).await;
+    change(&cluster, json!({"replicas": 2}));
+    without_agents().await;
+    remove_pod(&cluster, "db-2");
+    cluster.settle_with(LIMIT, |_| false).await;
+    assert_eq!(claims(&cluster).len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn claims_stay_with_the_controller_that_their_template_names() {
+    let mut spec = with_claims("Delete", "Delete");
+    spec["volumeClaimTemplates"][0]["metadata"]["ownerReferences"] = json!([{"apiVersion": "example.org/v1", "kind": "StatefulSet", "name": "db", "uid": "other", "controller": true}]);
+    let cluster = running(spec).await;
+    cluster
+        .api
+        .remove::<StatefulSet>("default", "db", &DeleteOptions::default());
+    cluster.settle(LIMIT).await;
+    assert_eq!(claims(&cluster).len(), 3);
+}
