@@ -18,6 +18,10 @@ pub struct Replica {
     pub ready: bool,
     /// It has been ready for `minReadySeconds`.
     pub available: bool,
+    /// Like `ready`, but also while it terminates. Its owner's status counts these.
+    pub counts_as_ready: bool,
+    /// Like `available`, but also while it terminates.
+    pub counts_as_available: bool,
     /// The time until a ready pod becomes available.
     pub available_in: Option<Duration>,
 }
@@ -26,7 +30,7 @@ impl Replica {
     /// Observes `pod` at `now`.
     pub fn new(caches: &Caches, pod: Arc<Pod>, min_ready_seconds: Option<i32>, now: Timestamp) -> Self {
         let terminating = caches.pods.is_deleting(&pod);
-        let ready = !terminating && !pods::is_terminal(&pod) && pods::is_ready(&pod);
+        let ready = !pods::is_terminal(&pod) && pods::is_ready(&pod);
         let availability = if ready {
             pods::availability(&pod, min_ready_seconds.unwrap_or(0), now)
         } else {
@@ -35,8 +39,10 @@ impl Replica {
         Self {
             pod,
             terminating,
-            ready,
-            available: availability == Ok(true),
+            ready: ready && !terminating,
+            available: availability == Ok(true) && !terminating,
+            counts_as_ready: ready,
+            counts_as_available: availability == Ok(true),
             available_in: availability.err(),
         }
     }

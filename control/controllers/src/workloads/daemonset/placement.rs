@@ -55,8 +55,13 @@ pub fn prototype(set: &DaemonSet, hash: &str) -> Pod {
             effect: Some(effect.into()),
             ..Toleration::default()
         };
-        tolerations.retain(|t| (&t.key, &t.effect) != (&toleration.key, &toleration.effect));
-        tolerations.push(toleration);
+        let is_same = |t: &&mut Toleration| {
+            t.key == toleration.key && t.effect == toleration.effect && t.operator == toleration.operator
+        };
+        match tolerations.iter_mut().find(is_same) {
+            Some(own) => *own = toleration,
+            None => tolerations.push(toleration),
+        }
     }
     pod
 }

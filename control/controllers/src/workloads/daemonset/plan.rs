@@ -88,7 +88,10 @@ pub fn plan(observed: &Observed<'_>, backoff: &Backoff, now: Timestamp) -> Plan 
     match strategy {
         Strategy::OnDelete => {}
         Strategy::Replace(limit) => replace(&kept, limit, &mut plan),
-        Strategy::Surge(limit) => surge(&kept, limit, &mut plan),
+        Strategy::Surge(limit) => {
+            surge(&kept, limit, &mut plan);
+            retire(&kept, count(desired(observed)), &mut plan);
+        }
     }
     plan
 }
@@ -168,13 +171,8 @@ fn replace(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
     let is_unavailable = |k: &&Kept<'_>| {
         k.slot.placement == Placement::Run && !k.outdated.or(k.updated).is_some_and(|r| r.available)
     };
-    let mut room = limit - count(kept.iter().filter(is_unavailable));
-    for replica in kept.iter().filter_map(|k| k.outdated) {
-        if !replica.available || room > 0 {
-            plan.delete.push(replica.pod.clone());
-            room -= i32::from(replica.available);
-        }
-    }
+    let room = limit - count(kept.iter().filter(is_unavailable));
+    delete_within(kept.iter().filter_map(|k| k.outdated), room, plan);
 }
 
 /// Creates updated pods beside outdated ones: at once beside unavailable ones, else while fewer than `limit` nodes wait for theirs.
@@ -205,11 +203,31 @@ fn surge(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
     }
 }
 
+/// Deletes the outdated pods of nodes that get no updated one: unavailable ones at once, the others while more than `desired` nodes are available.
+fn retire(kept: &[Kept<'_>], desired: i32, plan: &mut Plan) {
+    let serving = kept.iter().filter_map(|k| k.outdated.or(k.updated));
+    let room = count(serving.filter(|r| r.available)) - desired;
+    let closed = kept
+        .iter()
+        .filter(|k| k.slot.placement == Placement::Keep && k.updated.is_none());
+    delete_within(closed.filter_map(|k| k.outdated), room, plan);
+}
+
+/// Deletes all unavailable pods, and up to `room` available ones.
+fn delete_within<'a>(replicas: impl Iterator<Item = &'a Replica>, mut room: i32, plan: &mut Plan) {
+    for replica in replicas {
+        if !replica.available || room > 0 {
+            plan.delete.push(replica.pod.clone());
+            room -= i32::from(replica.available);
+        }
+    }
+}
+
 /// Computes the status. A node with several pods counts as updated only when all of them are.
 pub fn status(observed: &Observed<'_>, collision_count: Option<i32>) -> DaemonSetStatus {
     let occupied = || desired(observed).filter(|slot| !slot.replicas.is_empty());
     let wanted = count(desired(observed));
-    let available = count(occupied().filter(|slot| slot.replicas.iter().any(|r| r.available)));
+    let available = count(occupied().filter(|slot| slot.replicas.iter().any(|r| r.counts_as_available)));
     let updated = occupied().filter(|slot| slot.replicas.iter().all(|r| r.revision() == observed.hash));
     let misplaced = observed
         .slots
@@ -219,7 +237,7 @@ pub fn status(observed: &Observed<'_>, collision_count: Option<i32>) -> DaemonSe
         desired_number_scheduled: wanted,
         current_number_scheduled: count(occupied()),
         number_misscheduled: count(misplaced.filter(|slot| !slot.replicas.is_empty())),
-        number_ready: count(occupied().filter(|slot| slot.replicas.iter().any(|r| r.ready))),
+        number_ready: count(occupied().filter(|slot| slot.replicas.iter().any(|r| r.counts_as_ready))),
         updated_number_scheduled: non_zero(count(updated)),
         number_available: non_zero(available),
         number_unavailable: non_zero(wanted - available),

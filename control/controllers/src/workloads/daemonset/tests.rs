@@ -227,3 +227,29 @@ async fn killed_after_any_write_a_rollout_ends_the_same() {
         assert_eq!((pods.as_str(), revisions), ("a=v2 b=v2 c=v2", 2));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_surge_removes_outdated_pods_from_nodes_that_take_no_new_one() {
+    let cluster = running(json!({"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}})).await;
+    cluster.api.change::<Node>("", "c", |node| {
+        node["spec"]["taints"] = json!([{"key": "k", "effect": "NoSchedule"}]);
+    });
+    cluster.settle(LIMIT).await;
+    assert_eq!(summary(&cluster), "a=v1 b=v1 c=v1");
+    set_image(&cluster, "v2");
+    cluster.settle(LIMIT).await;
+    assert_eq!(summary(&cluster), "a=v2 b=v2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_toleration_of_the_template_keeps_its_place_and_loses_its_limit() {
+    let cluster = running(json!({})).await;
+    let forever =
+        json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute"});
+    change_pod_spec(&cluster, |spec| {
+        spec["tolerations"] = json!([forever]);
+        spec["tolerations"][0]["tolerationSeconds"] = json!(5);
+    });
+    cluster.settle(LIMIT).await;
+    assert_eq!(json!(pod_on(&cluster, "a"))["spec"]["tolerations"][0], forever);
+}

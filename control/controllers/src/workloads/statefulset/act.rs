@@ -48,18 +48,6 @@ impl Writer<'_> {
 
     /// Deletes a pod with its grace period.
     pub async fn delete_pod(&self, pod: &Pod) -> Result<(), Error> {
-        if pods::is_terminal(pod) && self.is_in_range(pod) {
-            let (kind, reason, state) = match pods::phase(pod) {
-                "Failed" => (EventType::Warning, "RecreatingFailedPod", "failed"),
-                _ => (EventType::Normal, "RecreatingTerminatedPod", "terminated"),
-            };
-            let text = format!(
-                "StatefulSet {} is recreating {state} Pod {}",
-                self.set.key(),
-                pod.name()
-            );
-            self.client.event(self.set, kind, reason, text);
-        }
         let result = self.client.delete(pod, DeleteOptions::default()).await;
         let action = format!("delete Pod {}", pod.name());
         self.record(

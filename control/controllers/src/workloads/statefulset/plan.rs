@@ -159,7 +159,7 @@ fn roll(observed: &Observed<'_>, plan: &mut Plan) {
     let ordinals = identity::ordinals(observed.set);
     let wanted = observed.set.spec.replicas.unwrap_or(1);
     let limit = observed.rolling_update().and_then(|r| r.max_unavailable.as_ref());
-    let limit = limit.map_or(1, |limit| scaled(limit, wanted, true)).max(1);
+    let limit = limit.map_or(1, |limit| scaled(limit, wanted, false)).max(1);
     let mut unavailable = wanted
         - count(
             observed
@@ -193,7 +193,7 @@ fn roll(observed: &Observed<'_>, plan: &mut Plan) {
 pub fn status(observed: &Observed<'_>, collision_count: Option<i32>) -> StatefulSetStatus {
     let set = observed.set;
     let all = || observed.replicas.values();
-    let (replicas, ready) = (count(all()), count(all().filter(|r| r.ready)));
+    let (replicas, ready) = (count(all()), count(all().filter(|r| r.counts_as_ready)));
     let updated = observed.count_at(observed.update);
     let is_complete = [replicas, ready, updated] == [set.spec.replicas.unwrap_or(1); 3];
     let current = if is_complete {
@@ -204,7 +204,7 @@ pub fn status(observed: &Observed<'_>, collision_count: Option<i32>) -> Stateful
     StatefulSetStatus {
         replicas,
         ready_replicas: non_zero(ready),
-        available_replicas: Some(count(all().filter(|r| r.available))),
+        available_replicas: Some(count(all().filter(|r| r.counts_as_available))),
         current_replicas: non_zero(observed.count_at(current)),
         updated_replicas: non_zero(updated),
         current_revision: Some(current.to_owned()),

@@ -228,7 +228,7 @@ async fn pods_below_the_partition_keep_the_current_revision() {
 
 #[tokio::test(start_paused = true)]
 async fn a_broken_template_stops_at_max_unavailable_and_rolls_back() {
-    let strategy = json!({"rollingUpdate": {"maxUnavailable": "50%"}});
+    let strategy = json!({"rollingUpdate": {"maxUnavailable": "90%"}});
     let cluster = running(json!({"podManagementPolicy": "Parallel", "updateStrategy": strategy})).await;
     let untouched = cluster.api.one::<Pod>("default", "db-0");
     set_image(&cluster, "bad");
@@ -415,4 +415,20 @@ async fn claims_stay_with_the_controller_that_their_template_names() {
         .remove::<StatefulSet>("default", "db", &DeleteOptions::default());
     cluster.settle(LIMIT).await;
     assert_eq!(claims(&cluster).len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_terminating_pod_counts_while_it_is_ready() {
+    let cluster = running(json!({})).await;
+    remove_pod(&cluster, "db-0");
+    without_agents().await;
+    let status = status(&cluster);
+    assert_eq!(
+        [
+            status.ready_replicas,
+            status.available_replicas,
+            status.current_replicas
+        ],
+        [Some(3), Some(3), Some(2)]
+    );
 }
