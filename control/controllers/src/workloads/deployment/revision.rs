@@ -9,10 +9,13 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::rollout;
-use crate::machinery::{Object, history::hash};
+use crate::machinery::{
+    Object,
+    history::{comparable, hash},
+};
 
 /// Label that tells the pods of one template from those of another.
 pub const HASH_LABEL: &str = "pod-template-hash";
@@ -45,12 +48,7 @@ pub fn same_template(of_set: Option<&PodTemplateSpec>, wanted: &PodTemplateSpec)
 
 /// Returns the template without the hash label, in canonical form.
 fn canonical(template: &PodTemplateSpec) -> Value {
-    // A Pod has the same two fields.
-    let mut pod = json!({"metadata": plain(template), "spec": template.spec});
-    if let Some(ty) = skiff_schema::lookup("v1", "Pod") {
-        skiff_schema::canonicalize(&mut pod, ty);
-    }
-    pod
+    comparable(Some(&plain(template)), template.spec.as_ref())
 }
 
 fn plain(template: &PodTemplateSpec) -> ObjectMeta {

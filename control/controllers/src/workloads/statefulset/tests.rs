@@ -432,3 +432,16 @@ async fn a_terminating_pod_counts_while_it_is_ready() {
         [Some(3), Some(3), Some(2)]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_default_or_zero_value_in_the_template_starts_no_rollout() {
+    let cluster = running(json!({})).await;
+    cluster.api.change::<StatefulSet>("default", "db", |set| {
+        merge(
+            &mut set["spec"]["template"],
+            &json!({"dnsPolicy": "ClusterFirst", "hostPID": false}),
+        );
+    });
+    cluster.settle(LIMIT).await;
+    assert_eq!(revisions(&cluster), [1]);
+}
