@@ -162,14 +162,19 @@ impl Controller {
         } else {
             let cause = error.api().map_or_else(|| chain(&error), |e| e.message.clone());
             let message = format!("Failed to create new replica set {:?}: {cause}", set.name());
-            status::set(
-                status,
-                "Progressing",
-                "False",
-                "ReplicaSetCreateError",
-                message,
-                self.client.now(),
-            );
+            let reason = "ReplicaSetCreateError";
+            if status::has_deadline(deployment) {
+                status::set(
+                    status,
+                    "Progressing",
+                    "False",
+                    reason,
+                    &message,
+                    self.client.now(),
+                );
+            }
+            self.client
+                .event(&**deployment, EventType::Warning, reason, message);
         }
         self.client.patch(&**deployment, &new, "status").await?;
         Err(error)

@@ -28,6 +28,9 @@ pub const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 /// Annotation: [`DESIRED`] plus the surge.
 pub const MAX: &str = "deployment.kubernetes.io/max-replicas";
 
+/// The longest name of a ReplicaSet.
+const MAX_NAME: usize = 253;
+
 /// Annotations that are not copied from a Deployment to its ReplicaSets.
 const OWN: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
@@ -149,9 +152,14 @@ pub fn new_set(deployment: &Deployment, revision: i64) -> ReplicaSet {
         .match_labels
         .get_or_insert_default()
         .insert(HASH_LABEL.into(), hash.clone());
+    let prefix: String = deployment
+        .name()
+        .chars()
+        .take(MAX_NAME - 1 - hash.len())
+        .collect();
     let mut set = ReplicaSet {
         metadata: ObjectMeta {
-            name: Some(format!("{}-{hash}", deployment.name())),
+            name: Some(format!("{}-{hash}", prefix.trim_end_matches('.'))),
             namespace: deployment.metadata.namespace.clone(),
             labels,
             owner_references: Some(vec![deployment.controller_reference()]),

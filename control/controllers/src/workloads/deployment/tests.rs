@@ -445,3 +445,9 @@ fn zero_values_stored_by_release_0_1_0_start_no_rollout() {
     assert_eq!(current(&as_sent, &sets), Some("2"));
     assert_eq!(current(&canonical, &sets[2..]), None);
 }
+
+#[test]
+fn a_long_name_is_shortened_to_fit_the_hash() {
+    let set = revision::new_set(&typed(deployment(&"a".repeat(253), 1, "v1")), 1);
+    assert_eq!(set.name().len(), 253);
+}
