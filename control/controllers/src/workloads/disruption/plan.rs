@@ -51,8 +51,8 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
             // No disruption is the safe answer to a budget that can't be computed.
             let mut status = before;
             status.disruptions_allowed = Some(0);
-            status.observed_generation = budget.metadata.generation;
-            set_condition(&mut status, "SyncFailed", &why, budget.metadata.generation, now);
+            let generation = status.observed_generation;
+            set_condition(&mut status, "SyncFailed", &why, generation, now);
             let message = format!("Failed to calculate the number of expected pods: {why}");
             events.push((EventType::Warning, "CalculateExpectedPodCountFailed", message));
             return Plan {
@@ -147,12 +147,9 @@ fn expectations(
             let wanted = wanted.clone()?;
             Ok((wanted, scaled(least, wanted, true)))
         }
-        least => {
-            let count = i32::try_from(pods.len()).unwrap_or(i32::MAX);
-            // Neither field is the same as `minAvailable: 1` (`SetDefaults_PodDisruptionBudget` of v1beta1), but v1
-            // sets nothing: then nothing must be healthy.
-            Ok((count, least.as_ref().map_or(0, |l| scaled(l, 0, true))))
-        }
+        Some(IntOrString::Int(least)) => Ok((i32::try_from(pods.len()).unwrap_or(i32::MAX), *least)),
+        // A budget that expects no pods allows no disruption.
+        None => Ok((0, 0)),
     }
 }
 

@@ -92,6 +92,11 @@ async fn a_budget_that_can_not_be_computed_allows_nothing() {
     let now = status(&cluster);
     assert_eq!(now["disruptionsAllowed"], 0);
     assert_eq!(now["conditions"][0]["reason"], "SyncFailed");
+    cluster
+        .api
+        .change::<PodDisruptionBudget>("default", "web", |b| b["spec"]["maxUnavailable"] = json!(2));
+    cluster.settle(LIMIT).await;
+    assert_eq!(status(&cluster)["observedGeneration"], 1);
     cluster.stop().await;
 }
 
@@ -147,4 +152,11 @@ async fn pods_of_a_daemon_set_need_an_integer_min_available() {
     cluster.settle(LIMIT).await;
     assert_eq!(status(&cluster)["disruptionsAllowed"], 2);
     cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_budget_without_a_limit_allows_nothing() {
+    let (cluster, status) = budget(json!({})).await;
+    assert_eq!(status(&cluster)["expectedPods"], 0);
+    assert_eq!(status(&cluster)["disruptionsAllowed"], 0);
 }
