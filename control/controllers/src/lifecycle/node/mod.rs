@@ -2,7 +2,7 @@
 
 mod cidr;
 mod disruption;
-mod plan;
+pub(super) mod plan;
 pub mod ranges;
 #[cfg(test)]
 mod tests;

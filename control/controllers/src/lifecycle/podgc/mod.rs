@@ -1,4 +1,4 @@
-//! The pod garbage collector: deletes the pods of deleted nodes, the oldest terminal pods, and terminating pods that were never bound.
+//! The pod garbage collector: deletes the pods of deleted nodes, the oldest terminal pods, and terminating pods that no node will stop.
 
 mod plan;
 
@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use crate::{
     DeleteOptions,
-    machinery::{self, Client, Error, Outcome, Queue, Worker, pods},
+    machinery::{self, Client, Error, Object, Outcome, Queue, Worker, pods},
 };
-use plan::{Candidates, Reason, is_never_bound};
+use plan::{Candidates, Reason, is_never_bound, is_out_of_service};
 
 /// The interval between sweeps.
 const PERIOD: Duration = Duration::from_secs(20);
@@ -92,25 +92,42 @@ impl Controller {
                 .filter(|(_, since)| now.duration_since(**since) >= QUARANTINE);
             over.map(|(n, _)| n.clone()).collect()
         };
+        let pods_on = |node: &str| {
+            caches
+                .pods
+                .on_node(node)
+                .into_iter()
+                .filter_map(|key| caches.pods.get_key(&key))
+        };
+        // A pod whose deletion is refused must not keep the others.
+        let mut results = Vec::new();
         for node in missing {
             let is_gone = match self.client.live::<Node>("", &node).await {
                 Err(error) if error.is_unreadable() => false,
                 live => live?.is_none(),
             };
             if is_gone {
-                for key in caches.pods.on_node(&node) {
-                    if let Some(pod) = caches.pods.get_key(&key) {
-                        self.delete(&pod, Reason::NodeGone).await?;
-                    }
+                for pod in pods_on(&node) {
+                    results.push(self.delete(&pod, Reason::NodeGone).await);
+                }
+            }
+        }
+        let mut stopped = caches.nodes.all();
+        stopped.retain(|node| is_out_of_service(node));
+        for node in stopped {
+            for pod in pods_on(node.name()) {
+                if pod.is_terminating() {
+                    results.push(self.delete(&pod, Reason::OutOfService).await);
                 }
             }
         }
         let due = self.candidates.lock().due();
         for (key, reason) in due {
             if let Some(pod) = caches.pods.get_key(&key) {
-                self.delete(&pod, reason).await?;
+                results.push(self.delete(&pod, reason).await);
             }
         }
+        results.into_iter().collect::<Result<(), _>>()?;
         Ok(Some(PERIOD))
     }
 
@@ -118,7 +135,9 @@ impl Controller {
         // No node will report a terminal phase, and a Job keeps its finalizer on the pod until there is one.
         if !pods::is_terminal(pod) {
             let mut new = (**pod).clone();
-            new.status.get_or_insert_default().phase = Some("Failed".into());
+            let status = new.status.get_or_insert_default();
+            status.observed_generation = pod.metadata.generation;
+            status.phase = Some("Failed".into());
             if reason == Reason::NodeGone {
                 let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
                 pods::set_disruption_target(&mut new, reason, message, self.client.time());
@@ -133,5 +152,37 @@ impl Controller {
             ..DeleteOptions::default()
         };
         self.client.delete(&**pod, at_once).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::Cluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn terminating_pods_leave_a_node_that_is_out_of_service_and_not_ready() {
+        let mut cluster = Cluster::new();
+        let api = cluster.api.clone();
+        cluster.node("n", "1");
+        for (name, tolerations) in [
+            ("evicted", json!([])),
+            ("tolerant", json!([{"operator": "Exists"}])),
+        ] {
+            let spec =
+                json!({"nodeName": "n", "terminationGracePeriodSeconds": 30, "tolerations": tolerations});
+            api.put::<Pod>(json!({"metadata": {"namespace": "default", "name": name}, "spec": spec}));
+        }
+        let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
+        api.change::<Node>("", "n", |node| node["spec"]["taints"] = json!([taint]));
+        cluster.start();
+        tokio::time::sleep(PERIOD * 3 / 2).await;
+        assert!(api.one::<Pod>("default", "evicted").unwrap().is_terminating());
+        // The node misses its heartbeats.
+        tokio::time::sleep(PERIOD * 3).await;
+        assert!(api.one::<Pod>("default", "evicted").is_none());
+        assert!(api.one::<Pod>("default", "tolerant").is_some());
     }
 }

@@ -2,9 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
+use k8s_openapi::{
+    api::core::v1::{Node, Pod},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
 
-use crate::machinery::{Key, Object, pods};
+use crate::{
+    lifecycle::node::plan::ready,
+    machinery::{Key, Object, pods},
+};
 
 /// The most terminal pods to keep (Kubernetes, `--terminated-pod-gc-threshold`).
 const MAX_TERMINAL_PODS: usize = 12_500;
@@ -14,6 +20,8 @@ const MAX_TERMINAL_PODS: usize = 12_500;
 pub enum Reason {
     /// Its node does not exist.
     NodeGone,
+    /// It is terminating, and its node [is out of service](is_out_of_service).
+    OutOfService,
     /// It is terminal, and there are too many terminal pods.
     Ended,
     /// It is terminating, and has no node to finish the deletion.
@@ -64,6 +72,12 @@ impl Candidates {
 /// Whether the pod is terminating, and has no node to finish the deletion.
 pub fn is_never_bound(pod: &Pod) -> bool {
     pods::node_name(pod).is_empty() && pod.is_terminating()
+}
+
+/// Whether a node is not ready, and an administrator has declared that it is shut down.
+pub fn is_out_of_service(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service") && ready(node) != Some("True")
 }
 
 #[cfg(test)]
