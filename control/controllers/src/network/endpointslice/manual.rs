@@ -15,6 +15,7 @@ use super::{
     backends::{Port, if_valid},
     carry_out, queue_slices_of,
     slices::{Group, arrange, common},
+    trigger::LAST_CHANGE,
 };
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen::own_keys};
 
@@ -23,6 +24,8 @@ const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Annotation of Endpoints that are only a leader election lock.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
+/// Annotations that slices do not inherit.
+const UNMIRRORED: [&str; 2] = [LAST_CHANGE, "kubectl.kubernetes.io/last-applied-configuration"];
 /// Most addresses of a subset that get into slices.
 const MAX_ADDRESSES: usize = 1000;
 
@@ -65,7 +68,9 @@ impl Controller {
         } else {
             BTreeMap::new()
         };
-        let common = common(&*endpoints, MANAGER, endpoints.labels().clone());
+        let mut common = common(&*endpoints, MANAGER, endpoints.labels().clone());
+        let annotations = common.annotations.insert(endpoints.annotations().clone());
+        annotations.retain(|key, _| !UNMIRRORED.contains(&key.as_str()));
         carry_out(&self.client, &arrange(&common, groups, existing)).await?;
         Ok(None)
     }

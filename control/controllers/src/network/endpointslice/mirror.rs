@@ -1,11 +1,15 @@
 //! Endpoints: the predecessor of EndpointSlices, one object per Service.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
 
 use k8s_openapi::{
     api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Service},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use parking_lot::Mutex;
 
 use super::{
     backends::{self, Backend, Port},
@@ -15,7 +19,7 @@ use super::{
 };
 use crate::{
     DeleteOptions,
-    machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen::own_keys},
+    machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Worker, listen::own_keys},
 };
 
 /// Annotation: `truncated` when there are more addresses than the object may hold.
@@ -29,6 +33,8 @@ pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
     triggers: Triggers,
+    /// The UIDs of Endpoints whose Service was deleted.
+    abandoned: Arc<Mutex<HashSet<String>>>,
 }
 
 impl machinery::Controller for Controller {
@@ -45,12 +51,15 @@ impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
+        // First, so that a deletion is recorded before its key is queued.
+        let abandoned = track_abandoned(&client.caches);
         listen(&client.caches, &queue);
         own_keys::<Endpoints>(&client.caches, &queue);
         Self {
             client,
             queue,
             triggers: Triggers::default(),
+            abandoned,
         }
     }
 
@@ -59,14 +68,17 @@ impl Controller {
         let existing = caches.endpoints.get_key(&key);
         let Some(service) = caches.services.get_key(&key) else {
             self.triggers.forget(&key);
-            // Endpoints have no owner reference; those that others created may exist without a Service.
-            if let Some(ours) = existing.filter(|e| e.labels().get(MANAGED_BY).is_some_and(|m| m == MANAGER))
-            {
-                self.client.delete(&*ours, DeleteOptions::default()).await?;
+            // Endpoints have no owner reference; those that others created may exist before their Service.
+            let is_due = |e: &Arc<Endpoints>| {
+                e.labels().get(MANAGED_BY).is_some_and(|m| m == MANAGER)
+                    || self.abandoned.lock().contains(e.uid())
+            };
+            if let Some(endpoints) = existing.filter(is_due) {
+                self.client.delete(&*endpoints, DeleteOptions::default()).await?;
             }
             return Ok(None);
         };
-        if service.is_terminating() || selector_of(&service).is_none() {
+        if selector_of(&service).is_none() {
             return Ok(None);
         }
         let pods = pods_of(caches, &service);
@@ -85,6 +97,30 @@ impl Controller {
     }
 }
 
+/// Keeps the UID of each Endpoints object from the deletion of its Service until its own.
+fn track_abandoned(caches: &Arc<Caches>) -> Arc<Mutex<HashSet<String>>> {
+    let abandoned: Arc<Mutex<HashSet<String>>> = Arc::default();
+    let (uids, weak) = (abandoned.clone(), Arc::downgrade(caches));
+    caches.services.listen(move |old, new| {
+        if let (Some(service), None, Some(caches)) = (old, new, weak.upgrade()) {
+            let mut uids = uids.lock();
+            uids.extend(
+                caches
+                    .endpoints
+                    .get_key(&service.key())
+                    .map(|e| e.uid().to_owned()),
+            );
+        }
+    });
+    let uids = abandoned.clone();
+    caches.endpoints.listen(move |old, new| {
+        if let Some(gone) = old.filter(|old| new.is_none_or(|new| new.uid() != old.uid())) {
+            uids.lock().remove(gone.uid());
+        }
+    });
+    abandoned
+}
+
 /// Returns the object to write, or `None` if it is up to date.
 fn plan(service: &Service, backends: &[Backend], existing: Option<&Endpoints>) -> Option<Endpoints> {
     let family = backends::families(service)[0];
@@ -97,7 +133,12 @@ fn plan(service: &Service, backends: &[Backend], existing: Option<&Endpoints>) -
         .iter()
         .filter(|b| b.family == family && (publish_all || !b.terminating));
     let headless = backends::is_headless(service);
-    let shown = shown.filter(|b| headless || !b.ports.is_empty());
+    let has_ports = service
+        .spec
+        .iter()
+        .flat_map(|s| &s.ports)
+        .any(|ports| !ports.is_empty());
+    let shown = shown.filter(|b| (headless && !has_ports) || !b.ports.is_empty());
     let mut by_address: Vec<&Backend> = shown.collect();
     by_address.sort_by(|a, b| (!a.ready, &a.address).cmp(&(!b.ready, &b.address)));
     let truncated = by_address.len() > MAX_ADDRESSES;

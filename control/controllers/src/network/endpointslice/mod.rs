@@ -61,7 +61,7 @@ impl Controller {
             self.triggers.forget(&key);
             return Ok(None);
         };
-        if service.is_terminating() || selector_of(&service).is_none() {
+        if selector_of(&service).is_none() {
             return Ok(None);
         }
         let existing = caches.endpoint_slices.owned_by(service.uid());
@@ -76,6 +76,17 @@ impl Controller {
         let pods = pods_of(caches, &service);
         self.queue.pace(&key, pods.len());
         let mut plan = plan(&service, &backends::of(&service, &pods, &zone), ours);
+        if service.is_terminating() {
+            // The garbage collector may be deleting its slices.
+            plan.create.clear();
+        } else {
+            // Left by an earlier Service of this name, or restored from a backup. Their addresses would get traffic forever.
+            plan.delete
+                .extend(caches.endpoint_slices.orphans(&key.namespace, |labels| {
+                    labels.get(SERVICE_NAME) == Some(&key.name)
+                        && labels.get(MANAGED_BY).is_some_and(|m| m == MANAGER)
+                }));
+        }
         let trigger = self.triggers.next(&service, &pods);
         let updated = plan.update.iter_mut().map(|(_, new)| new);
         for slice in updated.chain(&mut plan.create) {

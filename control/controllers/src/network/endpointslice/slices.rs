@@ -98,7 +98,39 @@ pub fn arrange(
         let existing = slices.remove(&group).unwrap_or_default();
         fit(common, &group, endpoints, existing, &mut plan);
     }
+    reuse(&mut plan);
     plan
+}
+
+/// Turns a create and a delete into one update, so that a Service's only slice keeps its name.
+fn reuse(plan: &mut Plan) {
+    for old in std::mem::take(&mut plan.delete) {
+        match plan
+            .create
+            .iter()
+            .position(|new| new.address_type == old.address_type)
+        {
+            Some(index) => {
+                let new = replacing(&old, plan.create.swap_remove(index));
+                plan.update.push((old, new));
+            }
+            None => plan.delete.push(old),
+        }
+    }
+}
+
+/// Gives `new` the identity of `old`, and its annotations unless `new` sets them.
+fn replacing(old: &EndpointSlice, mut new: EndpointSlice) -> EndpointSlice {
+    new.metadata = ObjectMeta {
+        labels: new.metadata.labels,
+        annotations: new
+            .metadata
+            .annotations
+            .or_else(|| old.metadata.annotations.clone()),
+        owner_references: new.metadata.owner_references,
+        ..old.metadata.clone()
+    };
+    new
 }
 
 fn fit(
@@ -143,11 +175,7 @@ fn fit(
         if present.is_empty() {
             used += 1;
         }
-        let mut new = slice_of(common, group, present);
-        let metadata = std::mem::take(&mut new.metadata);
-        new.metadata = slice.metadata.clone();
-        new.metadata.labels = metadata.labels;
-        new.metadata.owner_references = metadata.owner_references;
+        let new = replacing(&slice, slice_of(common, group, present));
         if normalized(&new) != normalized(&slice) {
             plan.update.push((slice, new));
         }
@@ -164,6 +192,7 @@ fn fit(
 /// Normalizes a slice for comparison: absent and empty lists are equal.
 fn normalized(slice: &EndpointSlice) -> EndpointSlice {
     let mut slice = slice.clone();
+    slice.metadata.annotations = slice.metadata.annotations.filter(|a| !a.is_empty());
     slice.endpoints = slice.endpoints.filter(|e| !e.is_empty());
     slice.ports = slice.ports.filter(|p| !p.is_empty());
     slice

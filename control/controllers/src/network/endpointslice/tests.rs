@@ -132,8 +132,11 @@ fn slices_hold_a_hundred_group_by_port_and_change_as_little_as_possible() {
 
     // Without endpoints, one empty slice remains.
     let none = planned(service(|_| {}), Vec::new(), existing);
-    assert_eq!((none.create.len(), none.delete.len()), (1, 3));
-    assert_eq!(none.create[0].endpoints, Some(Vec::new()));
+    assert_eq!(
+        (none.create.len(), none.update.len(), none.delete.len()),
+        (0, 1, 2)
+    );
+    assert_eq!(none.update[0].1.endpoints, Some(Vec::new()));
 }
 
 fn ready(api: &MemoryApi) -> Vec<String> {
@@ -273,4 +276,69 @@ fn an_invalid_stored_app_protocol_is_left_out_of_slices() {
     let service = service(|service| service["spec"]["ports"][0]["appProtocol"] = json!("HTTP 1.1"));
     let plan = planned(service, vec![pod("a", "10.0.0.1", 8080, true)], Vec::new());
     assert_eq!(plan.create[0].ports.as_ref().unwrap()[0].app_protocol, None);
+}
+
+const LIMIT: Duration = Duration::from_secs(10);
+
+/// A cluster with a Service and one ready pod.
+async fn serving(service: Value) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.node("n1", "8");
+    cluster.api.put::<Service>(service);
+    cluster.api.put::<Pod>(pod("a", "10.0.0.1", 8080, true));
+    cluster.start();
+    cluster.settle(LIMIT).await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_terminating_service_follows_its_pods() {
+    let cluster = serving(service(|s| s["metadata"]["finalizers"] = json!(["a/b"]))).await;
+    cluster
+        .api
+        .remove::<Service>("default", "web", &DeleteOptions::default());
+    cluster.settle(LIMIT).await;
+    cluster
+        .api
+        .remove::<Pod>("default", "a", &DeleteOptions::default());
+    cluster.settle(LIMIT).await;
+    assert!(ready(&cluster.api).is_empty());
+    assert!(json!(cluster.api.all::<Endpoints>())[0]["subsets"][0].is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slice_without_an_owner_is_replaced() {
+    let cluster = serving(service(|_| {})).await;
+    let old = cluster.api.all::<EndpointSlice>().remove(0);
+    cluster.api.change::<EndpointSlice>("default", old.name(), |s| {
+        s["metadata"]["ownerReferences"] = json!([])
+    });
+    cluster.settle(LIMIT).await;
+    assert_eq!(ready(&cluster.api), ["10.0.0.1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn headless_endpoints_omit_a_pod_without_the_named_port() {
+    let cluster = serving(service(|s| {
+        s["spec"]["clusterIP"] = json!("None");
+        s["spec"]["ports"][0]["targetPort"] = json!("absent");
+    }))
+    .await;
+    assert_eq!(cluster.api.all::<Endpoints>()[0].subsets, Some(Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn endpoints_of_a_user_pass_on_their_annotations_and_go_with_the_service() {
+    let cluster = serving(service(|s| s["spec"]["selector"] = json!({}))).await;
+    let metadata = json!({"namespace": "default", "name": "web", "annotations": {"a": "b"}});
+    cluster
+        .api
+        .put::<Endpoints>(json!({"metadata": metadata, "subsets": [{"addresses": [{"ip": "192.0.2.7"}]}]}));
+    cluster.settle(LIMIT).await;
+    assert_eq!(cluster.api.all::<EndpointSlice>()[0].annotations()["a"], "b");
+    cluster
+        .api
+        .remove::<Service>("default", "web", &DeleteOptions::default());
+    cluster.settle(LIMIT).await;
+    assert!(cluster.api.all::<Endpoints>().is_empty());
 }
