@@ -24,6 +24,32 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 pub struct Queue<K> {
     state: Mutex<State<K>>,
     changed: Notify,
+    share: Option<Share<K>>,
+}
+
+/// A limit on the workers that the keys of one tenant occupy.
+struct Share<K> {
+    tenant: fn(&K) -> &str,
+    limit: usize,
+}
+
+impl<K> Share<K> {
+    /// Returns the position of the first ready key among those whose tenant has the fewest running, if that is below the limit.
+    fn choose(&self, state: &State<K>) -> Option<usize> {
+        let mut running: HashMap<&str, usize> = HashMap::new();
+        for key in &state.active {
+            *running.entry((self.tenant)(key)).or_default() += 1;
+        }
+        let (mut chosen, mut fewest) = (None, self.limit);
+        for (position, (key, _)) in state.ready.iter().enumerate() {
+            match running.get((self.tenant)(key)) {
+                None => return Some(position),
+                Some(&count) if count < fewest => (chosen, fewest) = (Some(position), count),
+                Some(_) => {}
+            }
+        }
+        chosen
+    }
 }
 
 struct State<K> {
@@ -58,11 +84,20 @@ impl<K: Clone + Eq + Hash> Default for Queue<K> {
                 metrics: None,
             }),
             changed: Notify::new(),
+            share: None,
         }
     }
 }
 
 impl<K: Clone + Eq + Hash> Queue<K> {
+    /// Creates a queue that runs at most `limit` keys of one tenant at a time, and prefers the tenant with the fewest running.
+    pub fn fair(tenant: fn(&K) -> &str, limit: usize) -> Self {
+        Self {
+            share: Some(Share { tenant, limit }),
+            ..Self::default()
+        }
+    }
+
     /// Asks for a run of `key`.
     pub fn add(&self, key: K) {
         if self.state.lock().add(key) {
@@ -114,7 +149,8 @@ impl<K: Clone + Eq + Hash> Queue<K> {
                     state.due.remove(&key);
                     state.add(key);
                 }
-                if let Some((key, queued)) = state.ready.pop_front() {
+                let position = self.share.as_ref().map_or(Some(0), |share| share.choose(&state));
+                if let Some((key, queued)) = position.and_then(|position| state.ready.remove(position)) {
                     if let Some(metrics) = &state.metrics {
                         metrics.depth.dec();
                         metrics.waited.observe((now - queued).as_secs_f64());
@@ -296,5 +332,19 @@ mod tests {
             delays[19] > Duration::from_secs(40) && delays[19] < Duration::from_secs(80),
             "{delays:?}"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tenant_whose_keys_hang_occupies_only_its_share() {
+        let queue = Queue::<&str>::fair(|key| &key[..1], 2);
+        for key in ["a1", "a2", "a3", "b1"] {
+            queue.add(key);
+        }
+        for key in ["a1", "b1", "a2"] {
+            assert_eq!(queue.next().await, key);
+        }
+        assert!(tokio::time::timeout(BACKOFF_CAP, queue.next()).await.is_err());
+        queue.done("a1", None);
+        assert_eq!(queue.next().await, "a3");
     }
 }

@@ -39,7 +39,9 @@ use target::{Scale, Target};
 
 const PERIOD: Duration = Duration::from_secs(15);
 /// A reconcile mostly waits for metrics.
-const PARALLEL: usize = 32;
+const PARALLEL: usize = 128;
+/// A metrics adapter that hangs holds a worker until the request times out.
+const PARALLEL_PER_NAMESPACE: usize = 8;
 
 /// The controller.
 pub struct Controller {
@@ -76,7 +78,7 @@ impl machinery::Controller for Controller {
 impl Controller {
     /// Registers its listeners.
     pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::default();
+        let queue = Arc::new(Queue::<Key>::fair(|key| &key.namespace, PARALLEL_PER_NAMESPACE));
         let changed = queue.clone();
         let autoscalers = Cache::<HorizontalPodAutoscaler>::default();
         autoscalers.listen(move |old, new| {
