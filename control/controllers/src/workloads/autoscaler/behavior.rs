@@ -66,7 +66,12 @@ impl History {
         self.recommendations
             .retain(|(time, _)| is_within(*time, up.max(down), now));
         self.recommendations.push((now, recommended));
-        current.clamp(lowest, highest)
+        // Without `behavior`, Kubernetes also keeps scaling up to a peak that has passed.
+        if spec.behavior.is_none() {
+            highest
+        } else {
+            current.clamp(lowest, highest)
+        }
     }
 
     /// The most replicas that the policies allow now.

@@ -57,6 +57,40 @@ impl<'a> Source<'a> {
         source.ok_or_else(|| format!("the metric of type {:?} has no source", spec.type_))
     }
 
+    /// Prefixes the reason why the metric has no value.
+    pub fn explain(self, error: &str) -> String {
+        match self {
+            Self::Resource { name, target, .. } => {
+                let measure = if target.average_value.is_some() {
+                    "usage"
+                } else {
+                    "utilization"
+                };
+                format!("failed to get {name} {measure}: {error}")
+            }
+            Self::Pods(PodsMetricSource { metric, .. }) | Self::Object(ObjectMetricSource { metric, .. }) => {
+                format!("unable to get metric {}: {error}", metric.name)
+            }
+            Self::External(source) => {
+                format!("unable to get external metric {}: {error}", source.metric.name)
+            }
+        }
+    }
+
+    /// Names the metric in the summary of failures.
+    pub fn label(self) -> String {
+        match self {
+            Self::Resource {
+                container: Some(name),
+                ..
+            } => format!("{name} container"),
+            Self::Resource { name, .. } => format!("{name} resource"),
+            Self::Pods(_) => "pods".to_owned(),
+            Self::Object(_) => "object".to_owned(),
+            Self::External(source) => format!("{} external", source.metric.name),
+        }
+    }
+
     /// Names the metric in conditions and events.
     pub fn describe(self) -> String {
         match self {

@@ -74,7 +74,7 @@ pub fn plan(observed: Observed<'_>, history: &mut History, now: Timestamp) -> Pl
         ABLE_TO_SCALE,
         true,
         "SucceededGetScale",
-        "the target's scale was read",
+        "the HPA controller was able to get the target's current scale",
     );
     report.status.current_replicas = Some(current).filter(|replicas| *replicas != 0);
     report.status.current_metrics = None;
@@ -109,14 +109,17 @@ pub fn plan(observed: Observed<'_>, history: &mut History, now: Timestamp) -> Pl
                 };
                 Some(Rescale { replicas, reason })
             }
-            Err(Failure { reason, message }) => {
-                report.set_condition(SCALING_ACTIVE, false, reason, &message);
-                report.warn("FailedComputeMetricsReplicas", message);
-                None
+            Err(failure) => {
+                report.set_condition(SCALING_ACTIVE, false, failure.reason, failure.message);
+                report.warn("FailedComputeMetricsReplicas", failure.summary);
+                return Plan {
+                    rescale: None,
+                    report,
+                };
             }
         }
     } else if is_disabled(autoscaler, scale) {
-        let message = "scaling is disabled while the target has zero replicas";
+        let message = "scaling is disabled since the replica count of the target is zero";
         report.set_condition(SCALING_ACTIVE, false, "ScalingDisabled", message);
         None
     } else {
@@ -140,12 +143,11 @@ fn recommend(
     readings: Vec<Result<Reading, String>>,
     report: &mut Report,
 ) -> Result<(i32, String), Failure> {
-    let (mut highest, mut first_failure) = (None::<(i32, String)>, None);
+    let (mut highest, mut failures) = (None::<(i32, String)>, Vec::new());
     for (spec, reading) in calculator.spec.metrics.iter().flatten().zip(readings) {
         let proposed = Source::of(spec).and_then(|source| {
             let proposal = reading.and_then(|reading| calculator.propose(source, &reading));
-            let failed = |error| format!("failed to get {}: {error}", source.describe());
-            Ok((source, proposal.map_err(failed)?))
+            Ok((source, proposal.map_err(|error| source.explain(&error))?))
         });
         // Clients pair the statuses with the metrics by position, so a failed one keeps its place.
         let status = match proposed {
@@ -161,17 +163,30 @@ fn recommend(
             Err(message) => {
                 let reason = status::failure_reason(&spec.type_);
                 report.warn(reason, message.clone());
-                first_failure.get_or_insert(Failure::new(reason, message));
+                failures.push((
+                    reason,
+                    Source::of(spec).map(Source::label).unwrap_or_default(),
+                    message,
+                ));
                 MetricStatus::default()
             }
         };
         report.status.current_metrics.get_or_insert_default().push(status);
     }
+    let (invalid, all) = (failures.len(), calculator.spec.metrics.iter().flatten().count());
+    let first_failure = failures.first().map(|(reason, label, error)| {
+        let first = format!("failed to get {label} metric value: {error}");
+        Failure {
+            reason,
+            message: format!("the HPA was unable to compute the replica count: {error}"),
+            summary: format!("invalid metrics ({invalid} invalid out of {all}), first error is: {first}"),
+        }
+    });
     match (highest, first_failure) {
         // The metric that failed might need the replicas.
         (Some((replicas, _)), Some(failure)) if replicas < calculator.scale.desired => Err(failure),
         (Some((replicas, metric)), _) => {
-            let message = format!("the replicas were computed from {metric}");
+            let message = format!("the HPA was able to successfully calculate a replica count from {metric}");
             report.set_condition(SCALING_ACTIVE, true, "ValidMetricFound", message);
             Ok((replicas, metric))
         }
@@ -194,17 +209,14 @@ fn normalize(
 ) -> i32 {
     let stable = history.stabilize(spec, current, recommended, now);
     let (reason, message) = match stable.cmp(&recommended) {
-        std::cmp::Ordering::Equal => (
-            "ReadyForNewScale",
-            "no recent recommendation holds the replicas back",
-        ),
+        std::cmp::Ordering::Equal => ("ReadyForNewScale", "recommended size matches current size"),
         std::cmp::Ordering::Less => (
             "ScaleUpStabilized",
-            "a recommendation in the stabilization window was lower",
+            "recent recommendations were lower than current one, applying the lowest recent recommendation",
         ),
         std::cmp::Ordering::Greater => (
             "ScaleDownStabilized",
-            "a recommendation in the stabilization window was higher",
+            "recent recommendations were higher than current one, applying the highest recent recommendation",
         ),
     };
     report.set_condition(ABLE_TO_SCALE, true, reason, message);
@@ -218,31 +230,31 @@ fn normalize(
         (
             ceiling,
             "ScaleUpLimit",
-            "the desired replicas rise faster than the scale-up policies allow",
+            "the desired replica count is increasing faster than the maximum scale rate",
         )
     } else if stable > max {
         (
             max,
             "TooManyReplicas",
-            "the desired replicas are above maxReplicas",
+            "the desired replica count is more than the maximum replica count",
         )
     } else if stable < floor && floor > min {
         (
             floor,
             "ScaleDownLimit",
-            "the desired replicas fall faster than the scale-down policies allow",
+            "the desired replica count is decreasing faster than the maximum scale rate",
         )
     } else if stable < min {
         (
             min,
             "TooFewReplicas",
-            "the desired replicas are below minReplicas",
+            "the desired replica count is less than the minimum replica count",
         )
     } else {
         (
             stable,
             "DesiredWithinRange",
-            "the desired replicas are within the limits",
+            "the desired count is within the acceptable range",
         )
     };
     report.set_condition(SCALING_LIMITED, replicas != stable, reason, message);

@@ -23,11 +23,17 @@ const SCALED_TO_ZERO: &str = "ScaledToZero";
 pub struct Failure {
     pub reason: &'static str,
     pub message: String,
+    /// The message of the `FailedComputeMetricsReplicas` event.
+    pub summary: String,
 }
 
 impl Failure {
     pub fn new(reason: &'static str, message: String) -> Self {
-        Self { reason, message }
+        Self {
+            reason,
+            summary: message.clone(),
+            message,
+        }
     }
 }
 
@@ -79,13 +85,16 @@ impl Report {
     }
 
     pub fn scale_unreadable(&mut self, error: &str) {
-        let message = format!("cannot read the target's scale: {error}");
-        self.set_condition(ABLE_TO_SCALE, false, "FailedGetScale", &message);
-        self.warn("FailedGetScale", message);
+        let message = format!("the HPA controller was unable to get the target's current scale: {error}");
+        self.set_condition(ABLE_TO_SCALE, false, "FailedGetScale", message);
+        self.warn("FailedGetScale", error.to_owned());
     }
 
     pub fn rescaled(&mut self, rescale: &Rescale) {
-        let message = format!("the target was scaled to {}", rescale.replicas);
+        let message = format!(
+            "the HPA controller was able to update the target scale to {}",
+            rescale.replicas
+        );
         self.set_condition(ABLE_TO_SCALE, true, "SucceededRescale", message);
         self.events
             .push((EventType::Normal, "SuccessfulRescale", rescale.to_string()));
@@ -94,7 +103,7 @@ impl Report {
                 SCALED_TO_ZERO,
                 true,
                 SCALED_TO_ZERO,
-                "the autoscaler removed the last replica",
+                "the HPA controller scaled the workload to zero",
             );
         } else {
             self.clear_scaled_to_zero();
@@ -109,13 +118,13 @@ impl Report {
                 SCALED_TO_ZERO,
                 false,
                 "NotScaledToZero",
-                "the target has replicas",
+                "the HPA controller did not scale the workload to zero",
             );
         }
     }
 
     pub fn rescale_failed(&mut self, rescale: &Rescale, error: &str) {
-        let message = format!("cannot update the target's scale: {error}");
+        let message = format!("the HPA controller was unable to update the target scale: {error}");
         self.set_condition(ABLE_TO_SCALE, false, "FailedUpdateScale", message);
         self.warn("FailedRescale", format!("{rescale}; error: {error}"));
     }

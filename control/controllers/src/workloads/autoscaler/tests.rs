@@ -309,3 +309,20 @@ fn limits_hold_without_metrics_and_only_the_autoscalers_own_zero_is_left_again()
     assert_eq!(bench.follow(&[50]), [0]);
     assert_eq!(bench.condition("ScalingActive"), "False ScalingDisabled");
 }
+
+#[test]
+fn without_behavior_the_replicas_rise_to_the_peak_of_the_window() {
+    let mut bench = Bench::new(1, json!({"metrics": [queue()]}));
+    assert_eq!(bench.follow(&[100, 10, 10, 10]), [4, 8, 10, 10]);
+}
+
+#[test]
+fn a_failed_metric_leaves_the_desired_replicas_unset() {
+    let mut bench = Bench::direct(2, json!([cpu(50)]));
+    bench.step(vec![Err("down".into())]);
+    assert_eq!(bench.status()["desiredReplicas"], 0);
+    assert_eq!(
+        bench.status()["conditions"][1]["message"],
+        "the HPA was unable to compute the replica count: failed to get cpu utilization: down"
+    );
+}
