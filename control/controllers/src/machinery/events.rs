@@ -91,6 +91,8 @@ impl Recorder {
         // `From` in `kubectl describe`: the scheduler appears under its profile's name, and evictions under a separate controller's.
         let component = match (client.name, reason) {
             ("kube-scheduler", _) => "default-scheduler",
+            ("daemon-set-controller", _) => "daemonset-controller",
+            ("disruption-controller", _) => "controllermanager",
             ("persistent-volume-binder", _) => "persistentvolume-controller",
             (_, "TaintManagerEviction") => "taint-eviction-controller",
             (name, _) => name,
@@ -176,6 +178,16 @@ fn namespace_of(identity: &Identity) -> &str {
     }
 }
 
+/// Returns the action of an event of the scheduler. Those of controllers have none.
+fn action(reason: &str) -> Option<&'static str> {
+    match reason {
+        "Scheduled" => Some("Binding"),
+        "FailedScheduling" => Some("Scheduling"),
+        "Preempted" => Some("Preempting"),
+        _ => None,
+    }
+}
+
 fn event_object(event: &QueuedEvent) -> Event {
     let about = &event.identity;
     let text = |s: &str| (!s.is_empty()).then(|| s.to_owned());
@@ -194,6 +206,7 @@ fn event_object(event: &QueuedEvent) -> Event {
             resource_version: text(&about.resource_version),
             field_path: None,
         },
+        action: action(about.reason).map(str::to_owned),
         reason: Some(about.reason.to_owned()),
         message: Some(event.write.message.clone()),
         type_: Some(format!("{:?}", about.event_type)),

@@ -56,6 +56,7 @@ pub fn set_disruption_target(pod: &mut Pod, reason: &str, message: &str, now: Ti
         reason: Some(reason.into()),
         message: Some(message.into()),
         last_transition_time: Some(now),
+        observed_generation: pod.metadata.generation,
         ..PodCondition::default()
     });
 }

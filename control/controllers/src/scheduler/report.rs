@@ -61,6 +61,7 @@ impl Report {
             status: "False".to_owned(),
             reason: Some(self.reason.to_owned()),
             message: Some(self.message.clone()),
+            observed_generation: pod.metadata.generation,
             last_transition_time: Some(since.unwrap_or_else(|| client.time())),
             ..PodCondition::default()
         });

@@ -58,13 +58,14 @@ fn outdated(role: &ClusterRole, roles: &[Arc<ClusterRole>]) -> Option<Vec<Policy
         .as_ref()?
         .cluster_role_selectors
         .as_deref()?;
-    let is_aggregated = |other: &ClusterRole| {
-        other.name() != role.name() && selectors.iter().any(|s| selector::matches(s, other.labels()))
-    };
+    let selected = selectors.iter().flat_map(|s| {
+        roles
+            .iter()
+            .filter(move |other| selector::matches(s, other.labels()))
+    });
     let mut rules: Vec<PolicyRule> = Vec::new();
-    for rule in roles
-        .iter()
-        .filter(|other| is_aggregated(other))
+    for rule in selected
+        .filter(|other| other.name() != role.name())
         .flat_map(|other| other.rules.iter().flatten())
     {
         if !rules.contains(rule) {
@@ -128,5 +129,14 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(api.writes(), writes);
         cluster.stop().await;
+    }
+
+    #[test]
+    fn rules_are_in_the_order_of_the_selectors() {
+        let parse = |role: Value| Arc::new(serde_json::from_value::<ClusterRole>(role).unwrap());
+        let parts = ["a", "b"].map(|name| parse(role(name, json!({"part": name}), None, &[name])));
+        let selectors = ["b", "a"].map(|name| json!({"matchLabels": {"part": name}}));
+        let all = parse(json!({"aggregationRule": {"clusterRoleSelectors": selectors}}));
+        assert_eq!(outdated(&all, &parts).unwrap()[0].verbs, ["b"]);
     }
 }

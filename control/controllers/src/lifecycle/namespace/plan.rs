@@ -43,10 +43,9 @@ pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan 
     let mut finalizers: BTreeMap<String, usize> = BTreeMap::new();
     for kind in content.iter().filter(|c| !c.objects.is_empty()) {
         let group = &kind.kind.group;
-        let dot = if group.is_empty() { "" } else { "." };
         let count = kind.objects.len();
         remaining.push(format!(
-            "{}{dot}{group} has {count} resource instances",
+            "{}.{group} has {count} resource instances",
             kind.kind.plural
         ));
         for object in &kind.objects {
@@ -56,6 +55,7 @@ pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan 
             }
         }
     }
+    remaining.sort_unstable();
     let failure = |c: &Content| {
         Some(format!(
             "{}.{}: {}",
@@ -179,7 +179,7 @@ mod tests {
         let said = serde_json::to_value(&first.status).unwrap();
         assert_eq!(
             said["conditions"][3]["message"],
-            "Some resources are remaining: configmaps has 1 resource instances, pods has 1 resource instances"
+            "Some resources are remaining: configmaps. has 1 resource instances, pods. has 1 resource instances"
         );
         assert_eq!(
             said["conditions"][4]["message"],

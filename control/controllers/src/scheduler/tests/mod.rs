@@ -369,3 +369,22 @@ async fn match_label_keys_count_once_whether_or_not_the_api_server_has_merged_th
         assert_eq!(node_of(&cluster, "second"), node, "{selector} {app}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_names_its_action_and_the_pods_generation() {
+    let cluster = cluster(&[("a", "1")]).await;
+    cluster.api.put::<Pod>(pod("large", "2", json!({})));
+    blink().await;
+    let pod: Pod = cluster.api.one("default", "large").unwrap();
+    assert_eq!(
+        pods::condition(&pod, "PodScheduled").unwrap().observed_generation,
+        Some(1)
+    );
+    let actions: Vec<_> = cluster
+        .api
+        .all::<Event>()
+        .into_iter()
+        .filter_map(|e| e.action)
+        .collect();
+    assert_eq!(actions, ["Scheduling"]);
+}

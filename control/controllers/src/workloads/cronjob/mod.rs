@@ -107,6 +107,11 @@ impl Controller {
         for (reason, message) in plan.ended {
             self.client.event(cron, EventType::Normal, reason, message);
         }
+        for name in plan.unexpected {
+            let message = format!("Saw a job that the controller did not create or forgot: {name}");
+            self.client
+                .event(cron, EventType::Warning, "UnexpectedJob", message);
+        }
         // Only now: until the status is written, these Jobs are the only record of their runs.
         self.delete(cron, &plan.prune).await?;
         outcome

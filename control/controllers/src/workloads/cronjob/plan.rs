@@ -46,6 +46,8 @@ pub struct Plan {
     pub status: CronJobStatus,
     /// The reason and message of an event for each Job that leaves `status.active`.
     pub ended: Vec<(&'static str, String)>,
+    /// The names of running Jobs that the schedule did not start.
+    pub unexpected: Vec<String>,
     /// Finished Jobs beyond the history limits.
     pub prune: Vec<Arc<Job>>,
     pub again: Option<Duration>,
@@ -117,8 +119,12 @@ impl Plan {
         }
         for job in jobs {
             let scheduled = scheduled_time(job);
-            if scheduled.is_some() && !conditions::is_finished(job) && !job.is_terminating() {
-                add_active(status, job);
+            if !conditions::is_finished(job) && !job.is_terminating() {
+                if scheduled.is_some() {
+                    add_active(status, job);
+                } else if !is_active(status, job) {
+                    self.unexpected.push(job.name().to_owned());
+                }
             }
             let completed = job
                 .status

@@ -155,3 +155,14 @@ async fn killed_after_any_write_it_starts_each_run_once() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_a_user_started_is_reported() {
+    let cluster = start(json!({}));
+    let owner = cluster.api.all::<CronJob>()[0].controller_reference();
+    cluster.api.put::<Job>(
+        json!({"metadata": {"namespace": "default", "name": "manual", "ownerReferences": [owner]}}),
+    );
+    minutes(1).await;
+    assert_eq!(events(&cluster, "UnexpectedJob"), 1);
+}
