@@ -15,7 +15,10 @@ mod trigger;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::{
+    core::v1::{Pod, Service},
+    discovery::v1::EndpointSlice,
+};
 use skiff_names::{endpoint_slice::SERVICE_NAME, topology::ZONE};
 
 use crate::{
@@ -80,12 +83,7 @@ impl Controller {
             // The garbage collector may be deleting its slices.
             plan.create.clear();
         } else {
-            // Left by an earlier Service of this name, or restored from a backup. Their addresses would get traffic forever.
-            plan.delete
-                .extend(caches.endpoint_slices.orphans(&key.namespace, |labels| {
-                    labels.get(SERVICE_NAME) == Some(&key.name)
-                        && labels.get(MANAGED_BY).is_some_and(|m| m == MANAGER)
-                }));
+            plan.delete.extend(self.strays(&service).await?);
         }
         let trigger = self.triggers.next(&service, &pods);
         let updated = plan.update.iter_mut().map(|(_, new)| new);
@@ -94,6 +92,24 @@ impl Controller {
         }
         carry_out(&self.client, &plan).await?;
         Ok(None)
+    }
+
+    /// Returns the Service's slices that have no owner, such as those of an earlier Service of this name. Their addresses would get
+    /// traffic forever.
+    async fn strays(&self, service: &Service) -> Result<Vec<Arc<EndpointSlice>>, Error> {
+        let (namespace, name) = (service.namespace(), service.name());
+        let strays = self.client.caches.endpoint_slices.orphans(namespace, |labels| {
+            labels.get(SERVICE_NAME).is_some_and(|s| s == name)
+                && labels.get(MANAGED_BY).is_some_and(|m| m == MANAGER)
+        });
+        if !strays.is_empty() {
+            // The cache may not show yet that the Service is orphaning them.
+            let live = self.client.live::<Service>(namespace, name).await?;
+            if live.is_none_or(|live| live.is_terminating()) {
+                return Err(Error::Wait("the service is being deleted"));
+            }
+        }
+        Ok(strays)
     }
 }
 
