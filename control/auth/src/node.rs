@@ -10,6 +10,7 @@ use crate::{Attributes, Decision};
 /// The authorizer's view of the cluster.
 pub trait Graph: Send + Sync {
     /// Whether a pod bound to `node` refers to this object (`secrets`, `configmaps`, `persistentvolumeclaims`, …).
+    /// For a PodCertificateRequest: whether it names the node.
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
     /// The node a pod is bound to.
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String>;
@@ -89,6 +90,13 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         | ("", "namespaces", "") => read,
         // It tells when to read the Secrets of Ingresses again, and names none.
         ("internal.skiff.dev", "secretchanges", "") => verb == "watch",
+        ("certificates.k8s.io", "podcertificaterequests", "") => match verb {
+            // NodeRestriction checks the pod and the signer.
+            "create" => true,
+            "get" => graph.refers(node, what.resource, what.namespace, what.name),
+            "list" | "watch" => what.field_selector == format!("spec.nodeName={node}"),
+            _ => false,
+        },
         ("node.k8s.io", "runtimeclasses", "") | ("certificates.k8s.io", "clustertrustbundles", "") => read,
         _ => false,
     };

@@ -560,6 +560,13 @@ fn rows() -> Vec<Resource> {
         )
         .cluster(),
         row(
+            CERTIFICATES,
+            "PodCertificateRequest",
+            "podcertificaterequests",
+            kinds::pod_certificate_request::REQUEST,
+        )
+        .subs(&[STATUS]),
+        row(
             ("storagemigration.k8s.io", "v1"),
             "StorageVersionMigration",
             "storageversionmigrations",
@@ -671,18 +678,10 @@ fn rows_without_effect() -> impl Iterator<Item = Resource> {
         row(DEVICES, "ResourceSlice", "resourceslices", device::SLICE).cluster(),
     ]
     .map(Resource::delete_returns_object);
-    let pod_certificates = row(
-        CERTIFICATES,
-        "PodCertificateRequest",
-        "podcertificaterequests",
-        kinds::pod_certificate_request::REQUEST,
-    )
-    .subs(&[STATUS]);
     let features = [
         ("Service IP allocation through API objects", ranges),
         ("CSI", volumes),
         ("dynamic resource allocation", Vec::from(devices)),
-        ("podCertificate volumes", vec![pod_certificates]),
     ];
     features
         .into_iter()

@@ -90,6 +90,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
     escalation::check(storage, ctx, resource, object, old)?;
     certificate::check(attributes, object)?;
     policy::check_access(attributes, object)?;
+    node::check_pod_certificate(attributes, object)?;
     super::signer::check(attributes, object)?;
     super::device::check_admin_access(attributes, object)?;
     if matches!(

@@ -9,7 +9,7 @@ use skiff_resources::{
     value::{get, list, same, text},
 };
 
-use super::attributes::name_or_prefix;
+use super::attributes::{Attributes, Operation, name_or_prefix};
 use crate::{NODE_KEY, request::RequestContext, status::Status, storage::meta};
 
 /// Labels that administrators use to isolate nodes.
@@ -63,6 +63,64 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
         return refuse(format!("node \"{node}\" is not allowed to create pods"));
     }
     check_lease(node, resource, object)
+}
+
+/// A node asks for certificates only for its own pods, with their true identity, and from the signers that they name.
+pub(super) fn check_pod_certificate(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+    let Attributes {
+        storage,
+        ctx,
+        resource,
+        operation,
+        ..
+    } = *attributes;
+    let Some(node) = ctx.user.node().filter(|_| is_pod_certificate(resource)) else {
+        return Ok(());
+    };
+    let refuse = |why: &str| Err(Status::forbidden(resource, name_or_prefix(object), why));
+    if !matches!(operation, Operation::Create) {
+        return refuse("unexpected operation UPDATE");
+    }
+    let (namespace, spec) = (meta::namespace(object), &object["spec"]);
+    let find = |plural, namespace, field| {
+        storage
+            .peek("", plural, namespace, text(spec, field))
+            .unwrap_or_default()
+    };
+    let pod = find("pods", namespace, "podName");
+    if text(&pod, "spec.nodeName") != node {
+        return refuse(&format!("the pod is not running on node \"{node}\""));
+    }
+    if !pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null() {
+        return refuse("the pod is a mirror pod");
+    }
+    let account = find("serviceaccounts", namespace, "serviceAccountName");
+    let registered = find("nodes", "", "nodeName");
+    for (field, actual) in [
+        ("nodeName", node),
+        ("nodeUID", text(&registered, "metadata.uid")),
+        ("podUID", text(&pod, "metadata.uid")),
+        ("serviceAccountName", text(&pod, "spec.serviceAccountName")),
+        ("serviceAccountUID", text(&account, "metadata.uid")),
+    ] {
+        if actual.is_empty() || text(spec, field) != actual {
+            return refuse(&format!("spec.{field} differs from that of the running pod"));
+        }
+    }
+    let signer = text(spec, "signerName");
+    let mut sources = list(&pod, "spec.volumes")
+        .iter()
+        .flat_map(|volume| list(volume, "projected.sources"));
+    if !sources.any(|source| source["podCertificate"]["signerName"] == signer) {
+        return refuse(&format!(
+            "the pod does not mount a podCertificate projected volume for signer \"{signer}\""
+        ));
+    }
+    Ok(())
+}
+
+fn is_pod_certificate(resource: &Resource) -> bool {
+    resource.is("certificates.k8s.io", "podcertificaterequests")
 }
 
 /// A node writes its own lease and those of load balancers.
@@ -186,6 +244,13 @@ pub(super) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Valu
     if resource.is("", "pods") && meta::text(old, "spec.nodeName") != node {
         let why = format!("node \"{node}\" can only delete pods with spec.nodeName set to itself");
         return Err(Status::forbidden(resource, meta::name(old), &why));
+    }
+    if is_pod_certificate(resource) {
+        return Err(Status::forbidden(
+            resource,
+            meta::name(old),
+            "unexpected operation DELETE",
+        ));
     }
     if resource.is("", "nodes") && meta::name(old) != node {
         let why = format!("node \"{node}\" is not allowed to delete another node");

@@ -134,6 +134,10 @@ pub(crate) fn refusal_for(user: &User, what: &Attributes<'_>, why: &str) -> Stat
 
 impl Graph for Storage {
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
+        if resource == "podcertificaterequests" {
+            let request = self.peek("certificates.k8s.io", resource, namespace, name);
+            return request.is_some_and(|request| request["spec"]["nodeName"] == node);
+        }
         if resource == "persistentvolumes" {
             let volume = self.peek("", resource, "", name).unwrap_or_default();
             let claim = |field| meta::text(&volume["spec"]["claimRef"], field);

@@ -184,3 +184,57 @@ async fn of_other_nodes_pods_a_node_sees_only_what_network_policies_need() -> an
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_asks_for_certificates_only_as_its_pods_do() -> anyhow::Result<()> {
+    const REQUESTS: &str = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
+    let (cluster, admin) = cluster().await?;
+    let node = node(&cluster)?;
+    let uid = async |path: &str, object: Value| {
+        anyhow::Ok(admin.post(path, &object).await?.json()["metadata"]["uid"].clone())
+    };
+    let stub = rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate()?)?;
+    let mut requests = Vec::new();
+    for name in ["n1", "n2"] {
+        let (mut pod, signer) = (pod(name, name), format!("example.com/{name}"));
+        let source =
+            json!({"podCertificate": {"signerName": signer, "keyType": "ECDSAP256", "keyPath": "k"}});
+        pod["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
+        pod["spec"]["serviceAccountName"] = name.into();
+        requests.push(json!({"metadata": {"name": name}, "spec": {
+            "signerName": signer, "stubPKCS10Request": k8s_openapi::ByteString(stub.der().to_vec()),
+            "nodeName": name, "nodeUID": uid("/api/v1/nodes", named(name)).await?,
+            "serviceAccountName": name, "serviceAccountUID": uid(&format!("{DEFAULT}/serviceaccounts"), named(name)).await?,
+            "podName": name, "podUID": uid(&format!("{DEFAULT}/pods"), pod).await?}}));
+    }
+    let (own, foreign) = (&requests[0], &requests[1]);
+    for fields in [
+        "signerName",
+        "nodeUID",
+        "nodeName nodeUID",
+        "podUID",
+        "serviceAccountUID",
+        "serviceAccountName serviceAccountUID",
+        "podName podUID serviceAccountName serviceAccountUID signerName",
+    ] {
+        let mut mixed = own.clone();
+        for field in fields.split(' ') {
+            mixed["spec"][field] = foreign["spec"][field].clone();
+        }
+        assert_eq!(node.post(REQUESTS, &mixed).await?.code, 403, "{fields}");
+    }
+    create(&node, REQUESTS, own.clone()).await?;
+    create(&admin, REQUESTS, foreign.clone()).await?;
+    for (path, code) in [
+        ("/n1", 200),
+        ("/n2", 403),
+        ("/n1/status", 403),
+        ("", 403),
+        ("?fieldSelector=spec.nodeName%3Dn1", 200),
+        ("?fieldSelector=spec.nodeName%3Dn2", 403),
+    ] {
+        assert_eq!(node.get(&format!("{REQUESTS}{path}")).await?.code, code, "{path}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
