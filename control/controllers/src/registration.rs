@@ -70,6 +70,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("rootca", "root-ca-cert-publisher", |client| rootca::Controller::new(client, config.root_ca.clone()));
     list.add("csrsigning", "certificate-controller", |client| certificate::signing::Controller::new(client, config.certificate_authority.clone()));
     list.add("csrcleaner", "certificate-controller", certificate::cleaner::Controller::new);
+    list.add("podcertificaterequest-cleaner", "podcertificaterequestcleaner", certificate::pod_cleaner::Controller::new);
     list.add("garbage", "generic-garbage-collector", |client| garbage::Controller::new(client, graph.clone()));
     list.add("expiry", "generic-garbage-collector", expiry::Controller::new);
     list.add("node", "node-controller", |client| node::Controller::new(client, node_settings));

@@ -388,6 +388,10 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
              kubernetes.io/kube-apiserver-client-kubelet kubernetes.io/kubelet-serving",
         ],
     ),
+    (
+        "podcertificaterequestcleaner",
+        &["R delete @ certificates.k8s.io : podcertificaterequests"],
+    ),
     ("root-ca-cert-publisher", &["create update @ core : configmaps"]),
     ("generic-garbage-collector", &["delete R patch update @ * : *"]),
     (

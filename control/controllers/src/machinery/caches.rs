@@ -5,7 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
     batch::v1::{CronJob, Job},
-    certificates::v1::CertificateSigningRequest,
+    certificates::v1::{CertificateSigningRequest, PodCertificateRequest},
     coordination::v1::Lease,
     core::v1::{
         ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
@@ -100,6 +100,7 @@ caches! {
     migrations: StorageVersionMigration = Cache::default();
     namespaces: Namespace = Cache::default();
     nodes: Node = Cache::default().always_decoded();
+    pod_certificate_requests: PodCertificateRequest = Cache::default();
     pods: Pod = Cache::<Pod>::default()
         .indexed_by_node(|pod| Some(pods::node_name(pod)).filter(|name| !name.is_empty()))
         .indexed_by_labels(|pod| Some(pod.labels()))

@@ -2,6 +2,7 @@
 //! old requests.
 
 pub mod cleaner;
+pub mod pod_cleaner;
 mod policy;
 pub mod signing;
 #[cfg(test)]

@@ -1,6 +1,6 @@
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, PodCertificateRequest};
 use serde_json::json;
 use skiff_resources::kinds::certificate_signing_request::{CLIENT_SIGNER, Request};
 
@@ -140,5 +140,20 @@ fn each_signer_accepts_only_its_own_subjects_names_and_usages() {
             error.contains(refusal) && error.is_empty() == refusal.is_empty(),
             "{signer:?} {names} {groups} {hosts} {usages}: {error:?}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_certificate_request_is_deleted_after_half_an_hour() {
+    let mut cluster = Cluster::new();
+    let metadata = json!({"name": "a", "namespace": "default", "creationTimestamp": cluster.time()});
+    cluster
+        .api
+        .put::<PodCertificateRequest>(json!({"metadata": metadata}));
+    cluster.start();
+    for (minutes, left) in [(29, 1), (2, 0)] {
+        tokio::time::advance(Duration::from_secs(minutes * 60)).await;
+        cluster.settle(Duration::from_secs(5)).await;
+        assert_eq!(cluster.api.all::<PodCertificateRequest>().len(), left);
     }
 }

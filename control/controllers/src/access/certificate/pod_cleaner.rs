@@ -1,0 +1,52 @@
+//! Deletes a PodCertificateRequest 30 minutes after its creation. A node that still waits for it asks again.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::certificates::v1::PodCertificateRequest;
+
+use crate::{
+    DeleteOptions,
+    machinery::{self, Client, Key, Outcome, Queue, Worker, listen, remaining},
+};
+
+const LIFETIME_SECONDS: i64 = 30 * 60;
+
+/// The controller.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.pod_certificate_requests.keys();
+        worker
+            .process(&self.queue, 1, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
+impl Controller {
+    /// Registers its listeners.
+    pub fn new(client: Client) -> Self {
+        let queue = Arc::new(Queue::default());
+        listen::own_keys::<PodCertificateRequest>(&client.caches, &queue);
+        Self { client, queue }
+    }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let requests = &self.client.caches.pod_certificate_requests;
+        let Some(request) = requests
+            .get_key(&key)
+            .filter(|request| !requests.is_deleting(request))
+        else {
+            return Ok(None);
+        };
+        let (created, now) = (request.metadata.creation_timestamp.as_ref(), self.client.now());
+        let left = remaining(created.map_or(now, |time| time.0), LIFETIME_SECONDS, now);
+        if left.is_none() {
+            self.client.delete(&*request, DeleteOptions::default()).await?;
+        }
+        Ok(left)
+    }
+}
