@@ -371,4 +371,18 @@ mod tests {
         let quantity = json!({INT_OR_STRING: true, "anyOf": [{"type": "integer"}, {"type": "string"}], "default": "1Gi"});
         assert_eq!(faulty_fields(quantity), [""; 0]);
     }
+
+    #[test]
+    fn an_update_may_keep_a_stored_rule_that_no_longer_passes() {
+        let with_rules = |rules: &[&str]| {
+            let rules: Vec<_> = rules.iter().map(|rule| json!({"rule": rule})).collect();
+            json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": {"type": "object", RULES: rules}}}]}})
+        };
+        let row = crate::find_kind("apiextensions.k8s.io/v1", "CustomResourceDefinition").unwrap();
+        let stored = with_rules(&["size(1) == 1"]);
+        for (added, errors) in [("true", 0), ("size(2) == 1", 1)] {
+            let found = row.validate_update(Part::Main, &with_rules(&[added, "size(1) == 1"]), &stored);
+            assert_eq!(found.len(), errors, "{found:?}");
+        }
+    }
 }

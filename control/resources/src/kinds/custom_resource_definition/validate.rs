@@ -71,7 +71,8 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
     if part == Part::Status {
         return stored_versions(errors, new);
     }
-    definition(errors, new, Some(old));
+    // Ratcheting passes the stored object twice to learn its faults, which include those of its schemas.
+    definition(errors, new, (!std::ptr::eq(new, old)).then_some(old));
     if is_established(old) {
         for field in ["spec.scope", "spec.names.kind"] {
             errors.immutable(&Path::root(field), get(new, field), get(old, field));
