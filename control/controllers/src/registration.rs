@@ -57,6 +57,7 @@ pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config,
     list.add("replicationcontroller", "replication-controller", replicationcontroller::Controller::new);
     list.add("persistentvolume-binder", "persistent-volume-binder", volume::binder::Controller::new);
     list.add("pvc-protection", "pvc-protection-controller", volume::claimprotection::Controller::new);
+    list.add("vac-protection", "volumeattributesclass-protection-controller", volume::attributesprotection::Controller::new);
     list.add("pv-protection", "pv-protection-controller", volume::volumeprotection::Controller::new);
     list.add("ephemeral-volume", "ephemeral-volume-controller", volume::ephemeral::Controller::new);
     list.add("endpointslice", "endpointslice-controller", endpointslice::Controller::new);

@@ -21,6 +21,8 @@ pub(super) fn mutate_create(
 ) -> Result<(), Status> {
     if resource.is("", "persistentvolumes") {
         add_finalizer(object, volume::PROTECTION_FINALIZER);
+    } else if resource.is("storage.k8s.io", "volumeattributesclasses") {
+        add_finalizer(object, volume::ATTRIBUTES_CLASS_FINALIZER);
     } else if resource.is("", "persistentvolumeclaims") {
         add_finalizer(object, claim::PROTECTION_FINALIZER);
         if !has(object, "spec.storageClassName")

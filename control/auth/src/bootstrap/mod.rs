@@ -303,6 +303,13 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         &["R patch update @ core : persistentvolumes"],
     ),
     (
+        "volumeattributesclass-protection-controller",
+        &[
+            "R patch update @ storage.k8s.io : volumeattributesclasses",
+            "R @ core : persistentvolumeclaims persistentvolumes",
+        ],
+    ),
+    (
         "ephemeral-volume-controller",
         &[
             "R @ core : pods",

@@ -15,7 +15,7 @@ use k8s_openapi::api::{
     networking::v1::{IPAddress, Ingress, IngressClass},
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
-    storage::v1::StorageClass,
+    storage::v1::{StorageClass, VolumeAttributesClass},
     storagemigration::v1::StorageVersionMigration,
 };
 use tokio::task::JoinSet;
@@ -101,6 +101,7 @@ caches! {
     namespaces: Namespace = Cache::default();
     nodes: Node = Cache::default().always_decoded();
     pod_certificate_requests: PodCertificateRequest = Cache::default();
+    attributes_classes: VolumeAttributesClass = Cache::default();
     pods: Pod = Cache::<Pod>::default()
         .indexed_by_node(|pod| Some(pods::node_name(pod)).filter(|name| !name.is_empty()))
         .indexed_by_labels(|pod| Some(pod.labels()))

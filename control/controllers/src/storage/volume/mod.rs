@@ -1,5 +1,6 @@
 //! Controllers of PersistentVolumes and their claims.
 
+pub mod attributesprotection;
 pub mod binder;
 pub mod claimprotection;
 pub mod ephemeral;

@@ -2,7 +2,7 @@ use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::{
     core::v1::{Event, PersistentVolume as Volume, PersistentVolumeClaim as Claim, Pod},
-    storage::v1::StorageClass,
+    storage::v1::{StorageClass, VolumeAttributesClass},
 };
 use serde_json::{Value, json};
 use skiff_resources::value::set;
@@ -429,4 +429,30 @@ async fn binding_and_release_end_the_same_when_killed_at_any_write() {
         }
         assert!(writes < 100, "no run was long enough to finish");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_attributes_class_stays_while_a_claim_names_it() {
+    let mut cluster = Cluster::new();
+    cluster
+        .api
+        .put::<VolumeAttributesClass>(json!({"metadata": {"name": "fast"}, "driverName": "a"}));
+    put_claim(
+        &cluster,
+        "data",
+        "1Gi",
+        json!({"spec.volumeAttributesClassName": "fast"}),
+    );
+    cluster.start();
+    cluster.settle(MINUTE).await;
+    cluster
+        .api
+        .remove::<VolumeAttributesClass>("", "fast", &DeleteOptions::default());
+    cluster.settle(MINUTE).await;
+    assert_eq!(cluster.api.all::<VolumeAttributesClass>().len(), 1);
+    cluster
+        .api
+        .remove::<Claim>("default", "data", &DeleteOptions::default());
+    tokio::time::sleep(MINUTE).await;
+    assert!(cluster.api.all::<VolumeAttributesClass>().is_empty());
 }

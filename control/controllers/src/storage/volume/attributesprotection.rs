@@ -1,0 +1,63 @@
+//! Keeps a VolumeAttributesClass from being deleted while a volume or claim names it.
+
+use std::{future::ready, sync::Arc, time::Duration};
+
+use k8s_openapi::api::storage::v1::VolumeAttributesClass;
+use skiff_resources::kinds::persistent_volume::ATTRIBUTES_CLASS_FINALIZER;
+
+use super::finalizer;
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen};
+
+/// How often a terminating class looks for its users. Listeners would cost every write of a claim.
+const RECHECK: Duration = Duration::from_secs(5);
+
+/// The controller of the `kubernetes.io/vac-protection` finalizer.
+pub struct Controller {
+    client: Client,
+    queue: Arc<Queue<Key>>,
+}
+
+impl machinery::Controller for Controller {
+    async fn run(&self, worker: &Worker) {
+        let all = || self.client.caches.attributes_classes.keys();
+        worker
+            .process(&self.queue, 1, all, |key| self.reconcile(key))
+            .await;
+    }
+}
+
+impl Controller {
+    /// Registers its listeners.
+    pub fn new(client: Client) -> Self {
+        let queue = Arc::new(Queue::default());
+        listen::own_keys::<VolumeAttributesClass>(&client.caches, &queue);
+        Self { client, queue }
+    }
+
+    async fn reconcile(&self, key: Key) -> Outcome {
+        let Some(class) = self.client.caches.attributes_classes.get_key(&key) else {
+            return Ok(None);
+        };
+        if class.is_terminating() && self.is_in_use(class.name()) {
+            return Ok(Some(RECHECK));
+        }
+        finalizer::reconcile(
+            &self.client,
+            &*class,
+            ATTRIBUTES_CLASS_FINALIZER,
+            ready(Ok(false)),
+        )
+        .await
+    }
+
+    fn is_in_use(&self, name: &str) -> bool {
+        let (claims, volumes) = (self.client.caches.claims.all(), self.client.caches.volumes.all());
+        let of_claims = claims
+            .iter()
+            .filter_map(|claim| claim.spec.as_ref()?.volume_attributes_class_name.as_ref());
+        let of_volumes = volumes
+            .iter()
+            .filter_map(|volume| volume.spec.as_ref()?.volume_attributes_class_name.as_ref());
+        of_claims.chain(of_volumes).any(|used| used == name)
+    }
+}
