@@ -139,7 +139,7 @@ class Case:
         return self.generator.change(self.kind.root, self.object, self.target)
 
     def run(self):
-        parts = [part for part in self.kind.subresources if PARTS.get(part) in self.target]
+        parts = [part for part in self.kind.subresources if PARTS.get(part) in self.target and (part != "resize" or self.target[0] == "spec")]
         for _ in range(1 if parts else 4):
             change = self.change()
             validation = self.random.choice(["", "", "", "&fieldValidation=Strict", "&fieldValidation=Ignore"])

@@ -12,7 +12,7 @@ NEWER = yaml.safe_load((pathlib.Path(__file__).parent / "newer.yaml").read_text(
 # and what webhooks and the audit log are shown.
 ASPECTS = ("verdict", "code", "stored", "form", "causes", "warnings", "views")
 # skiff warns about what it stores but does not implement.
-OWN_WARNING = re.compile("skiff|--load-balancer-pool")
+OWN_WARNING = re.compile("skiff|--load-balancer-pool|not supported in hooks")
 MISSING = "<absent>"
 
 
@@ -43,7 +43,7 @@ def shape(text):
 
 
 def summary(answer):
-    return f"{answer['code']} {answer.get('body', {}).get('message', '') if answer['code'] >= 300 else ''}"
+    return f"{answer['code']} {answer.get('body', {}).get('message', answer.get('text', '')) if answer['code'] >= 300 else ''}"
 
 
 def between(request, left, right):
@@ -57,7 +57,7 @@ def between(request, left, right):
         return
     if left["code"] < 300:
         kind = left.get("body", {}).get("kind", "List")
-        aspect = "form" if kind in ("Table", "Status") or kind.endswith(("List", "Review")) or request["method"] == "DELETE" else "stored"
+        aspect = "form" if kind in ("Table", "Status", "PartialObjectMetadata") or kind.endswith(("List", "Review")) or request["method"] == "DELETE" else "stored"
         for path, one, other in leaves({**left, "warnings": None}, {**right, "warnings": None}):
             yield "views" if path.startswith(".views") else aspect, tail(path), f"{path}: {compact(one)} | {compact(other)}"
     for side, one, other in (("lacks", left, right), ("adds", right, left)):

@@ -45,6 +45,7 @@ types:
   PodDNSConfigOption: &named [{name: a}]
   PodResourceClaim: [{resourceClaimName: }, {resourceClaimTemplateName: }]
   LocalObjectReference: *named
+  ObjectReference: *named
   # Volumes.
   SecretReference: [{name: a, namespace: a}]
   SecretVolumeSource: [{secretName: }]
@@ -192,6 +193,7 @@ types:
   ResourcePolicyRule: [{clusterScope: }, {namespaces: }]
   PriorityLevelConfiguration: *spec
   PriorityLevelConfigurationSpec: [{type: Limited, limited: {limitResponse: }}, {type: Exempt, exempt: }]
+  PriorityLevelConfigurationCondition: [{type: }]
   LimitResponse: [{type: Reject}, {type: Queue, queuing: }]
   # Extensions.
   WebhookClientConfig: [{url: "https://127.0.0.1:1/a"}, {service: }]

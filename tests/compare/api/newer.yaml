@@ -6,6 +6,7 @@ gates:
   ClusterTrustBundle: {release: "1.37", source: 139437}
   ClusterTrustBundleProjection: {release: "1.37", source: 139437}
   ContainerRestartRules: {release: "1.35", source: 134631}
+  ContainerStopSignals: {release: alpha, source: KEP-4960}  # Off in 1.37, but skiff implements it.
   DRAConsumableCapacity: {release: "1.36", source: 136611}
   DRADeviceBindingConditions: {release: "1.36", source: 137795}
   DRADeviceTaints: {release: "1.36", source: 137170}
@@ -29,3 +30,4 @@ differences:
   - {release: "1.35", source: 134189, pattern: '^ResourceSlice.*must reference a counter(Set)? defined in the ResourceSlice'}
   - {release: "1.36", source: 137053, pattern: '\| 422 .*"010\.0\.0\.1": must be a valid IP'}
   - {release: "1.36", source: 137352, pattern: '^Pod.*resources for non-sidecar init containers are immutable'}
+  - {release: "1.35", source: 134189, pattern: '^ResourceSlice.*: \S+(spec\.devices: null|f:devices: \{\}) \| "<absent>"'}

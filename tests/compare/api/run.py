@@ -20,9 +20,11 @@ import cases
 import views
 from compare import Side
 from differences import Report, causes
-from server import Server, compact
+from server import RECONCILED, Server, compact
 
 RECORDED_REQUESTS = 4000
+# Cases with these depend on chance or on the clock, and are not recorded.
+UNREPEATABLE = ("$GENERATED", "timeAdded", *RECONCILED)
 
 
 def compare(kinds, seed, count, reference, skiff):
@@ -31,7 +33,7 @@ def compare(kinds, seed, count, reference, skiff):
 
     def replay(steps):
         verdicts = [report.add(step, skiff.send(step["request"])) for step in steps]
-        if all(verdicts) and len(same) < RECORDED_REQUESTS:
+        if all(verdicts) and len(same) < RECORDED_REQUESTS and not any(word in compact(steps) for word in UNREPEATABLE):
             same.extend(steps)
 
     # skiff answers one case while the reference answers the next.

@@ -6,21 +6,13 @@
 import base64
 import http.client
 import json
+import pathlib
 import re
 
 JSON = "application/json"
 PROTOBUF = "application/vnd.kubernetes.protobuf"
 # Generated values, as they appear in compact JSON. The generator's own times, addresses and ports do not match.
-MASKS = [(re.compile(pattern), mask) for pattern, mask in [
-    (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "$UID"),
-    (r'"resourceVersion":"\d\d+"', '"resourceVersion":"$RV"'),
-    (r"(202[5-9]|20[3-9]\d|2[1-9]\d\d)-\d\d-\d\dT\d\d:\d\d:\d\dZ", "2022-01-01T00:00:00Z"),
-    (r"10\.96\.(0\.\d\d+|0\.[0-689]|[1-9]\d*\.\d+)", "$IP"),
-    (r'odePort":3(00[1-9]\d|0[1-9]\d\d|[12]\d\d\d)\b', 'odePort":0'),
-    (r"kube-api-access-\w{5}", "kube-api-access-xxxxx"),
-    (r'"token":"ey[^"]+"', '"token":"$TOKEN"'),
-    (r"X509SHA256=\w+", "X509SHA256="),
-]]
+MASKS = [(re.compile(pattern), mask) for pattern, mask in json.loads((pathlib.Path(__file__).parent / "masks.json").read_text())]
 # kube-apiserver has controllers of its own, which write the status of these at any time.
 RECONCILED = ("APIService", "CustomResourceDefinition", "FlowSchema")
 
@@ -48,8 +40,6 @@ def settled(body):
     meta.get("managedFields", []).sort(key=lambda entry: [entry.get(key, "") for key in ("operation", "manager", "subresource", "apiVersion")])
     for item in body.get("items") or []:
         settled(item)
-    for row in body.get("rows") or []:
-        row["cells"] = json.loads(re.sub(r'"(\d+[smhdy])+"', '"$AGE"', re.sub(r":3\d{4}/", ":0/", compact(row["cells"]))))
     for column in body.get("columnDefinitions") or []:
         del column["description"]
     return body
@@ -81,7 +71,12 @@ class Server:
         elif "$UID" in body or "$RV" in body:
             identity = self.identity(request)
             body = body.replace("$UID", identity[0]).replace("$RV", identity[1])
-        response, self.last = self.exchange(request["method"], request["path"], body or None, headers)
+        try:
+            response, self.last = self.exchange(request["method"], request["path"], body or None, headers)
+        except http.client.RemoteDisconnected:
+            # The handler has panicked, as kube-apiserver's does for a few inputs.
+            self.connection.close()
+            return {"code": 599}
         if response.status == 409 and identity and identity != self.identity(request):
             return self.send(request)
         self.audit_id = response.headers["Audit-Id"]
@@ -89,7 +84,8 @@ class Server:
         if warnings := response.headers.get_all("Warning"):
             answer["warnings"] = sorted(masked(warning.encode("latin-1").decode()) for warning in warnings)
         if response.headers["Content-Type"] != JSON:
-            return {**answer, "type": response.headers["Content-Type"]}
+            refusal = {"text": re.sub(rb"[^ -~]+", b" ", self.last).decode()} if response.status >= 300 else {}
+            return {**answer, "type": response.headers["Content-Type"], **refusal}
         text = self.last.decode()
         meta = json.loads(text).get("metadata") or {}
         if meta.get("generateName") and meta.get("name") and meta["name"] not in request["path"] + str(body):

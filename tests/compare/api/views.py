@@ -15,7 +15,7 @@ AUDITED = ("level", "stage", "verb", "requestURI", "user", "userAgent", "objectR
 
 
 class Webhook(http.server.BaseHTTPRequestHandler):
-    """Allows every request, and keeps the last review for each path."""
+    """Allows every request, and keeps the first review for each path."""
 
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
@@ -23,7 +23,7 @@ class Webhook(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         request = review.pop("request")
-        self.server.reviews[self.path.split("?")[0][1:]] = request
+        self.server.reviews.setdefault(self.path.split("?")[0][1:], request)
         body = json.dumps({**review, "response": {"uid": request["uid"], "allowed": True}}).encode()
         self.send_response(200)
         self.send_header("Content-Type", "application/json")
@@ -52,7 +52,7 @@ class ObservedServer(Server):
                 "name": "views.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
                 "clientConfig": {"url": f"https://127.0.0.1:{self.webhook.server_port}/{kind}", "caBundle": base64.b64encode((pki / "ca.crt").read_bytes()).decode()},
                 "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": NAMESPACE}},
-                "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]}],
+                "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"], "scope": "Namespaced"}],
             }
             path = f"/apis/admissionregistration.k8s.io/v1/{kind}webhookconfigurations"
             side.request("DELETE", f"{path}/views")
@@ -74,6 +74,8 @@ class ObservedServer(Server):
     def send(self, request):
         self.webhook.reviews.clear()
         answer = super().send(request)
+        if answer["code"] == 599:
+            return answer
         views = json.loads(masked(json.dumps({**self.webhook.reviews, "audit": self.record()}, separators=(",", ":"))))
         for view in views.values():
             for field in ("object", "oldObject"):

@@ -7,6 +7,7 @@ mod in_process;
 mod kube_client;
 mod objects;
 mod operators;
+mod recorded;
 mod rules;
 mod safety;
 #[path = "../support/mod.rs"]
