@@ -334,7 +334,7 @@ impl Ord for Quantity {
     }
 }
 
-/// Returns the text that is stored for a quantity: `0.5` becomes `500m`, `1024Mi` becomes `1Gi`. A value beyond 2^63-1 is
+/// Returns the text that is stored for a quantity: `0.5` becomes `500m`, `1024Mi` becomes `1Gi`. A decimal value beyond 2^63-1 is
 /// kept as it was written.
 ///
 
@@ -342,7 +342,7 @@ impl Ord for Quantity {
 /// When `text` is not a quantity.
 pub fn canonical(text: &str) -> Result<String, ParseError> {
     let quantity: Quantity = text.parse()?;
-    if quantity.nanos.abs() >= MAX_UNITS * NANO {
+    if quantity.form != Form::BinarySi && quantity.nanos.abs() >= MAX_UNITS * NANO {
         return Ok(text.to_owned());
     }
 

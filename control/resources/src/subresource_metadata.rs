@@ -35,9 +35,10 @@ impl Resource {
         }
     }
 
-    /// Returns the paths that the managed fields of a subresource leave out, apart from `spec` or `status`.
-    pub fn unowned_metadata(&self, subresource: &str) -> &'static [&'static str] {
+    /// Returns the paths that the managed fields of a write leave out, beside the part that it does not reach.
+    pub fn unowned_fields(&self, subresource: &str) -> &'static [&'static str] {
         match &*self.kind {
+            "CertificateSigningRequest" if self.custom.is_none() => &["spec"],
             _ if subresource != "status" => &[],
             _ if self.custom.is_some() => &["metadata"],
             "Deployment" => &["metadata.labels"],

@@ -162,6 +162,6 @@ pub struct Writer<'a> {
     pub api_version: &'a str,
     /// The current time, in RFC 3339 with seconds.
     pub time: &'a str,
-    /// Dotted paths of the metadata that this subresource cannot own.
+    /// Dotted paths of further fields that this write cannot own, beside the `spec` or `status` that it does not reach.
     pub ignored: &'a [&'a str],
 }

@@ -1,4 +1,4 @@
-//! Quantities that releases up to 0.2.0 rounded up to whole units: they stored `1.1Gi` as `1181116007`.
+//! Quantities that releases up to 0.2.0 rounded up to whole units: they stored `1.1Gi` as `1181116007`. They also kept `16Ei`, which is now capped.
 
 use serde_json::Value;
 use skiff_quantity::Quantity;
@@ -19,7 +19,7 @@ fn keep(new: &mut Value, old: &Value, shape: Shape) {
         (_, new) if new == old => {}
         (Shape::Quantity, new) => {
             if let (Ok(exact), Ok(stored)) = (Quantity::from_value(new), Quantity::from_value(old))
-                && !exact.is_whole()
+                && (!exact.is_whole() || exact.to_units() == i64::MAX)
                 && exact.to_units() > ROUNDED_FROM
                 && stored == Quantity::units(exact.to_units())
             {

@@ -56,6 +56,9 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<
         _ => volumes::mutate_create(storage, resource, object)?,
     }
     certificate::date_conditions(attributes, object);
+    if resource.is("resource.k8s.io", "resourceslices") {
+        super::device::date_taints(object);
+    }
     if attributes.updates("secrets") {
         account_token::fill(storage, object)?;
     }

@@ -1,7 +1,7 @@
-//! Allows `adminAccess` to devices only in namespaces that are labelled for it.
+//! Admission of the kinds of dynamic resource allocation.
 
 use serde_json::Value;
-use skiff_json_path::{flag, list};
+use skiff_json_path::{flag, list, list_mut, set_default};
 use skiff_resources::FieldError;
 
 use super::Attributes;
@@ -15,6 +15,17 @@ const REQUESTS: [(&str, &str); 3] = [
     ("status.allocation.devices.results", "adminAccess"),
 ];
 
+/// Gives the taints in a ResourceSlice the time at which they were added.
+pub(super) fn date_taints(slice: &mut Value) {
+    let now = meta::rfc3339(meta::now());
+    for device in list_mut(slice, "spec.devices") {
+        for taint in list_mut(device, "taints") {
+            set_default(taint, "timeAdded", &*now);
+        }
+    }
+}
+
+/// Allows `adminAccess` to devices only in namespaces that are labelled for it.
 pub(super) fn check_admin_access(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     let resource = attributes.resource;
     if resource.group != "resource.k8s.io" || resource.custom.is_some() {

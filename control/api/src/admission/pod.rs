@@ -139,4 +139,16 @@ mod tests {
         assert_eq!(tolerations.len(), 2);
         assert_eq!(tolerations[1]["key"], "node.kubernetes.io/unreachable");
     }
+
+    #[test]
+    fn an_agent_replaces_the_address_of_a_family() {
+        let old = json!({"status": {"qosClass": "Burstable"}});
+        let mut new =
+            json!({"status": {"podIPs": [{"ip": "10.0.0.2"}, {"ip": "10.0.0.1"}, {"ip": "fd00::1"}]}});
+        correct_agent_status(&mut new, &old);
+        assert_eq!(
+            new["status"],
+            json!({"qosClass": "Burstable", "podIPs": [{"ip": "10.0.0.2"}, {"ip": "fd00::1"}]})
+        );
+    }
 }

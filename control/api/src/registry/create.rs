@@ -204,6 +204,9 @@ fn stamp(resource: &Resource, namespace: &str, object: &mut Value) -> Result<(),
     meta::omit_empty(metadata);
     metadata.insert("uid".into(), json!(meta::new_uid()));
     metadata.insert("creationTimestamp".into(), json!(meta::rfc3339(now)));
+    if resource.is("", "limitranges") && !metadata.contains_key("generateName") {
+        metadata.entry("name").or_insert_with(|| meta::new_uid().into());
+    }
     let text = |field| metadata.get(field).and_then(Value::as_str).unwrap_or_default();
     if text("name").is_empty() && text("generateName").is_empty() {
         let error = FieldError {

@@ -315,7 +315,8 @@ fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
     let policy = options
         .propagation
         .or_else(|| default_propagation(resource, object));
-    propagate(object, policy);
+    // The garbage collector ignores Events, so it would never remove its finalizer.
+    propagate(object, policy.filter(|_| resource.storage() != ("", "events")));
     let now = meta::now();
     let grace = grace(resource, object, options.grace_seconds);
     let held = !meta::finalizers(object).is_empty();
@@ -347,7 +348,7 @@ fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
         json!(meta::rfc3339(now.saturating_add(grace))),
     );
     metadata.insert("deletionGracePeriodSeconds".into(), json!(grace));
-    if generation > 0 {
+    if generation > 0 && !resource.is("apiextensions.k8s.io", "customresourcedefinitions") {
         metadata.insert("generation".into(), json!(generation + 1));
     }
     resource.strategy.begin_deletion(object);

@@ -38,7 +38,7 @@ pub(crate) fn track(
         subresource,
         api_version: &api_version,
         time: &time,
-        ignored: resource.unowned_metadata(subresource),
+        ignored: resource.unowned_fields(subresource),
     };
     let Some(mut tracked) = resource.strategy.tracked_form(new) else {
         return skiff_schema::track(old, new, ty, &writer).map_err(Status::patch);

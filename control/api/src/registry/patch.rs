@@ -85,11 +85,13 @@ fn invalid(why: &str) -> Status {
 }
 
 /// Refuses a patch of the `apiVersion` or `kind` of a built-in object. A strategic merge patch ignores them.
-fn check_type(format: PatchFormat, old: &Value, new: &mut Value) -> Result<(), Status> {
+pub(super) fn check_type(format: PatchFormat, old: &Value, new: &mut Value) -> Result<(), Status> {
     for field in ["apiVersion", "kind"] {
         match meta::text(new, field) {
             given if old[field] == given => {}
-            _ if format == PatchFormat::Strategic => skiff_json_path::carry(field, old, new),
+            given if format == PatchFormat::Strategic || (field, given) == ("kind", "") => {
+                skiff_json_path::carry(field, old, new)
+            }
             "" => return Err(Status::bad_request(format!("a patch may not remove {field}"))),
             given => return Err(invalid(&format!("{field} {given:?} does not match the object"))),
         }
@@ -223,9 +225,7 @@ impl Registry {
             }
         }
         self.declared(target, &mut applied)?;
-        if !meta::name(&applied).is_empty() {
-            check_identity(target, &applied)?;
-        }
+
         self.apply_value(ctx, target, part, part.name(), applied, patch.force)
             .await
     }
@@ -296,7 +296,7 @@ impl Registry {
                 subresource,
                 api_version: &api_version,
                 time: &time,
-                ignored: resource.unowned_metadata(subresource),
+                ignored: resource.unowned_fields(subresource),
             };
             let failed = Status::patch;
             let exists = || self.store().get(&target.key()).is_some();
@@ -330,12 +330,8 @@ impl Registry {
                         "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
                     ),
                 ))
-            } else if meta::name(&applied).is_empty() {
-                Err(Status::bad_request(format!(
-                    "the name of the object ({} based on URL) was undeterminable: name must be provided",
-                    target.name
-                )))
             } else {
+                check_identity(target, &applied)?;
                 self.check_may_create(&ctx.user, target)?;
                 let object = skiff_schema::apply(None, &applied, ty, &writer, force).map_err(failed)?;
                 self.create_tracked(ctx, resource, target.namespace, object, Tracking::Done)

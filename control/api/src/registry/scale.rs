@@ -109,6 +109,7 @@ impl Registry {
                 &mut new,
             )?;
             ctx.warnings.extend(warnings.iter().map(String::as_str));
+            super::patch::check_type(patch.format, scale, &mut new)?;
             Ok(new)
         })
         .await

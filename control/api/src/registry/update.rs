@@ -161,6 +161,10 @@ impl Registry {
         let mut new = change(&old)?;
         check_metadata(update.target, update.part, &old, &entry, &mut new)?;
         let warnings = self.admit_update(update, &old, &mut new).await?;
+        // Kubernetes clears it only when it stores the object.
+        if !update.ctx.dry_run {
+            meta::metadata(&mut new).remove("selfLink");
+        }
         let allocate = || {
             let mut allocation = Allocation::default();
             self.allocate(resource, Some(&old), &mut new, &mut allocation)?;
@@ -294,7 +298,7 @@ fn invalid_metadata(target: &Target<'_>, field: &str, value: &Value, detail: &st
 /// Restores the metadata that no update may change.
 fn carry_over(old: &Value, new: &mut Value) {
     let metadata = meta::metadata(new);
-    metadata.remove("selfLink");
+
     for field in [
         "uid",
         "creationTimestamp",

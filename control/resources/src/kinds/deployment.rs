@@ -239,7 +239,10 @@ pub(super) fn workload_update(
 fn status(errors: &mut Errors, object: &Value, fields: &[&str]) {
     let path = Path::root("status");
     let number = |field: &str| get(object, "status").and_then(|s| int(s, field));
-    for field in fields.iter().chain(&["observedGeneration", "collisionCount"]) {
+    for field in fields
+        .iter()
+        .chain(&["observedGeneration", "collisionCount", "terminatingReplicas"])
+    {
         errors.not_negative(&path.field(field), number(field));
     }
     let total = number("replicas").unwrap_or_default();

@@ -10,7 +10,7 @@ use crate::{
         meta::{self as metadata, Scope},
         names,
     },
-    value::{get, get_mut, list, list_mut, set_default, set_default_text, text},
+    value::{get, get_mut, list, list_mut, set_default_text, text},
 };
 
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -26,10 +26,6 @@ pub(crate) struct RoleBinding {
 }
 
 impl Strategy for Role {
-    fn default(&self, object: &mut Value) {
-        set_default(object, "rules", Value::Array(Vec::new()));
-    }
-
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::object(&mut errors, object, scope(self.cluster), names::path_segment);

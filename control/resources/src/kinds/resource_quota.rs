@@ -53,6 +53,9 @@ impl Strategy for ResourceQuota {
         metadata::object(&mut errors, new, Scope::Namespaced, names::dns1123_subdomain);
         if part == Part::Status {
             for path in ["status.hard", "status.used"] {
+                for (name, _) in crate::value::entries(new, path) {
+                    errors.invalid_each(&Path::root(path).key(name), name, quantity::resource_name(name));
+                }
                 quantity::amounts(
                     &mut errors,
                     &Path::root(path),

@@ -54,6 +54,15 @@ impl Entry {
             && (self.operation == Operation::Apply || self.api_version == other.api_version)
     }
 
+    /// Whether the entry's version may be one of the same kind. Only Events are in two groups, and `extensions` is the former one of several.
+    pub(super) fn is_convertible_to(&self, api_version: &str) -> bool {
+        let [own, other] = [&*self.api_version, api_version].map(|version| match version.split_once('/') {
+            None | Some(("events.k8s.io", _)) => "",
+            Some((group, _)) => group,
+        });
+        own == other || own == "extensions"
+    }
+
     /// The owner as conflicts name it: `"kubectl" using apps/v1`.
     pub(super) fn owner(&self) -> String {
         let mut text = format!("{:?}", self.manager);

@@ -172,6 +172,7 @@ pub fn track<'a>(
     if entries.is_empty() && old.is_some() {
         return Ok(());
     }
+    entries.retain(|entry| entry.is_convertible_to(writer.api_version));
     let had_mine = {
         let probe = Entry::new(writer, Operation::Update, FieldSet::default());
         entries
@@ -202,8 +203,11 @@ pub fn track<'a>(
 /// at several times the cost.
 fn made_by(writer: &Writer<'_>, object: &Value, zero: &Value, scope: Scope<'_>) -> Option<Value> {
     let shape = scope.shape;
-    let is_left_out =
-        |name: &str| ["apiVersion", "kind", "metadata"].contains(&name) || scope.foreign == Some(name);
+    let is_left_out = |name: &str| {
+        ["apiVersion", "kind", "metadata"].contains(&name)
+            || scope.foreign == Some(name)
+            || scope.ignored.contains(&name)
+    };
     let members = object.as_object()?.iter();
     let mut fields = made(members.filter(|(name, _)| !is_left_out(name)), zero, shape);
     if let Some(Value::Object(metadata)) = object.get("metadata") {
@@ -226,10 +230,7 @@ fn made_by(writer: &Writer<'_>, object: &Value, zero: &Value, scope: Scope<'_>) 
 fn check(applied: &Value, shape: Shape<'_>) -> Result<(), PatchError> {
     let metadata = applied.get("metadata");
     let managed = metadata.and_then(|metadata| metadata.get("managedFields"));
-    if managed
-        .and_then(Value::as_array)
-        .is_some_and(|list| !list.is_empty())
-    {
+    if managed.is_some_and(Value::is_array) {
         return Err(PatchError::BadRequest(
             "metadata.managedFields must be nil".into(),
         ));
@@ -271,7 +272,7 @@ impl<'a> Scope<'a> {
     fn new(layout: Layout<'a>, writer: &Writer<'a>) -> Self {
         let foreign = match (writer.subresource, layout) {
             ("status", _) => Some("spec"),
-            ("approval", _) => None,
+            ("approval" | "ephemeralcontainers" | "resize", _) => None,
             (_, Layout::Custom(schema)) if !schema.has_status => None,
             _ => Some("status"),
         };

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::{lookup, prune};
+use crate::{Type, lookup, prune};
 
 fn writer<'a>(manager: &'a str, time: &'a str) -> Writer<'a> {
     Writer {
@@ -658,7 +658,7 @@ proptest! {
         let mut bare = object.clone();
         take_managed(&mut bare);
         let shape = Shape::from(Layout::from(ty()));
-        let delta = walk::compare(Some(&second), Some(&bare), shape);
+        let delta = compare::compare(Some(&second), Some(&bare), shape);
         // A sole owner's object is what it applied last, but for empty containers.
         let leaves = |set: &FieldSet| set.paths(usize::MAX).into_iter().filter(|path| !empty_at(path)).collect::<Vec<_>>();
         prop_assert_eq!(leaves(&delta.changed), Vec::<String>::new());
@@ -679,7 +679,7 @@ proptest! {
         let managed = managers::parse(live["metadata"].get("managedFields")).unwrap();
         managed.iter().for_each(|entry| held.union(&entry.set));
         let mut there = walk::with_named_fields(&walk::field_set(&live, shape), shape);
-        there.union(&walk::compare(None, Some(&live), shape).changed);
+        there.union(&compare::compare(None, Some(&live), shape).changed);
         held.subtract(&there);
         let lost: Vec<_> = held.paths(usize::MAX).into_iter().filter(|path| !empty_at(path)).collect();
         prop_assert_eq!(lost, Vec::<String>::new());

@@ -84,6 +84,11 @@ pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<R
             "name in URL does not match name in Binding object",
         ));
     }
+    if !["", &*namespace].contains(&registry::meta::namespace(&object)) {
+        return Err(Status::bad_request(
+            "the namespace of the provided object does not match the namespace sent on the request",
+        ));
+    }
     let kind = registry::meta::text(&object, "target.kind");
     let node = registry::meta::text(&object, "target.name");
     let mut wrong = Vec::new();

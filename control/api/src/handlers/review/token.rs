@@ -133,6 +133,9 @@ pub(crate) fn request(
     if request.audiences.is_empty() {
         object["spec"]["audiences"] = json!([registry.tokens().issuer()]);
     }
+    meta::child(&mut object, "spec")
+        .entry("boundObjectRef")
+        .or_insert(Value::Null);
     object["status"] = json!({"token": token, "expirationTimestamp": meta::rfc3339(expires)});
     Ok(object)
 }

@@ -2,6 +2,7 @@
 
 mod bodies;
 mod canonical;
+mod guards;
 mod life;
 mod members;
 mod quota;

@@ -72,6 +72,7 @@ impl Strategy for CustomResourceDefinition {
     }
 
     fn begin_deletion(&self, object: &mut Value) {
+        crate::value::remove(object, "metadata.deletionGracePeriodSeconds");
         let mut finalizers = list(object, "metadata.finalizers").to_vec();
         if !finalizers.iter().any(|finalizer| finalizer == CLEANUP_FINALIZER) {
             finalizers.push(CLEANUP_FINALIZER.into());

@@ -254,9 +254,9 @@ fn printer_column(errors: &mut Errors, path: &Path<'_>, column: &Value) {
     ];
     errors.enumerated(&path.field("format"), get(column, "format"), &formats);
     match text(column, "jsonPath") {
-        "" => errors.required(&path.field("jsonPath"), ""),
+        "" => errors.required(&path.field("JSONPath"), ""),
         value if !value.starts_with('.') => errors.invalid(
-            &path.field("jsonPath"),
+            &path.field("JSONPath"),
             value,
             "must be a simple json path starting with .",
         ),
@@ -323,6 +323,10 @@ fn conversion(errors: &mut Errors, conversion: &Value) {
         ),
         (false, Some(_)) => errors.forbidden(
             &path.field("webhookClientConfig"),
+            "should not be set when strategy is not set to Webhook",
+        ),
+        (false, None) if has(conversion, "webhook.conversionReviewVersions") => errors.forbidden(
+            &path.field("conversionReviewVersions"),
             "should not be set when strategy is not set to Webhook",
         ),
         (false, None) => {}

@@ -31,7 +31,7 @@ pub(crate) const V2: Declared = Declared {
         column("Reference", "string", "The object that is scaled."),
         column("Targets", "string", "Current and target values of the metrics."),
         column("MinPods", "string", "The lower limit of replicas."),
-        column("MaxPods", "integer", "The upper limit of replicas."),
+        column("MaxPods", "string", "The upper limit of replicas."),
         column("Replicas", "string", "The current number of replicas."),
         AGE,
     ],

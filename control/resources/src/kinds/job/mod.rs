@@ -88,12 +88,14 @@ impl Strategy for Job {
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
         inherit_labels(new);
         meta::separate_status(part, new, old);
+        // A status brings no template of its own, or one without labels.
+        inherit_labels(new);
         meta::count_changes(new, old, &["spec"]);
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        validate::job(&mut errors, object, true);
+        validate::job(&mut errors, object);
         errors.into_vec()
     }
 
@@ -104,7 +106,7 @@ impl Strategy for Job {
             status::update(&mut errors, new, old);
         } else {
             metadata::update(&mut errors, new, old);
-            validate::job(&mut errors, new, false);
+            validate::job(&mut errors, new);
             update::spec(&mut errors, new, old);
         }
         errors.into_vec()

@@ -21,10 +21,10 @@ pub(super) const MAX_WITH_MANY_INDEXES: i64 = 10_000;
 const MAX_MANAGED_BY: usize = 63;
 
 /// Validates a whole Job.
-pub(super) fn job(errors: &mut Errors, job: &Value, is_new: bool) {
+pub(super) fn job(errors: &mut Errors, job: &Value) {
     meta::object(errors, job, Scope::Namespaced, names::dns1123_subdomain);
-    if !flag(job, "spec.manualSelector") {
-        generated_selector(errors, job, is_new);
+    if !flag(job, "spec.manualSelector") && get(job, "spec.selector").is_some() {
+        generated_selector(errors, job);
     }
     spec(errors, &Path::root("spec"), &job["spec"]);
     let selector = get(job, "spec.selector");
@@ -52,7 +52,7 @@ pub(super) fn job(errors: &mut Errors, job: &Value, is_new: bool) {
     }
 }
 
-fn generated_selector(errors: &mut Errors, job: &Value, is_new: bool) {
+fn generated_selector(errors: &mut Errors, job: &Value) {
     let path = Path::root("spec.template.metadata.labels");
     let labels = &job["spec"]["template"]["metadata"]["labels"];
     let mut expected = Map::new();
@@ -60,8 +60,6 @@ fn generated_selector(errors: &mut Errors, job: &Value, is_new: bool) {
         let value = text(job, from);
         let detail = format!("must be '{value}'");
         match labels.get(label) {
-            // Only a new Job needs the labels with a prefix.
-            None if !is_new && label.contains('/') => {}
             None => errors.required(&path.key(label), &detail),
             Some(found) if found != value => errors.invalid(&path.key(label), labels.clone(), &detail),
             Some(_) => {}

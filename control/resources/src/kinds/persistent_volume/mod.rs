@@ -15,6 +15,8 @@ use crate::{
 
 /// Finalizer that keeps a volume while it is bound.
 pub const PROTECTION_FINALIZER: &str = "kubernetes.io/pv-protection";
+/// Keeps a VolumeAttributesClass while a volume or claim names it.
+pub const ATTRIBUTES_CLASS_FINALIZER: &str = "kubernetes.io/vac-protection";
 
 pub(crate) struct PersistentVolume;
 

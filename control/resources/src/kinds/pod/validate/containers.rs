@@ -90,7 +90,7 @@ fn container(errors: &mut Errors, path: &Path<'_>, container: &Value, role: Role
     }
     security(errors, &path.field("securityContext"), container);
     let sidecar = role == Role::Init && text(container, "restartPolicy") == "Always";
-    if role != Role::Ephemeral {
+    if role == Role::Main || role == Role::Init && has(container, "restartPolicy") {
         restart::policy(errors, path, container);
     }
     match role {

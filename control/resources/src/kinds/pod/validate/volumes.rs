@@ -246,7 +246,9 @@ fn projected(errors: &mut Errors, path: &Path<'_>, source: &Value) {
             let files_of_source = list(source, "items")
                 .iter()
                 .chain((name == "clusterTrustBundle").then_some(source));
-            for file in files_of_source.map(|file| text(file, "path")) {
+            let credentials =
+                ["credentialBundlePath", "keyPath", "certificateChainPath"].map(|field| text(source, field));
+            for file in files_of_source.map(|file| text(file, "path")).chain(credentials) {
                 if !file.is_empty() && !paths.insert(file) {
                     let is_object = matches!(name, "secret" | "configMap")
                         && text(source, "name").len() <= names::SUBDOMAIN_MAX;

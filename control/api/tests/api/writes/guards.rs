@@ -1,0 +1,77 @@
+//! Requests whose outcome depends on time, order or the connection, which recorded answers cannot show.
+
+use anyhow::Result;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use serde_json::{Value, json};
+use skiff_json_path::text;
+
+use crate::support::{Cluster, eventually};
+
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+#[tokio::test]
+async fn a_misspelled_dry_run_deletes_nothing() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let (admin, path) = (cluster.admin()?, format!("{CONFIG_MAPS}/a"));
+    admin
+        .post(CONFIG_MAPS, &json!({"metadata": {"name": "a"}}))
+        .await?;
+    assert_eq!(admin.delete(&path, &json!({"dryRun": ["all"]})).await?.code, 422);
+    assert_eq!(admin.get(&path).await?.code, 200);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_old_continue_token_expires_and_offers_another() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    let page = async |token: &str| {
+        admin
+            .get(&format!("/api/v1/namespaces?limit=1&continue={token}"))
+            .await
+    };
+    let first = page("").await?.json();
+    let fresh = text(&first, "metadata.continue");
+    let mut token: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(fresh)?)?;
+    token["since"] = token["since"].as_i64().map(|since| since - 600).into();
+    let expired = page(&URL_SAFE_NO_PAD.encode(token.to_string())).await?;
+    assert_eq!(expired.code, 410);
+    let resumed = page(text(&expired.json(), "metadata.continue")).await?;
+    assert_eq!(resumed.code, 200);
+    assert_eq!(resumed.json()["items"], page(fresh).await?.json()["items"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_a_refusal_that_leaves_the_body_unread_announces_a_close() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let unread = cluster.client(None)?.post(CONFIG_MAPS, &json!({})).await?;
+    assert_eq!(unread.headers["connection"], "close");
+    let read = cluster.admin()?.post(CONFIG_MAPS, &json!({})).await?;
+    assert_eq!((read.code, read.headers.get("connection")), (422, None));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_binding_is_checked_against_the_role_as_just_written() -> Result<()> {
+    const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
+    const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
+    let cluster = Cluster::start().await?;
+    let (admin, tenant) = (
+        cluster.admin()?,
+        cluster.client(Some(&cluster.identity("tenant", &[])?))?,
+    );
+    let role = |name: &str, resource: &str| json!({"metadata": {"name": name}, "rules": [{"apiGroups": ["*"], "resources": [resource], "verbs": ["*"]}]});
+    let binding = |name: &str| json!({"metadata": {"name": name}, "roleRef": {"kind": "Role", "name": name}, "subjects": [{"kind": "User", "name": "tenant"}]});
+    admin.post(ROLES, &role("own", "rolebindings")).await?;
+    admin.post(BINDINGS, &binding("own")).await?;
+    eventually("the tenant's role", async || {
+        Ok(tenant.get(BINDINGS).await?.code == 200)
+    })
+    .await?;
+    for (name, resource, code) in [("held", "rolebindings", 201), ("wider", "secrets", 403)] {
+        admin.post(ROLES, &role(name, resource)).await?;
+        assert_eq!(tenant.post(BINDINGS, &binding(name)).await?.code, code);
+    }
+    Ok(())
+}
