@@ -161,7 +161,7 @@ impl View {
         }
         match self.shape {
             Shape::Object => Ok(list
-                .without_item_types(resource)
+                .in_wire_form(resource)
                 .to_bytes(&api_version_of(resource), &resource.list_kind)),
             Shape::Metadata { beta } => {
                 let items: Vec<String> = list.items.iter().map(|i| partial(&i.bytes, beta)).collect();

@@ -10,6 +10,7 @@
 
 pub mod age;
 pub mod custom;
+mod empty_lists;
 pub mod expression;
 pub mod kinds;
 pub mod limits;

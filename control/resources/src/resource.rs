@@ -63,7 +63,7 @@ impl Resource {
     }
 
     /// The path of the pod spec, for the built-in kinds that have one.
-    fn pod_spec(&self) -> Option<&'static str> {
+    pub(crate) fn pod_spec(&self) -> Option<&'static str> {
         match (&*self.group, &*self.kind) {
             ("", "Pod") => Some("spec"),
             ("", "PodTemplate") => Some("template.spec"),
@@ -125,6 +125,10 @@ impl Resource {
             return Vec::new();
         }
         let mut warnings = self.warnings(part, new);
+        if self.custom.is_some() {
+            let known: std::collections::HashSet<_> = self.warnings(part, old).into_iter().collect();
+            warnings.retain(|warning| !known.contains(warning));
+        }
         warnings.retain(|warning| {
             !warning.starts_with("metadata.name:") && !warning.starts_with("spec.addressType:")
         });

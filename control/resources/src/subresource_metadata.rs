@@ -11,6 +11,7 @@ impl Resource {
     /// Returns the fields of `metadata` that a write of `part` leaves as they are stored.
     pub fn kept_metadata(&self, part: Part) -> &'static [&'static str] {
         match (&*self.kind, part.name()) {
+            (_, "status") if self.custom.is_some() => ATTACHED,
             _ if self.custom.is_some() => &[],
             ("Deployment", "status") => &["labels"],
             ("Pod", "status") => &["ownerReferences"],

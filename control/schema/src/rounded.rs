@@ -1,5 +1,7 @@
 //! Quantities that releases up to 0.2.0 rounded up to whole units: they stored `1.1Gi` as `1181116007`. They also kept `16Ei`, which is now capped.
 
+use std::collections::HashMap;
+
 use serde_json::Value;
 use skiff_quantity::Quantity;
 
@@ -27,8 +29,14 @@ fn keep(new: &mut Value, old: &Value, shape: Shape) {
             }
         }
         (Shape::List(list), Value::Array(items)) => {
+            // An item may have moved, as when a sidecar is inserted before it.
+            let stored = old.as_array().into_iter().flatten();
+            let named: HashMap<_, _> = stored
+                .filter_map(|item| Some((item["name"].as_str()?, item)))
+                .collect();
             for (index, item) in items.iter_mut().enumerate() {
-                keep(item, &old[index], list.items);
+                let same_name = item["name"].as_str().and_then(|name| named.get(name).copied());
+                keep(item, same_name.unwrap_or(&old[index]), list.items);
             }
         }
         (_, Value::Object(members)) => {
@@ -63,5 +71,14 @@ mod tests {
             keep_rounded_quantities(&mut new, &pod(stored), ty);
             assert_eq!(new, pod(expected));
         }
+    }
+
+    #[test]
+    fn a_container_that_moves_keeps_its_quantities() {
+        let container = |amount: &str| json!({"name": "app", "resources": {"limits": {"memory": amount}}});
+        let old = json!({"spec": {"containers": [container("1181116007")]}});
+        let mut new = json!({"spec": {"containers": [{"name": "sidecar"}, container("1.1Gi")]}});
+        keep_rounded_quantities(&mut new, &old, crate::lookup("v1", "Pod").unwrap());
+        assert_eq!(new["spec"]["containers"][1], container("1181116007"));
     }
 }

@@ -4,11 +4,15 @@ import base64
 import dataclasses
 import itertools
 import json
+import pathlib
 import re
 
+import yaml
 from objects import ABSENT, Generator, Node, changed, weighted_paths
 from server import PROTOBUF, RECONCILED, compact
 
+CUSTOM = yaml.safe_load((pathlib.Path(__file__).parent / "custom.yaml").read_text())
+DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 APPLY = "application/apply-patch+yaml"
 MERGE = "application/merge-patch+json"
 TABLE = "application/json;as=Table;g=meta.k8s.io;v=v1"
@@ -72,10 +76,22 @@ def discover(side):
                 namespace = name if resource["namespaced"] else ""
                 below = [other["name"].split("/")[1] for other in resources if other["name"].startswith(name + "/") and kind not in RECONCILED]
                 yield Kind(version, kind, namespace, name, "get" in resource["verbs"], below, node_of(schemas, kind, version))
+    schemas, custom = side.get("/openapi/v3/api/v1")["components"]["schemas"], CUSTOM["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+    root = Node(schemas, {**custom, "properties": node_of(schemas, "Pod", "v1").schema["properties"] | custom["properties"]})
+    yield Kind("example.com/v1", "Gadget", "gadgets", "gadgets", True, ["status", "scale"], root)
+
+
+def establish(definition):
+    """Returns the request that does the work of the CRD controllers, which in skiff are not part of the API server."""
+    conditions = [{"type": name, "status": "True"} for name in ("NamesAccepted", "Established")]
+    status = {"acceptedNames": definition["spec"]["names"], "conditions": conditions}
+    return {"method": "PATCH", "path": f"{DEFINITIONS}/{definition['metadata']['name']}/status", "body": {"status": status}, "type": MERGE}
 
 
 def set_up(kinds):
     """Yields the requests that prepare a server without controllers."""
+    yield {"method": "POST", "path": DEFINITIONS, "body": CUSTOM}
+    yield establish(CUSTOM)
     for group, plural, name, content in DEFAULT_CLASSES:
         meta = {"name": name, "annotations": {f"{plural.removesuffix('es')}.kubernetes.io/is-default-class": "true"}}
         yield {"method": "POST", "path": f"/apis/{group}.k8s.io/v1/{plural}", "body": {"metadata": meta, **content}}
@@ -174,6 +190,8 @@ class Case:
             self.stored = self.send("POST", self.kind.collection, first)
         else:
             self.stored = self.send("PATCH", f"{self.path}?fieldManager=first", first, type=APPLY)
+        if self.stored and self.kind.collection == DEFINITIONS:
+            self.send(**establish(self.stored))
         return self.stored
 
     def update(self, part, query):

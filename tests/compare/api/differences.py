@@ -90,6 +90,15 @@ class Report:
         self.counts.update(aspects)
         return not found
 
+    def add_case(self, steps, answers):
+        """Counts requests up to the first write that only one server stores. After it, the two have different objects."""
+        verdicts = []
+        for step, answer in zip(steps, answers, strict=True):
+            verdicts.append(self.add(step, answer))
+            if (answer["code"] < 300) != (step["answer"]["code"] < 300) and "dryRun" not in step["request"]["path"]:
+                break
+        return verdicts
+
     def percent(self, aspect):
         return 100 * self.counts[aspect] / (self.accepted if aspect in ("stored", "form", "views") else self.requests)
 

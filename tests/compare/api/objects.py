@@ -52,10 +52,14 @@ class Node:
         if self.name.startswith("JSONSchemaPropsOr"):
             self.name, self.schema = "JSONSchemaProps", self.schemas[reference.rsplit("/", 1)[1].split("Or")[0]]
         self.type = self.schema.get("type")
-        if self.name in RAW:
+        if self.name in RAW or self.schema.get("x-kubernetes-preserve-unknown-fields"):
             self.type = "raw"
         elif self.name in SCALARS:
             self.type = self.name
+        elif self.schema.get("x-kubernetes-int-or-string"):
+            self.type = "IntOrString"
+        elif self.schema.get("format") == "date-time":
+            self.type = "Time"
         elif self.schema.get("format") == "byte":
             self.type = "byte"
         elif "additionalProperties" in self.schema:

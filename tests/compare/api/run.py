@@ -32,7 +32,7 @@ def compare(kinds, seed, count, reference, skiff):
     report, same = Report(), []
 
     def replay(steps):
-        verdicts = [report.add(step, skiff.send(step["request"])) for step in steps]
+        verdicts = report.add_case(steps, [skiff.send(step["request"]) for step in steps])
         if all(verdicts) and len(same) < RECORDED_REQUESTS and not any(word in compact(steps) for word in UNREPEATABLE):
             same.extend(steps)
 

@@ -30,7 +30,10 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) -> Result<
     if attributes.creates("pods") {
         limits::fill(storage, object)?;
         service_account::admit(storage, resource, object)?;
-        pod::resolve_priority(storage, resource, object)?;
+        pod::resolve_priority(attributes, object)?;
+    }
+    if let Some(old) = old.filter(|_| attributes.updates("pods")) {
+        pod::keep_priority(object, old);
     }
     if attributes.creates("pods") || attributes.updates("pods") {
         pod::add_default_tolerations(object);

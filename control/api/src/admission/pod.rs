@@ -1,13 +1,9 @@
 //! Default tolerations and priority (Kubernetes, `DefaultTolerationSeconds` and `Priority`).
 
 use serde_json::{Value, json};
-use skiff_resources::Resource;
 
-use super::attributes::name_or_prefix;
-use crate::{
-    status::Status,
-    storage::{Storage, meta},
-};
+use super::attributes::{Attributes, name_or_prefix};
+use crate::{status::Status, storage::meta};
 
 const CRITICAL: [(&str, i64); 2] = [
     ("system-cluster-critical", 2_000_000_000),
@@ -39,11 +35,13 @@ pub(super) fn add_default_tolerations(pod: &mut Value) {
 }
 
 /// Fills in `spec.priority` from the class.
-pub(super) fn resolve_priority(
-    storage: &Storage,
-    resource: &Resource,
-    pod: &mut Value,
-) -> Result<(), Status> {
+pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> Result<(), Status> {
+    let Attributes {
+        storage,
+        ctx,
+        resource,
+        ..
+    } = *attributes;
     let class = meta::text(pod, "spec.priorityClassName").to_owned();
     let row = storage.resource("scheduling.k8s.io", "v1", "priorityclasses");
     let (value, policy) = if class.is_empty() {
@@ -89,25 +87,30 @@ pub(super) fn resolve_priority(
         );
         return Err(Status::forbidden(resource, name_or_prefix(pod), &why));
     }
-    if policy == "Never"
-        && spec
-            .get("preemptionPolicy")
-            .is_some_and(|given| given == "PreemptLowerPriority")
-    {
-        let why = "the string value of PreemptionPolicy (PreemptLowerPriority) must not be provided in pod spec; priority \
-                   admission controller computed Never from the given PriorityClass name";
-        return Err(Status::forbidden(resource, name_or_prefix(pod), why));
-    }
     spec.insert("priority".into(), json!(value));
-    if spec.get("preemptionPolicy").is_none_or(Value::is_null) {
-        let policy = if policy.is_null() {
-            json!("PreemptLowerPriority")
-        } else {
-            policy
-        };
-        spec.insert("preemptionPolicy".into(), policy);
+    let policy = policy.as_str().unwrap_or("PreemptLowerPriority");
+    match spec.get("preemptionPolicy").and_then(Value::as_str) {
+        None => drop(spec.insert("preemptionPolicy".into(), policy.into())),
+        // Earlier releases ran workloads whose template gives up preemption.
+        Some(given) if given == policy || (given == "Never" && ctx.is_controller()) => {}
+        Some(given) => {
+            let why = format!(
+                "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority \
+                 admission controller computed {policy} from the given PriorityClass name"
+            );
+            return Err(Status::forbidden(resource, name_or_prefix(pod), &why));
+        }
     }
     Ok(())
+}
+
+/// Keeps the results of [`resolve_priority`] in an update that omits them, so that a pod can be replaced by its manifest.
+pub(super) fn keep_priority(new: &mut Value, old: &Value) {
+    for path in ["spec.priority", "spec.preemptionPolicy"] {
+        if !skiff_json_path::has(new, path) {
+            skiff_json_path::carry(path, old, new);
+        }
+    }
 }
 
 /// Makes a node agent's status patch valid. Agents compute the QoS class themselves, and their patches merge a new address into a list

@@ -114,6 +114,9 @@ fn options(attributes: &Attributes<'_>) -> Value {
     if !attributes.ctx.field_manager.is_empty() && attributes.operation != Operation::Delete {
         options["fieldManager"] = json!(attributes.ctx.field_manager);
     }
+    if attributes.ctx.has_field_validation && attributes.operation != Operation::Delete {
+        options["fieldValidation"] = format!("{:?}", attributes.ctx.field_validation).into();
+    }
     options
 }
 

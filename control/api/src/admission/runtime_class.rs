@@ -73,8 +73,17 @@ fn set_overhead(class: &Value, pod: &mut Value) -> Result<(), Rejection> {
     };
     let (wanted, own) = (amounts(class, "overhead.podFixed"), amounts(pod, "spec.overhead"));
     let has_amount = |(name, amount): (&String, &Value)| {
-        own.get(name)
-            .is_some_and(|own| Quantity::from_value(own).ok() == Quantity::from_value(amount).ok())
+        // Earlier releases stored bytes rounded up.
+        let parse = |value| {
+            Quantity::from_value(value).ok().map(|exact| {
+                if name == "cpu" {
+                    exact
+                } else {
+                    Quantity::units(exact.to_units())
+                }
+            })
+        };
+        own.get(name).is_some_and(|own| parse(own) == parse(amount))
     };
     match (wanted.is_empty(), own.is_empty()) {
         (true, true) => {}

@@ -109,6 +109,8 @@ impl Audit {
 
 /// No valid name is longer. A refused request must not fill the log at the level `Metadata`.
 const MAX_REFERENCE_BYTES: usize = 512;
+/// The largest protobuf body that is logged in canonical form, which can take a thousand times its size in memory.
+const MAX_CANONICAL_BYTES: usize = 32 << 10;
 
 /// Receives the body of a request, and keeps as much as the policy logs.
 #[derive(Clone)]
@@ -301,6 +303,7 @@ impl Trail {
             for (field, text) in [
                 ("resource", &self.info.resource),
                 ("namespace", &self.info.namespace),
+                ("name", &self.info.selected_name),
                 ("name", &self.info.name),
                 ("apiGroup", &self.info.group),
                 ("apiVersion", &self.info.version),
@@ -338,7 +341,9 @@ fn parse_encoded(body: &[u8]) -> Option<Value> {
     let Ok(mut object) = crate::request::protobuf::decode(body, "", "") else {
         return skiff_schema::parse_json(body).ok();
     };
-    if let Some(ty) = skiff_schema::lookup(object["apiVersion"].as_str()?, object["kind"].as_str()?) {
+    if body.len() <= MAX_CANONICAL_BYTES
+        && let Some(ty) = skiff_schema::lookup(object["apiVersion"].as_str()?, object["kind"].as_str()?)
+    {
         skiff_schema::canonicalize(&mut object, ty);
     }
     Some(object)

@@ -187,7 +187,7 @@ struct ResourceRule {
     verbs: Vec<String>,
     api_groups: Vec<String>,
     resources: Vec<String>,
-    namespaces: Vec<String>,
+    namespaces: Option<Vec<String>>,
     cluster_scope: bool,
 }
 
@@ -235,7 +235,7 @@ impl ResourceRule {
             && if info.namespace.is_empty() {
                 self.cluster_scope
             } else {
-                lists(&self.namespaces, &info.namespace)
+                lists(self.namespaces.as_deref().unwrap_or_default(), &info.namespace)
             }
     }
 }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use skiff_resources::{FieldError, Part, Resource};
 use skiff_schema::Type;
 
-use super::meta;
+use super::{RequestContext, meta};
 
 const TEMPLATE: &str = "/spec/template";
 
@@ -43,4 +44,20 @@ pub(super) fn keep_stored_template(stored: &Arc<Value>, old: &Arc<Value>, new: &
     {
         template.clone_from(as_stored);
     }
+}
+
+/// Returns the errors that [`normalize`] would hide, except for those that come from a stored object.
+pub(super) fn empty_list_errors(
+    ctx: &RequestContext,
+    resource: &Resource,
+    part: Part,
+    new: &Value,
+    stored: &Value,
+) -> Vec<FieldError> {
+    let mut errors = resource.empty_list_errors(part, new);
+    if !errors.is_empty() {
+        let known = resource.empty_list_errors(part, stored);
+        errors.retain(|error| !ctx.is_controller() && !known.contains(error));
+    }
+    errors
 }

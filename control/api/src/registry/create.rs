@@ -60,6 +60,7 @@ impl Registry {
         }
         owners::deduplicate(ctx, &mut object, Stage::Request);
         let strategy = &resource.strategy;
+        let empty_lists = canonical::empty_list_errors(ctx, resource, Part::Main, &object, &Value::Null);
         canonical::normalize(&mut object);
         strategy.default_within_limit(&mut object)?;
         // Before admission, as in Kubernetes: the client does not own what the server adds.
@@ -80,13 +81,19 @@ impl Registry {
             }
             strategy.prepare_create(&mut object);
             canonical::normalize(&mut object);
-            let errors = strategy.validate(&object);
+            let mut errors = strategy.validate(&object);
+            errors.extend_from_slice(&empty_lists);
             if !errors.is_empty() && !self.inherits_errors(ctx, resource, &object, &errors) {
                 return Err(Status::invalid(resource, meta::name(&object), &errors));
             }
-            let mut warnings = resource.warnings(Part::Main, &object);
-            warnings.extend(self.admission.validate(&attributes, &object).await?);
-            if let Some(written) = self.insert(&attributes, &mut object, warnings).await? {
+            let warnings = resource.warnings(Part::Main, &object);
+            let written = if is_service(resource) {
+                Box::pin(self.insert_service(&attributes, &object, &warnings)).await?
+            } else {
+                let warnings = [warnings, self.admission.validate(&attributes, &object).await?].concat();
+                self.insert(&attributes, &mut object, warnings).await?
+            };
+            if let Some(written) = written {
                 return Ok(written);
             }
         }
@@ -114,8 +121,44 @@ impl Registry {
             )?;
             (meta::uid(&owner) == text(reference, "uid")).then_some((of, owner))
         };
-        ctx.user.is_in("system:serviceaccounts:kube-system")
+        ctx.is_controller()
             && controller().is_some_and(|(of, owner)| resource.inherits_errors(errors, of, &owner))
+    }
+
+    /// Chooses a Service's addresses and ports, shows them to validating admission, and stores it.
+    async fn insert_service(
+        &self,
+        attributes: &Attributes<'_>,
+        object: &Value,
+        warnings: &[String],
+    ) -> Result<Option<Written>, Status> {
+        let allocate = |service: &Value| {
+            let mut service = service.clone();
+            self.allocate(
+                attributes.resource,
+                None,
+                &mut service,
+                &mut Allocation::default(),
+            )?;
+            Ok(service)
+        };
+        let mut retries = RETRIES;
+        loop {
+            let mut service = self.retry_if_stale(|| allocate(object)).await?;
+            // A shared node port may be one that the Service uses for another port.
+            let errors = attributes.resource.strategy.validate(&service);
+            if !errors.is_empty() {
+                return Err(Status::invalid(attributes.resource, meta::name(object), &errors));
+            }
+            let warnings = [warnings, &self.admission.validate(attributes, &service).await?].concat();
+            match self.insert(attributes, &mut service, warnings).await {
+                // Another Service has taken one of them meanwhile.
+                Err(status) if status.code == 422 && retries > 0 && allocate(&service).is_err() => {
+                    retries -= 1
+                }
+                done => return done,
+            }
+        }
     }
 
     /// Stores an admitted object, and takes it out of `object`. Returns `None` if its name is in use.

@@ -66,6 +66,15 @@ impl DeleteOptions {
         if let Some(policy) = self.propagation {
             value["propagationPolicy"] = json!(format!("{policy:?}"));
         }
+        let Preconditions {
+            uid,
+            resource_version,
+        } = &self.preconditions;
+        for (field, wanted) in [("uid", uid), ("resourceVersion", resource_version)] {
+            if let Some(wanted) = wanted {
+                value["preconditions"][field] = json!(wanted);
+            }
+        }
         value
     }
 
@@ -203,9 +212,13 @@ impl Registry {
         } else {
             old.clone()
         };
+        let mut effective = options.to_value();
+        if !meta::deleting(&old) && resource.strategy.default_grace_seconds(&old).is_some() {
+            effective["gracePeriodSeconds"] = grace(resource, &old, options.grace_seconds).into();
+        }
         self.admission
             .delete(
-                &Attributes::delete(self, ctx, resource, &shown, &options.to_value()),
+                &Attributes::delete(self, ctx, resource, &shown, &effective),
                 &shown,
             )
             .await?;
@@ -275,7 +288,7 @@ impl Registry {
             futures::future::try_join_all(deletes).await?;
         }
         Ok((
-            page.without_item_types(resource)
+            page.in_wire_form(resource)
                 .to_bytes(&super::api_version_of(resource), &resource.list_kind),
             warning,
         ))

@@ -1,7 +1,7 @@
 //! Checks that a request's object is the one that its URL and preconditions name.
 
 use serde_json::{Value, json};
-use skiff_resources::Resource;
+use skiff_resources::{FieldError, Resource};
 
 use crate::{
     status::Status,
@@ -135,4 +135,28 @@ pub(super) fn check_identity(target: &Target<'_>, object: &Value) -> Result<(), 
         )));
     }
     Ok(())
+}
+
+/// Refuses a client's custom object without its `kind` and `apiVersion`. Only built-in kinds get them by default.
+pub(crate) fn check_custom_type(resource: &Resource, object: &Value) -> Result<(), Status> {
+    match [meta::text(object, "kind"), meta::text(object, "apiVersion")] {
+        _ if resource.custom.is_none() => Ok(()),
+        ["", _] => Err(Status::bad_request(format!(
+            "the object provided is unrecognized (must be of type {}): Object 'Kind' is missing",
+            resource.kind
+        ))),
+        [_, ""] => Err(Status::bad_request(format!(
+            "the API version in the data () does not match the expected API version ({})",
+            api_version_of(resource)
+        ))),
+        [kind, _] if kind != resource.kind => {
+            let error = FieldError {
+                reason: "FieldValueInvalid",
+                field: "kind".into(),
+                message: format!("Invalid value: {kind:?}: must be {}", resource.kind),
+            };
+            Err(Status::invalid(resource, meta::name(object), &[error]))
+        }
+        _ => Ok(()),
+    }
 }

@@ -188,6 +188,11 @@ impl Registry {
                 ctx.warnings.extend(warnings.iter().map(String::as_str));
                 if ty.is_some() {
                     check_type(patch.format, &old, &mut new)?;
+                } else if let Some(field) = ["apiVersion", "kind"]
+                    .into_iter()
+                    .find(|field| new[field] != old[field])
+                {
+                    return Err(invalid(&format!("{field} must be {}", old[field])));
                 }
                 to_storage(resource, &mut new)?;
                 Ok(new)

@@ -24,6 +24,9 @@ impl Registry {
         let kind = resource.kind_of(row.ok_or_else(Status::no_such_path)?);
         body["apiVersion"] = format!("{}/{}", kind.0, kind.1).trim_start_matches('/').into();
         body["kind"] = kind.2.into();
+        if operation != Operation::Connect {
+            super::identity::fill_namespace(resource, target.namespace, body)?;
+        }
         let attributes = Attributes {
             operation,
             old,

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use skiff_resources::{FieldError, Part, ScalePaths, selector::LabelSelector};
+use skiff_schema::{FieldConflict, PatchError};
 
 use super::{
     Patch, PatchFormat, Preconditions, Registry, RequestContext, Target, Written, commit::RETRIES,
@@ -139,8 +140,19 @@ impl Registry {
             "kind": target.resource.kind,
             "metadata": {"name": target.name, "namespace": target.namespace},
         });
-        let old = self.get_scale(target).await?;
+        for path in ["metadata.resourceVersion", "metadata.uid"] {
+            skiff_json_path::carry(path, &applied, &mut own);
+        }
+        let live = self.get_value(target).await?;
+        let old = of(&live, &paths);
         let mut merged = skiff_schema::merge_configuration(&old, &applied, layout).map_err(Status::patch)?;
+        if !patch.force
+            && old["spec"]
+                .get("replicas")
+                .is_some_and(|old| *old != merged["spec"]["replicas"])
+        {
+            refuse_unowned(&live, &paths)?;
+        }
         super::identity::check_identity(target, &merged)?;
         let ctx = &self
             .admit_payload(ctx, target, UPDATE, &mut merged, Some(&old))
@@ -175,6 +187,7 @@ impl Registry {
             let old = self.get_scale(target).await?;
             let mut new = change(&old)?;
             super::identity::check_identity(target, &new)?;
+            super::identity::check_uid(target, meta::uid(&new), Some(&old))?;
             let seen = meta::text(&old, "metadata.resourceVersion");
             if ![seen, "", "0"].contains(&meta::text(&new, "metadata.resourceVersion")) {
                 break;
@@ -225,6 +238,22 @@ impl Registry {
         ctx.warnings.extend(written.warnings.iter().map(String::as_str));
         Ok(of(&written.value, &paths))
     }
+}
+
+/// Refuses to change replicas that have no owner. Their Scale has no managed fields, so Kubernetes gives them to a placeholder.
+fn refuse_unowned(object: &Value, paths: &ScalePaths) -> Result<(), Status> {
+    let field = paths.spec_replicas.replace('/', "/f:");
+    let entries = skiff_json_path::list(object, "metadata.managedFields");
+    if entries
+        .iter()
+        .any(|entry| entry["fieldsV1"].pointer(&field).is_some())
+    {
+        return Ok(());
+    }
+    Err(Status::patch(PatchError::Conflicts(vec![FieldConflict {
+        message: r#"conflict with "before-first-apply" with subresource "scale" using autoscaling/v1"#.into(),
+        field: ".spec.replicas".into(),
+    }])))
 }
 
 /// Refuses an invalid number of replicas.

@@ -71,7 +71,7 @@ impl Registry {
             meta::metadata(&mut object).remove("resourceVersion");
             return self.create(ctx, resource, target.namespace, object).await;
         }
-        let lacks_version = version.is_empty() && resource.rules.update_needs_version;
+
         let again = version.is_empty() || !self.store().is_alone();
         let mut object = object;
         to_storage(resource, &mut object)?;
@@ -85,14 +85,7 @@ impl Registry {
             &Preconditions::default(),
             |old| {
                 check_uid(target, &uid, Some(old))?;
-                if lacks_version {
-                    return Err(invalid_metadata(
-                        target,
-                        "resourceVersion",
-                        &json!(0),
-                        "must be specified for an update",
-                    ));
-                }
+
                 // A second try, which needs its own copy, happens only for updates without a revision and where others may have written.
                 let next = if again { object.clone() } else { object.take() };
                 next.ok_or_else(|| Status::modified(resource, target.name))
@@ -160,17 +153,12 @@ impl Registry {
             .check(update.target, &old, entry.mod_revision)?;
         let mut new = change(&old)?;
         check_metadata(update.target, update.part, &old, &entry, &mut new)?;
-        let warnings = self.admit_update(update, &old, &mut new).await?;
+        let (warnings, mut allocation) = self.admit_update(update, &stored, &old, &mut new).await?;
         // Kubernetes clears it only when it stores the object.
         if !update.ctx.dry_run {
             meta::metadata(&mut new).remove("selfLink");
         }
-        let allocate = || {
-            let mut allocation = Allocation::default();
-            self.allocate(resource, Some(&old), &mut new, &mut allocation)?;
-            Ok(allocation)
-        };
-        let mut allocation = self.retry_if_stale(allocate).await?;
+
         let (is_unchanged, to_store) = if resource.custom.is_some() {
             // Compared as stored: writing a custom object back unchanged moves it to the storage version and saves its defaults.
             let to_store = self.in_storage_version(resource, &new).await?;
@@ -209,18 +197,20 @@ impl Registry {
         Ok(Plan::Write(txn, Planned { old, new, warnings }))
     }
 
-    /// Runs defaults, field tracking, admission and the strategy over a changed object. Returns the warnings.
+    /// Runs defaults, field tracking, admission and the strategy over a changed object. Returns the warnings, and a Service's allocation.
     async fn admit_update(
         &self,
         update: &Update<'_>,
+        stored: &Value,
         old: &Value,
         new: &mut Value,
-    ) -> Result<Vec<String>, Status> {
+    ) -> Result<(Vec<String>, Allocation), Status> {
         let Update {
             ctx, target, part, ..
         } = *update;
         let resource = target.resource;
         let strategy = &resource.strategy;
+        let mut errors = canonical::empty_list_errors(ctx, resource, part, new, stored);
         canonical::normalize(new);
         resource.keep_former_defaults(new, old);
         strategy.default_within_limit(new)?;
@@ -236,13 +226,19 @@ impl Registry {
         resource.keep_metadata(part, new, old);
         strategy.prepare_update(part, new, old);
         canonical::normalize(new);
-        let errors = resource.validate_update(part, new, old);
+        errors.extend(resource.validate_update(part, new, old));
         if !errors.is_empty() {
             return Err(Status::invalid(resource, target.name, &errors));
         }
         let mut warnings = resource.update_warnings(part, new, old);
+        let allocate = || {
+            let mut allocation = Allocation::default();
+            self.allocate(resource, Some(old), new, &mut allocation)?;
+            Ok(allocation)
+        };
+        let allocation = self.retry_if_stale(allocate).await?;
         warnings.extend(self.admission.validate(&attributes, new).await?);
-        Ok(warnings)
+        Ok((warnings, allocation))
     }
 }
 
@@ -258,7 +254,16 @@ fn check_metadata(
     fill_namespace(resource, target.namespace, new)?;
     check_identity(target, new)?;
     let version = meta::text(new, "metadata.resourceVersion");
-    if !matches!(version, "" | "0") && version != entry.mod_revision.to_string() {
+    let is_unconditional = matches!(version, "" | "0");
+    if is_unconditional && resource.rules.update_needs_version {
+        return Err(invalid_metadata(
+            target,
+            "resourceVersion",
+            &json!(0),
+            "must be specified for an update",
+        ));
+    }
+    if !is_unconditional && version != entry.mod_revision.to_string() {
         if version.parse::<u64>().is_err() {
             return Err(Status::unclassified(format!(
                 "strconv.ParseUint: parsing {version:?}: invalid syntax"
@@ -273,8 +278,8 @@ fn check_metadata(
     }
     // Only a delete may set these. A subresource that resets metadata ignores the timestamp.
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
-        let is_ignored =
-            field == "deletionTimestamp" && resource.kept_metadata(part).contains(&"ownerReferences");
+        let is_ignored = (field == "deletionTimestamp" || resource.custom.is_some())
+            && resource.kept_metadata(part).contains(&"ownerReferences");
         if !meta::deleting(old)
             && !is_ignored
             && let Some(value) = skiff_json_path::get(&new["metadata"], field)

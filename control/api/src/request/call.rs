@@ -35,6 +35,7 @@ impl Call {
             field_manager: String::new(),
             dry_run: false,
             field_validation: Default::default(),
+            has_field_validation: false,
             user_agent: String::new(),
             is_nested: false,
         }

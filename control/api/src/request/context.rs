@@ -20,6 +20,8 @@ pub struct RequestContext {
     pub dry_run: bool,
     /// The handling of unknown fields.
     pub field_validation: FieldValidation,
+    /// Whether the client sent `fieldValidation`. Only then do webhooks see it.
+    pub has_field_validation: bool,
     /// `User-Agent`.
     pub user_agent: String,
     /// The hash of the key in the user's certificate; empty without one.
@@ -95,6 +97,11 @@ impl AuditAnnotations {
 }
 
 impl RequestContext {
+    /// Whether the user is a controller, which may copy from a template that an earlier release stored.
+    pub(crate) fn is_controller(&self) -> bool {
+        self.user.is_in("system:serviceaccounts:kube-system")
+    }
+
     /// The context of a part of this process that acts under a user's name.
     pub fn internal(user: User, field_manager: &str) -> Self {
         Self {

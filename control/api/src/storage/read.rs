@@ -415,7 +415,12 @@ impl List {
 
     /// Leaves `apiVersion` and `kind` out of the items, as Kubernetes does for built-in kinds. To avoid a copy, an item then starts with the
     /// comma after them, which [`append`] replaces.
-    pub(crate) fn without_item_types(mut self, resource: &Resource) -> Self {
+    /// A list of custom objects keeps them, and always has `continue`.
+    pub(crate) fn in_wire_form(mut self, resource: &Resource) -> Self {
+        if resource.custom.is_some() {
+            self.continue_token.get_or_insert_default();
+            return self;
+        }
         let head = format!(
             r#"{{"apiVersion":"{}","kind":"{}""#,
             super::api_version_of(resource),
@@ -424,7 +429,7 @@ impl List {
         for item in self
             .items
             .iter_mut()
-            .filter(|item| resource.custom.is_none() && item.bytes.starts_with(head.as_bytes()))
+            .filter(|item| item.bytes.starts_with(head.as_bytes()))
         {
             bytes::Buf::advance(&mut item.bytes, head.len());
         }

@@ -92,7 +92,7 @@ async fn lists_keep_the_rules_of_resource_versions() -> anyhow::Result<()> {
         ("resourceVersionMatch=Exact".to_owned(), 422),
         ("resourceVersion=0&resourceVersionMatch=Exact".to_owned(), 422),
         ("resourceVersion=99999999".to_owned(), 504),
-        ("resourceVersion=x".to_owned(), 400),
+        ("resourceVersion=x".to_owned(), 500),
         ("limit=1&continue=abc".to_owned(), 400),
         ("watch=1&sendInitialEvents=true".to_owned(), 422),
     ] {
@@ -150,7 +150,7 @@ async fn patches_that_can_not_be_applied_say_why() -> anyhow::Result<()> {
             {"name": "c", "image": "i", "env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]}]}}}});
     let path = "/apis/apps/v1/namespaces/default/deployments/d?fieldManager=m";
     let refused = client.patch(path, "apply-patch+yaml", &twice).await?;
-    assert_eq!(refused.code, 400);
+    assert_eq!(refused.code, 500);
     let message = refused.json()["message"].as_str().unwrap().to_owned();
     assert!(
         message.ends_with("env: duplicate entries for key [name=\"A\"]"),

@@ -152,6 +152,15 @@ impl Strategy for CustomStrategy {
         &[NAME]
     }
 
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let finalizers = list(object, "metadata.finalizers")
+            .iter()
+            .map(|name| text(name, ""));
+        finalizers.filter(|name| !name.contains('/') && !["kubernetes", "orphan", "foregroundDeletion"].contains(name))
+.map(|name| format!("metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name to avoid accidental conflicts \
+                     with other finalizer writers")).collect()
+    }
+
     fn additional_columns(&self) -> &[Column<String>] {
         &self.columns.definitions
     }

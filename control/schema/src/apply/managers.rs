@@ -41,7 +41,8 @@ impl Entry {
             operation,
             api_version: writer.api_version.to_owned(),
             subresource: writer.subresource.to_owned(),
-            time: Some(writer.time.to_owned()),
+            // Kubernetes loses the time when it maps a Scale's entries back to the object.
+            time: (writer.subresource != "scale").then(|| writer.time.to_owned()),
             set,
         }
     }

@@ -112,13 +112,20 @@ pub fn apply<'a>(
     managers::give_up(&mut entries, &removed);
     if live == Some(&merged) {
         mine.time = last.and_then(|last| last.time);
-    } else if let Layout::BuiltIn(ty) = layout {
-        crate::prune(&mut merged, ty).map_err(|error| {
-            PatchError::Schema(format!(
-                "failed to convert new object ({}) to proper version: {error}",
-                identity(applied)
-            ))
-        })?;
+    } else {
+        let (typed, ty) = match layout {
+            Layout::BuiltIn(ty) => (Some(&mut merged), ty),
+            Layout::Custom(_) => (merged.get_mut("metadata"), crate::Type::object_meta()),
+        };
+        typed
+            .map(|typed| crate::prune(typed, ty))
+            .transpose()
+            .map_err(|error| {
+                PatchError::Schema(format!(
+                    "failed to convert new object ({}) to proper version: {error}",
+                    identity(applied)
+                ))
+            })?;
     }
     if !mine.set.is_empty() {
         entries.push(mine);
@@ -168,6 +175,16 @@ pub fn track<'a>(
     let sent = sent
         .and_then(|sent| managers::parse(Some(&sent)))
         .filter(|entries| !entries.is_empty());
+    // Kubernetes fails to convert a custom object to another group, and then leaves the managed fields as they were.
+    if matches!(layout, Layout::Custom(_))
+        && sent
+            .iter()
+            .flatten()
+            .any(|entry| !entry.is_convertible_to(writer.api_version))
+    {
+        put_managed(new, stored.cloned());
+        return Ok(());
+    }
     let mut entries = sent.or_else(|| managers::parse(stored)).unwrap_or_default();
     if entries.is_empty() && old.is_some() {
         return Ok(());

@@ -120,6 +120,14 @@ impl<'a> Shape<'a> {
             (Self::BuiltIn(Fact::Int32 | Fact::Int64 | Fact::Number), _) => {
                 (value.is_number(), "numeric (int or float)")
             }
+            (Self::Custom(schema), _) if !schema.int_or_string => match schema.kind {
+                Kind::Object => (value.is_object(), "map"),
+                Kind::Array => (value.is_array(), "list"),
+                Kind::String => (value.is_string(), "string"),
+                Kind::Boolean => (value.is_boolean(), "boolean"),
+                Kind::Integer | Kind::Number => (value.is_number(), "numeric (int or float)"),
+                Kind::Any => return None,
+            },
             _ => return None,
         };
         (!fits && !value.is_null()).then_some(expected)
@@ -129,11 +137,9 @@ impl<'a> Shape<'a> {
     pub(super) fn ignores_null(self, live: &Value) -> bool {
         let has_content =
             live.as_object().is_some_and(|members| !members.is_empty()) || live.get(0).is_some();
-        let may_keep = match self {
-            Self::BuiltIn(_) => has_content,
-            Self::Custom(schema) => !schema.nullable,
-        };
-        may_keep && !matches!(self.node(live), Node::Leaf)
+        has_content
+            && !matches!(self, Self::Custom(schema) if schema.nullable)
+            && !matches!(self.node(live), Node::Leaf)
     }
 }
 

@@ -9,11 +9,29 @@ use serde_json::Value;
 pub use json::json_patch;
 pub use strategic::strategic_merge_patch;
 
-/// RFC 7386.
+/// RFC 7386, except that null members are also dropped from the items of the patch's lists, as Kubernetes does.
 pub fn merge_patch(object: &Value, patch: &Value) -> Value {
     let mut object = object.clone();
-    json_patch::merge(&mut object, patch);
+    merge(&mut object, patch);
     object
+}
+
+fn merge(value: &mut Value, patch: &Value) {
+    *value = match patch {
+        Value::Object(changes) => {
+            let mut members = value.as_object_mut().map(std::mem::take).unwrap_or_default();
+            for (name, change) in changes {
+                if change.is_null() {
+                    members.remove(name);
+                } else {
+                    merge(members.entry(name).or_insert(Value::Null), change);
+                }
+            }
+            members.into()
+        }
+        Value::Array(items) => items.iter().map(|item| merge_patch(&Value::Null, item)).collect(),
+        scalar => scalar.clone(),
+    };
 }
 
 #[cfg(test)]
@@ -25,10 +43,10 @@ mod tests {
     #[test]
     fn merge_patch_deletes_by_null_and_replaces_lists() {
         let object = json!({"a": {"b": 1, "c": 2}, "l": [1, 2]});
-        let patch = json!({"a": {"b": null, "d": {"e": null}}, "l": [3]});
+        let patch = json!({"a": {"b": null, "d": {"e": null}}, "l": [3, null, {"f": null}]});
         assert_eq!(
             merge_patch(&object, &patch),
-            json!({"a": {"c": 2, "d": {}}, "l": [3]})
+            json!({"a": {"c": 2, "d": {}}, "l": [3, null, {}]})
         );
     }
 

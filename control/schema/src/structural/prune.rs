@@ -101,6 +101,8 @@ impl Pruner {
             }
             self.path.push_str(name);
             match schema.and_then(|schema| schema.member(name)) {
+                // An applied null is owned, so the object's own metadata is decoded after the merge.
+                _ if self.is_apply && parent == 0 && name == "metadata" && member.is_object() => {}
                 _ if embedded && name == "metadata" => self.decode_metadata(member)?,
                 _ if embedded && (name == "apiVersion" || name == "kind") => {}
                 Some(schema) if member.is_null() && self.drops_null(schema) => dropped.push(name.clone()),

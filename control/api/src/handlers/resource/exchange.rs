@@ -10,7 +10,9 @@ use crate::{
     audit,
     budget::{POOL_BYTES, Pool, Reservation},
     handlers::review,
-    registry::{Patch, PatchFormat, RequestContext, Target, Written, api_version_of},
+    registry::{
+        Patch, PatchFormat, RequestContext, Target, Written, api_version_of, identity::check_custom_type,
+    },
     request::{
         Call, RequestInfo,
         accept::{self, Accepted, Offer},
@@ -55,6 +57,7 @@ pub(super) fn context(call: &Call) -> Result<RequestContext, Status> {
         field_manager: manager.to_owned(),
         dry_run: dry_run(&call.query, options)?,
         field_validation: FieldValidation::from_query(&call.query)?,
+        has_field_validation: call.query.get("fieldValidation").is_some(),
         user_agent: agent.unwrap_or_default().to_owned(),
         ..call.context()
     })
@@ -159,14 +162,16 @@ pub(super) async fn split(call: Call, resource: &Resource) -> Result<(Parts, Byt
     let (head, incoming) = call.request.into_parts();
     let bytes = body::read(incoming).await?;
     let tap = head.extensions.get::<audit::Tap>().cloned();
-    if let Some(tap) = &tap {
-        tap.leave(&bytes);
-    }
+
     let is_json = body::media_type(&head.headers).ends_with("json");
     let reservation = call
         .budget
         .reserve_parsed(Pool::Requests, &bytes, is_json)
         .await?;
+    // The audit log parses the body too, so it gets only one that fits the budget.
+    if let Some(tap) = &tap {
+        tap.leave(&bytes);
+    }
     let parts = Parts {
         _reservation: reservation,
         tap,
@@ -185,13 +190,15 @@ pub(super) fn parse(
     parts: &Parts,
     bytes: &[u8],
 ) -> Result<Value, Status> {
-    decode(
+    let object = decode(
         ctx,
         resource.schema.layout(),
         (&api_version_of(resource), &resource.kind),
         parts,
         bytes,
-    )
+    )?;
+    check_custom_type(resource, &object)?;
+    Ok(object)
 }
 
 fn decode(
@@ -227,21 +234,26 @@ pub(super) fn parse_as(
         return Ok(Value::Object(serde_json::Map::new()));
     }
     let layout = skiff_schema::lookup(api_version, kind).map(Into::into);
-    let object = decode(ctx, layout, (api_version, kind), parts, bytes)?;
+    // Kubernetes does not classify the errors of decoding DeleteOptions.
+    let refusal = |status: Status| match (kind, status.code) {
+        (DELETE_OPTIONS, 400) => Status::unclassified(status.message),
+        _ => status,
+    };
+    let object = decode(ctx, layout, (api_version, kind), parts, bytes).map_err(refusal)?;
     let (given_version, given) = (text(&object, "apiVersion"), text(&object, "kind"));
     // Every group has DeleteOptions, and old clients send an Eviction or a Scale in a beta version.
     let is_known_version = ["", api_version].contains(&given_version)
         || kind == DELETE_OPTIONS
-        || given_version.contains("/v1beta");
+        || matches!(
+            (kind, given_version),
+            ("Eviction", "policy/v1beta1")
+                | ("Scale", "apps/v1beta1" | "apps/v1beta2" | "extensions/v1beta1")
+        );
     if is_known_version && ["", kind].contains(&given) {
         return Ok(object);
     }
     let message = format!("{given} in version {given_version:?} cannot be handled as a {kind}");
-    Err(if kind == DELETE_OPTIONS {
-        Status::unclassified(message)
-    } else {
-        Status::bad_request(message)
-    })
+    Err(refusal(Status::bad_request(message)))
 }
 
 /// Whether the `DeleteOptions` in a request body ask for a dry run.

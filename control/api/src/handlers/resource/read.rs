@@ -87,7 +87,7 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
         && response::is_sent_as_it_is(headers, &call.query)
     {
         let (size, pieces) = list
-            .without_item_types(resource)
+            .in_wire_form(resource)
             .into_pieces(&api_version_of(resource), &resource.list_kind);
         let response = response::warned(response::pieces(size, pieces), &warnings);
         return Ok(counted(response, reservation));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::{Method, Response};
-use skiff_resources::{Part, Resource};
+use skiff_resources::{FieldError, Part, Resource};
 
 use super::{
     exchange::{asks_dry_run, context, parse_as, patch_of, split, target},
@@ -19,6 +19,8 @@ use crate::{
     response::{Answer, Body},
     status::{Status, success},
 };
+
+const UNSAFE_DELETE: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
 pub(super) async fn subresource(
     app: &Arc<App>,
@@ -129,6 +131,15 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
         ));
     }
     let options = &object["deleteOptions"];
+    if options[UNSAFE_DELETE] == true {
+        let error = FieldError {
+            reason: "FieldValueInvalid",
+            field: format!("deleteOptions.{UNSAFE_DELETE}"),
+            message: "Invalid value: true: can not be set for pod eviction, try after removing the option"
+                .into(),
+        };
+        return Err(Status::invalid_kind("policy", "Eviction", target.name, &[error]));
+    }
     ctx.dry_run |= asks_dry_run(options)?;
     let options = DeleteOptions::from_value(options)?;
     let operation = (Operation::Create, "eviction");

@@ -214,7 +214,7 @@ fn bind(
         Ok(found)
     };
     match kind {
-        "" => Ok(()),
+        "" if reference.is_null() => Ok(()),
         "Pod" => {
             let pod = find("pods", target.namespace)?;
             if meta::text(&pod, "spec.serviceAccountName") != target.name {

@@ -4,7 +4,7 @@
 mod families;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
@@ -215,13 +215,28 @@ impl Registry {
             return Err(Status::invalid(resource, &name, &[error]));
         }
         if wants_ports(new) {
-            for port in new["spec"]["ports"].as_array_mut().into_iter().flatten() {
-                if port["nodePort"].as_u64().unwrap_or(0) == 0 {
-                    let free = self.free_port(&used)?;
-                    used.insert(free);
-                    allocation.taken.push((port_key(free), owner.to_owned()));
-                    port["nodePort"] = json!(free);
+            let ports = skiff_json_path::list_mut(new, "spec.ports");
+            let asked = |port: &Value| {
+                u16::try_from(port["nodePort"].as_u64()?)
+                    .ok()
+                    .filter(|asked| *asked != 0)
+            };
+            let mut by_port: BTreeMap<_, _> = ports
+                .iter()
+                .rev()
+                .filter_map(|port| Some((port["port"].as_u64(), asked(port)?)))
+                .collect();
+            for port in ports.iter_mut().filter(|port| asked(port).is_none()) {
+                // The protocols of one port share a node port. As in Kubernetes, only in a new Service.
+                if let (None, Some(shared)) = (old, by_port.get(&port["port"].as_u64())) {
+                    port["nodePort"] = json!(shared);
+                    continue;
                 }
+                let free = self.free_port(&used)?;
+                used.insert(free);
+                by_port.insert(port["port"].as_u64(), free);
+                allocation.taken.push((port_key(free), owner.to_owned()));
+                port["nodePort"] = json!(free);
             }
         }
         if wants_health_port(new) && health_port_of(new).is_none() {

@@ -300,7 +300,8 @@ mod tests {
 
     #[test]
     fn zero_values_of_pointers_and_required_counts_read_back() {
-        let template = json!({"metadata": {}, "spec": {"hostUsers": false, "runtimeClassName": ""}});
+        let template =
+            json!({"metadata": {}, "spec": {"containers": null, "hostUsers": false, "runtimeClassName": ""}});
         let job = json!({"suspend": false, "backoffLimit": 0, "parallelism": 0, "template": template});
         for (version, kind, mut object) in [
             (
@@ -326,7 +327,7 @@ mod tests {
                 "apps/v1",
                 "DaemonSet",
                 json!({
-                "spec": {"template": template, "updateStrategy": {"rollingUpdate": {"maxSurge": 0}}},
+                "spec": {"selector": null, "template": template, "updateStrategy": {"rollingUpdate": {"maxSurge": 0}}},
                 "status": {"currentNumberScheduled": 0, "desiredNumberScheduled": 0, "numberMisscheduled": 0,
                     "numberReady": 0}}),
             ),

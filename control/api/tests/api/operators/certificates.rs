@@ -126,7 +126,12 @@ async fn each_subresource_writes_its_own_part_for_the_signers_that_a_role_names(
         let created = create(&jane, REQUESTS, forged).await?;
         let spec = &created["spec"];
         assert_eq!(
-            json!([spec["username"], spec["groups"], spec["extra"], created["status"]]),
+            json!([
+                spec["username"],
+                spec["groups"],
+                spec["extra"]["scope"],
+                created["status"]
+            ]),
             json!(["jane", ["dev", "system:authenticated"], null, {}])
         );
     }

@@ -152,11 +152,11 @@ async fn a_strict_apply_names_the_unknown_or_duplicate_field_of_a_custom_resourc
     establish(&admin, definition("Widget", json!([version("v1", true, spec)]))).await?;
     let path = "/apis/example.com/v1/namespaces/default/widgets/w?fieldManager=m&fieldValidation=Strict";
     for (rest, code, expected) in [
-        ("extra: 1", 400, ".extra: field not declared in schema"),
-        ("  extra: 1", 400, ".metadata.extra: field not declared in schema"),
+        ("extra: 1", 500, ".extra: field not declared in schema"),
+        ("  extra: 1", 500, ".metadata.extra: field not declared in schema"),
         (
             "spec: {template: {metadata: {extra: 1}}}",
-            400,
+            500,
             ".spec.template.metadata.extra: field not declared",
         ),
         (

@@ -94,7 +94,13 @@ async fn every_kind_is_served_as_it_was() -> anyhow::Result<()> {
     for (path, response) in entries("responses.txt") {
         let answer = admin.get(&path).await?;
         assert_eq!(answer.code, 200, "{path}: {:?}", answer.body);
-        assert_eq!(without_revision(&answer.body), without_revision(&response));
+        let [got, expected] = [&answer.body[..], &response[..]].map(without_revision);
+        if path.starts_with("/apis/events.k8s.io/") {
+            // It is converted, and so encoded again.
+            assert_eq!(got.parse::<Value>()?, expected.parse::<Value>()?);
+        } else {
+            assert_eq!(got, expected);
+        }
     }
     cluster.stop().await;
     Ok(())
@@ -117,7 +123,16 @@ async fn every_kind_is_stored_as_it_was() -> anyhow::Result<()> {
             let (key, value) = (str::from_utf8(&event.entry.key)?, &event.entry.value);
             assert!(event.deleted, "{key}");
             if key.starts_with("/registry/") && key != SECRET {
-                assert_eq!(without_revision(value), without_revision(&golden[key]));
+                let mut expected = without_revision(&golden[key]);
+                // The last state of a pod shows that it is being deleted.
+                if key.starts_with("/registry/core/pods/") {
+                    let time = &serde_json::from_slice::<Value>(value)?["metadata"]["deletionTimestamp"];
+                    let marked = format!(
+                        r#""deletionGracePeriodSeconds":0,"deletionTimestamp":{time},"generation":2"#
+                    );
+                    expected = expected.replace(r#""generation":1"#, &marked);
+                }
+                assert_eq!(without_revision(value), expected);
             }
             seen += 1;
         }

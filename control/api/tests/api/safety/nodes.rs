@@ -40,6 +40,7 @@ async fn a_node_reads_only_the_volumes_of_its_pods() -> anyhow::Result<()> {
     let node = node(&cluster)?;
     let mut pod = pod("p", "n1");
     pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "mine"}}]);
+    pod["spec"]["resourceClaims"] = json!([{"name": "a", "resourceClaimTemplateName": "t"}]);
     create(&admin, &format!("{DEFAULT}/pods"), pod).await?;
     for (name, code) in [("mine", 200), ("other", 403)] {
         let volume = json!({"metadata": {"name": name}, "spec": {"capacity": {"storage": "1Gi"}, "hostPath": {"path": "/x"},

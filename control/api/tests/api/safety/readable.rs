@@ -261,6 +261,9 @@ async fn run_case(
     if !creates {
         let (code, created) = api.send("POST", &collection, JSON, object.to_string()).await?;
         anyhow::ensure!(code == 201, "{created}");
+        if method == "PUT" {
+            object["metadata"]["resourceVersion"] = created["metadata"]["resourceVersion"].clone();
+        }
         if method == "PUT" && kind == "Pod" {
             object["spec"] = created["spec"].clone();
         }

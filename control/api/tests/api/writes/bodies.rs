@@ -198,8 +198,8 @@ async fn options_that_make_no_sense_are_refused_by_name() -> anyhow::Result<()> 
             format!("{maps}/a?fieldManager=me"),
             "application/apply-patch+yaml",
             json!({"apiVersion": "v1", "kind": "ConfigMap", "dat": {"k": "w"}}).to_string(),
-            400,
-            "failed to create typed patch object (default/a; v1, Kind=ConfigMap): .dat: field not declared in schema",
+            500,
+            "failed to create typed patch object (/; /v1, Kind=ConfigMap): .dat: field not declared in schema",
         ),
         (
             "PUT",

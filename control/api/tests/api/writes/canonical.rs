@@ -82,13 +82,13 @@ async fn zero_values_sent_again_by_any_verb_write_nothing() -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_applied_zero_conflicts_only_where_it_changes_the_value() -> anyhow::Result<()> {
+async fn an_applied_zero_conflicts_with_any_other_owner() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.admin()?;
-    apply(&admin, "first", &manifest()).await?;
-    let (code, shared) = apply(&admin, "second", &manifest()).await?;
-    assert_eq!((code, &shared["metadata"]["generation"]), (200, &json!(1)));
-    assert_eq!(apply(&admin, "first", &manifest()).await?.1, shared);
+    let (_, made) = apply(&admin, "first", &manifest()).await?;
+    // The stored object lacks the field, so Kubernetes sees a change.
+    assert_eq!(apply(&admin, "second", &manifest()).await?.0, 409);
+    assert_eq!(apply(&admin, "first", &manifest()).await?.1, made);
 
     let pause = json!({"spec": {"paused": true}});
     admin.patch(&format!("{DEPLOYMENTS}/web"), MERGE, &pause).await?;

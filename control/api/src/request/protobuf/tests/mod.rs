@@ -39,7 +39,7 @@ fn zero_replicas_are_a_value_and_zero_min_ready_seconds_are_not() {
     let body = envelope("apps/v1", "Deployment", &bytes(2, &spec));
     assert_eq!(
         decode(&body, "apps/v1", "Deployment").unwrap()["spec"],
-        json!({"replicas": 0, "strategy": {}, "template": {"metadata": {}, "spec": {}}})
+        json!({"replicas": 0, "selector": null, "strategy": {}, "template": {"metadata": {}, "spec": {"containers": null}}})
     );
 }
 
