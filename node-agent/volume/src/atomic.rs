@@ -4,12 +4,22 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
-    os::unix::fs::{PermissionsExt as _, chown, symlink},
+    fs,
+    io::{self, Read as _},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{PermissionsExt as _, chown, symlink},
+    },
     path::{Component, Path},
 };
 
+use rustix::fs::{Mode, OFlags};
+use skiff_sys::path::open_in_root;
+
 use crate::nested::is_placeholder;
+
+/// More than any API object holds.
+const MAX_READ_BYTES: u64 = 4 << 20;
 
 /// A file of a volume.
 #[derive(Debug, PartialEq, Eq)]
@@ -99,6 +109,13 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
         }
     }
     Ok(())
+}
+
+/// Reads a text file of the volume at `dir`. No link leads out of the volume.
+pub(super) fn read(dir: &Path, path: &str) -> io::Result<String> {
+    let (root, flags) = (fs::File::open(dir)?, OFlags::RDONLY | OFlags::NONBLOCK);
+    let file = open_in_root(root.as_fd(), Path::new(path), flags, Mode::empty())?;
+    io::read_to_string(fs::File::from(file).take(MAX_READ_BYTES))
 }
 
 fn same(data: &Path, files: &Files) -> bool {

@@ -113,11 +113,13 @@ async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshne
             return Ok([(part.path.clone(), file)].into());
         }
         if let Some(part) = &source.pod_certificate {
+            let dirs = context.config.dirs.pod(pod);
             let requester = Requester {
                 client: &context.node.client,
                 node: &context.node.name,
                 pod,
                 source: part,
+                pod_dir: &dirs.data,
                 warn: &|reason, message| context.node.events.pod(pod, None, true, reason, message),
             };
             let now = jiff::Timestamp::now();

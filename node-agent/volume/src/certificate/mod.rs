@@ -1,7 +1,7 @@
 //! The `podCertificate` source of a projected volume.
 //!
 //! Nothing runs in the background. A source advances when its files are collected: at each attempt to set the volume up, and at each
-//! refresh. As in the kubelet, keys are not saved, so a restarted agent asks again, and a running pod keeps its files meanwhile.
+//! refresh. Like the kubelet, a restarted agent asks again. Meanwhile it serves the files that are in the volume.
 //!
 //! ```text
 //! Idle ──no certificate, or refresh due──► Asking ──denied or failed──► Refused
@@ -16,15 +16,16 @@ mod tests;
 use std::{collections::HashMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::certificates::v1::PodCertificateRequestStatus;
+use k8s_openapi::api::{certificates::v1::PodCertificateRequestStatus, core::v1::PodCertificateProjection};
 use parking_lot::Mutex;
 use pem::{EncodeConfig, LineEnding, Pem};
 use skiff_error_chain::chain;
-use skiff_pod_spec::pod;
+use skiff_pod_spec::{dirs::SCRATCH, path, pod};
+use skiff_tasks::offload::on_path;
 
 use self::key::Key;
 pub(crate) use self::{key::KeyError, request::Requester};
-use crate::error::Error;
+use crate::{atomic, error::Error};
 
 /// The time after `beginRefreshAt` from which a refresh is reported as overdue.
 const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
@@ -68,8 +69,8 @@ pub struct Refusal {
 
 /// A key and its certificate chain, in PEM.
 struct Credential {
-    key: String,
-    chain: String,
+    /// Paths and contents.
+    files: Vec<(String, String)>,
     refresh_at: Timestamp,
     expires_at: Timestamp,
 }
@@ -89,7 +90,12 @@ impl Certificates {
         let uid = pod::uid(requester.pod).to_owned();
         let sources = Arc::clone(self.pods.lock().entry(uid).or_default());
         let mut sources = sources.lock().await;
-        let source = sources.entry((volume.to_owned(), index)).or_default();
+        let id = (volume.to_owned(), index);
+        if !sources.contains_key(&id) {
+            let issued = Credential::restore(requester, volume, now).await;
+            sources.entry(id.clone()).or_default().issued = issued;
+        }
+        let source = sources.entry(id).or_default();
         let failure = source.advance(requester, now).await.err();
         let Some(issued) = &source.issued else {
             return Err(failure.unwrap_or(Error::NotIssued));
@@ -105,14 +111,7 @@ impl Certificates {
                 format!("PodCertificate refresh overdue{cause}"),
             );
         }
-        let paths = requester.source;
-        let files = [
-            (&paths.credential_bundle_path, issued.key.clone() + &issued.chain),
-            (&paths.key_path, issued.key.clone()),
-            (&paths.certificate_chain_path, issued.chain.clone()),
-        ];
-        let files = files.map(|(path, text)| (path.clone().unwrap_or_default(), text));
-        Ok(files.into_iter().filter(|(path, _)| !path.is_empty()).collect())
+        Ok(issued.files.clone())
     }
 
     /// Drops the keys of a pod that is gone.
@@ -147,7 +146,7 @@ impl Source {
         match status.conditions.iter().flatten().next() {
             None => Ok(()),
             Some(condition) if condition.type_ == "Issued" => {
-                self.issued = Some(Credential::new(key, status));
+                self.issued = Some(Credential::new(requester.source, key, status));
                 self.state = State::Idle;
                 Ok(())
             }
@@ -165,9 +164,38 @@ impl Source {
     }
 }
 
+/// Returns the paths of the bundle, the key and the chain.
+fn paths(source: &PodCertificateProjection) -> [Option<String>; 3] {
+    [
+        &source.credential_bundle_path,
+        &source.key_path,
+        &source.certificate_chain_path,
+    ]
+    .map(|name| {
+        name.as_deref()
+            .filter(|name| !name.is_empty())
+            .map(path::relative)
+    })
+}
+
 impl Credential {
+    /// Reads the files that an earlier agent wrote, if all are there. Their times are not saved, so a refresh is due at once.
+    async fn restore(requester: &Requester<'_>, volume: &str, now: Timestamp) -> Option<Self> {
+        let dir = requester.pod_dir.join(SCRATCH).join(volume);
+        let names = paths(requester.source);
+        let read_all = move || {
+            let read = |name: String| atomic::read(&dir, &name).ok().map(|text| (name, text));
+            names.into_iter().flatten().map(read).collect::<Option<Vec<_>>>()
+        };
+        Some(Self {
+            files: on_path(requester.pod_dir, read_all).await?,
+            refresh_at: now,
+            expires_at: Timestamp::MAX,
+        })
+    }
+
     /// Keeps the certificates without the text and headers around them. The API server has validated the status.
-    fn new(key: &Key, status: PodCertificateRequestStatus) -> Self {
+    fn new(source: &PodCertificateProjection, key: &Key, status: PodCertificateRequestStatus) -> Self {
         let blocks = status
             .certificate_chain
             .iter()
@@ -175,9 +203,11 @@ impl Credential {
             .flatten();
         let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
         let encode = |block: Pem| pem::encode_config(&Pem::new("CERTIFICATE", block.contents()), config);
+        let chain: String = blocks.map(encode).collect();
+        let texts = [key.pem.clone() + &chain, key.pem.clone(), chain];
+        let files = paths(source).into_iter().zip(texts);
         Self {
-            key: key.pem.clone(),
-            chain: blocks.map(encode).collect(),
+            files: files.filter_map(|(name, text)| Some((name?, text))).collect(),
             refresh_at: status.begin_refresh_at.map_or(Timestamp::MAX, |time| time.0),
             expires_at: status.not_after.map_or(Timestamp::MAX, |time| time.0),
         }

@@ -1,5 +1,7 @@
 //! Creates and reads the PodCertificateRequests of one `podCertificate` source.
 
+use std::path::Path;
+
 use k8s_openapi::{
     ByteString,
     api::{
@@ -21,6 +23,8 @@ pub(crate) struct Requester<'a> {
     pub client: &'a Client,
     pub node: &'a str,
     pub pod: &'a Pod,
+    /// The pod's data directory.
+    pub pod_dir: &'a Path,
     pub source: &'a PodCertificateProjection,
     /// Records a warning event on the pod, with a reason and a message.
     pub warn: &'a (dyn Fn(&str, String) + Sync),

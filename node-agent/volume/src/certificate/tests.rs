@@ -8,11 +8,22 @@ use super::*;
 const CHAIN: &str = "-----BEGIN CERTIFICATE-----\nYQ==\n-----END CERTIFICATE-----\n";
 
 /// A source, and an API server that names requests by their index.
-#[derive(Default)]
 struct Fixture {
+    pod_dir: tempfile::TempDir,
     certificates: Certificates,
     requests: Arc<Mutex<Vec<Value>>>,
     events: Mutex<Vec<String>>,
+}
+
+impl Default for Fixture {
+    fn default() -> Self {
+        Self {
+            pod_dir: tempfile::tempdir().unwrap(),
+            certificates: Certificates::default(),
+            requests: Arc::default(),
+            events: Mutex::default(),
+        }
+    }
 }
 
 async fn serve(
@@ -46,6 +57,7 @@ impl Fixture {
             client: &Client::new(service, "default"),
             node: "node",
             pod: &from_value(json!({"metadata": {"namespace": "n", "name": "p", "uid": "u"}})).unwrap(),
+            pod_dir: self.pod_dir.path(),
             source: &from_value(source).unwrap(),
             warn: &|reason, _| self.events.lock().push(reason.to_owned()),
         };
@@ -112,4 +124,19 @@ async fn a_failed_refresh_keeps_the_files_and_is_reported() {
         *fixture.events.lock(),
         ["Failed", "CertificateOverdueForRefresh", "CertificateExpired"]
     );
+}
+
+#[tokio::test]
+async fn the_files_of_an_earlier_agent_are_served_until_the_signer_answers() {
+    let fixture = Fixture::default();
+    let dir = fixture.pod_dir.path().join(SCRATCH).join("v");
+    std::fs::create_dir_all(&dir).unwrap();
+    let files = ["b", "k", "c"].map(|name| (name.to_owned(), atomic::File::new(name.into(), 0o600)));
+    atomic::write(&dir, &files.into(), None).unwrap();
+    for minute in [0, 11] {
+        assert_eq!(fixture.files(minute).await.unwrap(), ["b", "k", "c"]);
+    }
+    assert_eq!(*fixture.events.lock(), ["CertificateOverdueForRefresh"]);
+    fixture.answer(0, "Issued");
+    assert_eq!(fixture.files(12).await.unwrap()[2], CHAIN);
 }
