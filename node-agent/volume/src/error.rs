@@ -41,6 +41,13 @@ pub enum Error {
     NoTrustBundle(String),
     #[error("credential bundle is not issued yet")]
     NotIssued,
+    #[error("skiff supports at most {0} podCertificate sources in a pod")]
+    TooManyCertificates(usize),
+    #[error("the PodCertificateRequest was deleted")]
+    RequestDeleted,
+    /// Repeats the text of the last failure until the next attempt.
+    #[error("{0}")]
+    CertificateBackoff(String),
     #[error(transparent)]
     CertificateRefused(#[from] Refusal),
     #[error(transparent)]

@@ -13,7 +13,7 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{certificates::v1::PodCertificateRequestStatus, core::v1::PodCertificateProjection};
@@ -29,6 +29,10 @@ use crate::{atomic, error::Error};
 
 /// The time after `beginRefreshAt` from which a refresh is reported as overdue.
 const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
+/// Each source costs the node a key, and the API server a read at every attempt. Kubernetes has no limit.
+const MAX_SOURCES_PER_POD: usize = 16;
+const FIRST_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 /// The certificates of a node's pods.
 #[derive(Default)]
@@ -44,6 +48,15 @@ type Sources = HashMap<(String, usize), Source>;
 struct Source {
     issued: Option<Credential>,
     state: State,
+    /// Stays until a request is read, so that requests which keep vanishing back off too.
+    failure: Option<Failure>,
+}
+
+/// The latest failed attempt of a source.
+struct Failure {
+    at: Timestamp,
+    delay: Duration,
+    message: String,
 }
 
 #[derive(Default)]
@@ -92,11 +105,14 @@ impl Certificates {
         let mut sources = sources.lock().await;
         let id = (volume.to_owned(), index);
         if !sources.contains_key(&id) {
+            if sources.len() >= MAX_SOURCES_PER_POD {
+                return Err(Error::TooManyCertificates(MAX_SOURCES_PER_POD));
+            }
             let issued = Credential::restore(requester, volume, now).await;
             sources.entry(id.clone()).or_default().issued = issued;
         }
         let source = sources.entry(id).or_default();
-        let failure = source.advance(requester, now).await.err();
+        let failure = source.advance_with_backoff(requester, now).await.err();
         let Some(issued) = &source.issued else {
             return Err(failure.unwrap_or(Error::NotIssued));
         };
@@ -121,6 +137,24 @@ impl Certificates {
 }
 
 impl Source {
+    async fn advance_with_backoff(&mut self, requester: &Requester<'_>, now: Timestamp) -> Result<(), Error> {
+        if let Some(last) = &self.failure
+            && now.duration_since(last.at).unsigned_abs() < last.delay
+        {
+            return Err(Error::CertificateBackoff(last.message.clone()));
+        }
+        let result = self.advance(requester, now).await;
+        if let Err(error) = &result {
+            let doubled = |last: &Failure| skiff_backoff::doubled(last.delay, MAX_BACKOFF);
+            self.failure = Some(Failure {
+                at: now,
+                delay: self.failure.as_ref().map_or(FIRST_BACKOFF, doubled),
+                message: chain(error),
+            });
+        }
+        result
+    }
+
     async fn advance(&mut self, requester: &Requester<'_>, now: Timestamp) -> Result<(), Error> {
         let is_due = self.issued.as_ref().is_none_or(|issued| issued.refresh_at <= now);
         if is_due && matches!(self.state, State::Idle) {
@@ -138,9 +172,13 @@ impl Source {
         };
         // Another request may have taken the name.
         let Some(found) = found.filter(|found| found.spec.stub_pkc_s10_request.0 == key.stub_request) else {
+            if request.take().is_some() {
+                return Err(Error::RequestDeleted);
+            }
             *request = Some(requester.create(key).await?);
             return Ok(());
         };
+        self.failure = None;
         let status = found.status.unwrap_or_default();
         // The API server allows one condition: Issued, Denied or Failed.
         match status.conditions.iter().flatten().next() {

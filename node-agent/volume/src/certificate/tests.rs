@@ -50,6 +50,10 @@ async fn serve(
 impl Fixture {
     /// Returns the bundle, the key and the chain at a minute after the epoch.
     async fn files(&self, minute: i64) -> Result<Vec<String>, String> {
+        self.files_of(0, minute * 60).await
+    }
+
+    async fn files_of(&self, index: usize, second: i64) -> Result<Vec<String>, String> {
         let requests = Arc::clone(&self.requests);
         let service = tower::service_fn(move |request| serve(Arc::clone(&requests), request));
         let source = json!({"keyType": "ED25519", "credentialBundlePath": "b", "keyPath": "k", "certificateChainPath": "c"});
@@ -61,8 +65,8 @@ impl Fixture {
             source: &from_value(source).unwrap(),
             warn: &|reason, _| self.events.lock().push(reason.to_owned()),
         };
-        let now = Timestamp::from_second(minute * 60).unwrap();
-        match self.certificates.files(&requester, "v", 0, now).await {
+        let now = Timestamp::from_second(second).unwrap();
+        match self.certificates.files(&requester, "v", index, now).await {
             Ok(files) => Ok(files.into_iter().map(|(_, text)| text).collect()),
             Err(error) => Err(error.to_string()),
         }
@@ -101,9 +105,10 @@ async fn a_deleted_request_is_repeated_and_a_denied_one_is_not() {
     fixture.files(0).await.unwrap_err();
     fixture.requests.lock().clear();
     fixture.files(0).await.unwrap_err();
+    fixture.files(1).await.unwrap_err();
     fixture.answer(0, "Denied");
-    for _ in 0..2 {
-        let error = fixture.files(0).await.unwrap_err();
+    for minute in [1, 1, 2] {
+        let error = fixture.files(minute).await.unwrap_err();
         assert!(error.contains("permanently denied: reason=\"Why\""), "{error}");
         fixture.requests.lock().clear();
     }
@@ -139,4 +144,29 @@ async fn the_files_of_an_earlier_agent_are_served_until_the_signer_answers() {
     assert_eq!(*fixture.events.lock(), ["CertificateOverdueForRefresh"]);
     fixture.answer(0, "Issued");
     assert_eq!(fixture.files(12).await.unwrap()[2], CHAIN);
+}
+
+#[tokio::test]
+async fn failed_requests_are_repeated_with_backoff() {
+    let fixture = Fixture::default();
+    let mut created = Vec::new();
+    for second in 0..40 {
+        fixture.files_of(0, second).await.unwrap_err();
+        if fixture.requests.lock().pop().is_some() {
+            created.push(second);
+        }
+    }
+    // Each loss is noticed a second later.
+    assert_eq!(created, [0, 3, 8, 17, 34]);
+}
+
+#[tokio::test]
+async fn a_source_beyond_the_limit_makes_no_request() {
+    let fixture = Fixture::default();
+    for index in 0..MAX_SOURCES_PER_POD {
+        fixture.files_of(index, 0).await.unwrap_err();
+    }
+    let error = fixture.files_of(MAX_SOURCES_PER_POD, 0).await.unwrap_err();
+    assert!(error.contains("at most 16"), "{error}");
+    assert_eq!(fixture.requests.lock().len(), MAX_SOURCES_PER_POD);
 }
