@@ -73,7 +73,14 @@ impl Controller {
                 e.labels().get(MANAGED_BY).is_some_and(|m| m == MANAGER)
                     || self.abandoned.lock().contains(e.uid())
             };
-            if let Some(endpoints) = existing.filter(is_due) {
+            // The cache may not show yet that the Service was created again. Nothing could restore a user's Endpoints.
+            if let Some(endpoints) = existing.filter(is_due)
+                && self
+                    .client
+                    .live::<Service>(&key.namespace, &key.name)
+                    .await?
+                    .is_none()
+            {
                 self.client.delete(&*endpoints, DeleteOptions::default()).await?;
             }
             return Ok(None);
@@ -217,5 +224,30 @@ fn address(backend: &Backend) -> EndpointAddress {
             uid: pod.metadata.uid.clone(),
             ..ObjectReference::default()
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{Api, machinery::Recorder, testing::Cluster};
+
+    #[tokio::test(start_paused = true)]
+    async fn endpoints_stay_if_only_the_cache_lacks_their_service() {
+        let cluster = Cluster::new();
+        let object = json!({"metadata": {"namespace": "default", "name": "web"}});
+        cluster.api.put::<Service>(object.clone());
+        let endpoints = cluster.api.put::<Endpoints>(object);
+        // No watch feeds these caches.
+        let (api, caches): (Arc<dyn Api>, _) = (cluster.api.clone(), Arc::new(Caches::default()));
+        caches.endpoints.written(&json!(endpoints)).unwrap();
+        assert!(caches.endpoints.get_key(&endpoints.key()).is_some());
+        let recorder = Recorder::new(cluster.clock.clone());
+        let controller = Controller::new(Client::new(MANAGER, api, caches, recorder, cluster.clock.clone()));
+        controller.abandoned.lock().insert(endpoints.uid().to_owned());
+        controller.reconcile(endpoints.key()).await.unwrap();
+        assert_eq!(cluster.api.all::<Endpoints>().len(), 1);
     }
 }
