@@ -1,7 +1,12 @@
 //! `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf` of a pod. Source: Kubernetes, "DNS for Services and Pods" and
 //! "Adding entries to Pod /etc/hosts".
 
-use std::{fs, io, net::IpAddr, path::Path};
+use std::{
+    fs,
+    io::{self, Read as _},
+    net::IpAddr,
+    path::Path,
+};
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_pod_network::PodAddress;
@@ -70,12 +75,23 @@ fn full_name(pod: &Pod, short: &str, cluster_domain: &str) -> Option<String> {
 /// Writes the files. `ip` is `None` for pods on the host's network.
 pub(crate) fn write(dir: &Path, pod: &Pod, ip: Option<PodAddress>, cluster: &Cluster<'_>) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    fs::write(dir.join("etc-hosts"), hosts(pod, ip, cluster))?;
-    fs::write(
-        dir.join("etc-hostname"),
-        format!("{}\n", hostname(pod, cluster.node_name, cluster.domain)),
+    write_if_changed(&dir.join("etc-hosts"), &hosts(pod, ip, cluster))?;
+    write_if_changed(
+        &dir.join("etc-hostname"),
+        &format!("{}\n", hostname(pod, cluster.node_name, cluster.domain)),
     )?;
-    fs::write(dir.join("resolv.conf"), resolv_conf(pod, cluster))
+    write_if_changed(&dir.join("resolv.conf"), &resolv_conf(pod, cluster))
+}
+
+/// An adopted pod has the file bind-mounted, so it would miss a rename, and sees an empty file during a write.
+fn write_if_changed(path: &Path, text: &str) -> io::Result<()> {
+    // The pod can make the file any size.
+    let limit = text.len() as u64 + 1;
+    let existing = fs::File::open(path).and_then(|file| io::read_to_string(file.take(limit)));
+    if existing.is_ok_and(|existing| existing == text) {
+        return Ok(());
+    }
+    fs::write(path, text)
 }
 
 fn hosts(pod: &Pod, ip: Option<PodAddress>, cluster: &Cluster<'_>) -> String {
@@ -224,6 +240,8 @@ fn resolv_conf(pod: &Pod, cluster: &Cluster<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use serde_json::json;
 
     use super::*;
@@ -241,6 +259,23 @@ mod tests {
             host_hosts: "127.0.0.1 localhost\n",
             node_name: "node",
         }
+    }
+
+    #[test]
+    fn only_changed_files_are_written_again() {
+        let (dir, pod) = (tempfile::tempdir().unwrap(), pod(json!({"containers": []})));
+        let write_with = |ip: &str| write(dir.path(), &pod, Some(ip.parse().unwrap()), &cluster()).unwrap();
+        write_with("10.1.0.5");
+        let files = ["etc-hosts", "etc-hostname", "resolv.conf"]
+            .map(|name| fs::File::open(dir.path().join(name)).unwrap());
+        for file in &files {
+            file.set_modified(UNIX_EPOCH).unwrap();
+        }
+        let is_written = |file: &fs::File| file.metadata().unwrap().modified().unwrap() != UNIX_EPOCH;
+        write_with("10.1.0.5");
+        assert_eq!(files.each_ref().map(is_written), [false; 3]);
+        write_with("10.1.0.6");
+        assert_eq!(files.each_ref().map(is_written), [true, false, false]);
     }
 
     #[test]
