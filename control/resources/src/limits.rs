@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     kinds::pod::resources::{self, Amounts, amounts},
     quantity::Quantity,
+    validate::quantity::{exceeds, whole_bytes},
     value::{entries, get, get_mut, list, list_mut, make_object, text},
 };
 
@@ -120,7 +121,10 @@ pub fn check_claim<R: Borrow<Value>>(claim: &Value, ranges: &[R]) -> Vec<String>
                 let usage = format!("{word} {name} usage per {KIND} is {bound}");
                 match requests.get(&name) {
                     None => found.push(format!("{usage}.  No request is specified")),
-                    Some(request) if (too_much && *request > bound) || (!too_much && *request < bound) => {
+                    Some(request)
+                        if (too_much && exceeds(&name, *request, bound))
+                            || (!too_much && exceeds(&name, bound, *request)) =>
+                    {
                         found.push(format!("{usage}, but request is {request}"));
                     }
                     Some(_) => {}
@@ -136,10 +140,12 @@ fn check(found: &mut Vec<String>, limit: &Value, kind: &str, requests: &Amounts,
         let usage = format!("minimum {name} usage per {kind} is {bound}");
         match (requests.get(&name), limits.get(&name)) {
             (None, _) => found.push(format!("{usage}.  No request is specified")),
-            (Some(request), _) if *request < bound => {
+            (Some(request), _) if exceeds(&name, bound, *request) => {
                 found.push(format!("{usage}, but request is {request}"))
             }
-            (_, Some(limit)) if *limit < bound => found.push(format!("{usage}, but limit is {limit}")),
+            (_, Some(limit)) if exceeds(&name, bound, *limit) => {
+                found.push(format!("{usage}, but limit is {limit}"))
+            }
             _ => {}
         }
     }
@@ -147,8 +153,10 @@ fn check(found: &mut Vec<String>, limit: &Value, kind: &str, requests: &Amounts,
         let usage = format!("maximum {name} usage per {kind} is {bound}");
         match (limits.get(&name), requests.get(&name)) {
             (None, _) => found.push(format!("{usage}.  No limit is specified")),
-            (Some(limit), _) if *limit > bound => found.push(format!("{usage}, but limit is {limit}")),
-            (_, Some(request)) if *request > bound => {
+            (Some(limit), _) if exceeds(&name, *limit, bound) => {
+                found.push(format!("{usage}, but limit is {limit}"))
+            }
+            (_, Some(request)) if exceeds(&name, *request, bound) => {
                 found.push(format!("{usage}, but request is {request}"))
             }
             _ => {}
@@ -162,7 +170,8 @@ fn check(found: &mut Vec<String>, limit: &Value, kind: &str, requests: &Amounts,
             (_, None) => found.push(format!("{usage}, but no limit is specified or limit is 0")),
             (Some(request), Some(limit)) => {
                 let ratio = limit.ratio(request);
-                if ratio > bound.ratio(Quantity::units(1)) {
+                let rounded = whole_bytes(&name, limit).ratio(whole_bytes(&name, request));
+                if ratio.min(rounded) > bound.ratio(Quantity::units(1)) {
                     found.push(format!("{usage}, but provided ratio is {ratio:.6}"));
                 }
             }
@@ -234,6 +243,19 @@ mod tests {
                 "cpu max limit to request ratio per Pod is 2, but provided ratio is 4.000000",
             ]
         );
+    }
+
+    #[test]
+    fn a_bound_that_was_stored_rounded_admits_the_same_quantity() {
+        for (kind, name) in [("Container", "memory"), ("PersistentVolumeClaim", "storage")] {
+            let ranges = [range(json!({"type": kind, "min": {name: "1181116007"}}))];
+            for (amount, expected) in [("1.1Gi", 0), ("1181116006", 1)] {
+                let user = json!({"resources": {"requests": {name: amount}}});
+                let mut found = check_pod(&json!({"spec": {"containers": [user]}}), &ranges);
+                found.extend(check_claim(&json!({"spec": user}), &ranges));
+                assert_eq!(found.len(), expected, "{kind} {amount}");
+            }
+        }
     }
 
     #[test]

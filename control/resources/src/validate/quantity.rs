@@ -21,6 +21,24 @@ pub fn amount(errors: &mut Errors, path: &Path<'_>, value: &Value) -> Option<Qua
     Some(quantity)
 }
 
+/// Rounds memory and storage up to whole bytes, for a comparison. Releases up to 0.2.0 stored `1.1Gi` that way, and it must still equal
+/// the exact `1.1Gi` of a manifest. They rounded nothing below 1Ki.
+pub(crate) fn whole_bytes(name: &str, amount: Quantity) -> Quantity {
+    if matches!(name, "memory" | "ephemeral-storage" | "storage")
+        && !amount.is_whole()
+        && amount.to_units() > 1024
+    {
+        Quantity::units(amount.to_units())
+    } else {
+        amount
+    }
+}
+
+/// Whether an amount of the resource `name` is above `bound`, in [`whole_bytes`].
+pub(crate) fn exceeds(name: &str, amount: Quantity, bound: Quantity) -> bool {
+    whole_bytes(name, amount) > whole_bytes(name, bound)
+}
+
 /// Whether a container may ask for this resource by its bare name.
 pub fn is_standard_for_containers(name: &str) -> bool {
     matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-")
@@ -79,7 +97,7 @@ pub fn requirements(errors: &mut Errors, path: &Path<'_>, resources: &Value) {
                 request.to_string(),
                 &format!("must be equal to {name} limit of {limit}"),
             ),
-            Some(limit) if request > limit => errors.invalid(
+            Some(limit) if exceeds(name, request, limit) => errors.invalid(
                 &requests,
                 request.to_string(),
                 &format!("must be less than or equal to {name} limit of {limit}"),

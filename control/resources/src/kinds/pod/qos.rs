@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::{
     quantity::Quantity,
+    validate::quantity::whole_bytes,
     value::{entries, get, list},
 };
 
@@ -56,7 +57,7 @@ fn counts(name: &str) -> bool {
 fn sum(resources: &Value, field: &str, into: &mut BTreeMap<String, Quantity>) -> usize {
     let mut found = 0;
     for (name, amount) in entries(resources, field).filter(|(name, _)| counts(name)) {
-        let Ok(amount) = Quantity::from_value(amount) else {
+        let Ok(amount) = Quantity::from_value(amount).map(|amount| whole_bytes(name, amount)) else {
             continue;
         };
         if amount > Quantity::ZERO {

@@ -111,7 +111,10 @@ fn pod_resources(errors: &mut Errors, path: &Path<'_>, resources: &Value) {
 fn covers_containers(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let needed = pod_requests(spec);
     for (name, request) in amounts(get(spec, "resources.requests")) {
-        if let Some(sum) = needed.get(&name).filter(|sum| **sum > request) {
+        if let Some(sum) = needed
+            .get(&name)
+            .filter(|sum| quantity::exceeds(&name, **sum, request))
+        {
             let detail = format!("must be greater than or equal to aggregate container requests of {sum}");
             errors.invalid(&path.field("requests").key(&name), request.to_string(), &detail);
         }
@@ -119,7 +122,10 @@ fn covers_containers(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let limits = amounts(get(spec, "resources.limits"));
     fields::each(errors, path, spec, "containers", |errors, path, container| {
         for (name, own) in amounts(get(container, "resources.limits")) {
-            if let Some(limit) = limits.get(&name).filter(|limit| own > **limit) {
+            if let Some(limit) = limits
+                .get(&name)
+                .filter(|limit| quantity::exceeds(&name, own, **limit))
+            {
                 let detail = format!("must be less than or equal to pod limits of {limit}");
                 errors.invalid(&path.key(&name).field("limits"), own.to_string(), &detail);
             }
