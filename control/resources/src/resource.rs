@@ -95,7 +95,17 @@ impl Resource {
             // Custom resources ratchet by their schema, and a transition rule may refuse an unchanged value.
             return self.strategy.validate_update(part, new, old);
         }
-        ratchet::update(&*self.strategy, part, new, old)
+        let mut errors = ratchet::update(&*self.strategy, part, new, old);
+        errors.retain(|error| error.field != "metadata.generateName" || !self.may_update_name_prefix(new));
+        errors
+    }
+
+    /// Whether `generateName` is valid after an update because Kubernetes applies the name rule of this kind only to a create.
+    fn may_update_name_prefix(&self, new: &Value) -> bool {
+        matches!(
+            &*self.kind,
+            "CronJob" | "Deployment" | "PodTemplate" | "StatefulSet"
+        ) && crate::validate::meta::path_prefix(text(new, "metadata.generateName")).is_empty()
     }
 
     /// Whether a new pod or workload has only faults that it inherits from `owner`, a stored object of the resource `of`.
@@ -128,6 +138,10 @@ impl Resource {
         if self.custom.is_some() {
             let known: std::collections::HashSet<_> = self.warnings(part, old).into_iter().collect();
             warnings.retain(|warning| !known.contains(warning));
+        }
+        if self.is("", "pods") {
+            // Kubernetes has none for a pod's update. A new ephemeral container may still use a field that skiff lacks.
+            warnings.retain(|warning| warning.contains("skiff"));
         }
         warnings.retain(|warning| {
             !warning.starts_with("metadata.name:") && !warning.starts_with("spec.addressType:")

@@ -154,6 +154,8 @@ pub(super) fn workload(errors: &mut Errors, object: &Value, kind: &str) {
     let at = path.field("selector");
     let selector = get(spec, "selector");
     match selector {
+        // Refused below, because it does not match the template.
+        None if kind == "DaemonSet" => {}
         None => errors.required(&at, ""),
         Some(found) => {
             labels::selector(errors, &at, selector);
@@ -222,6 +224,7 @@ pub(super) fn workload_update(
     if part == Part::Status {
         metadata::status_update(&mut errors, new, old);
         status(&mut errors, new, counts);
+        collision_count(&mut errors, new, old);
         return errors.into_vec();
     }
     metadata::update(&mut errors, new, old);
@@ -250,12 +253,14 @@ fn status(errors: &mut Errors, object: &Value, fields: &[&str]) {
         if *field == "replicas" || *field == "unavailableReplicas" {
             continue;
         }
-        if let Some(part) = number(field).filter(|n| *n > total) {
+        let part = number(field).unwrap_or_default();
+        if part > total {
             errors.invalid(&path.field(field), part, "cannot be greater than status.replicas");
         }
     }
     let ready = number("readyReplicas").unwrap_or_default();
-    if let Some(available) = number("availableReplicas").filter(|n| *n > ready) {
+    let available = number("availableReplicas").unwrap_or_default();
+    if available > ready {
         errors.invalid(
             &path.field("availableReplicas"),
             available,

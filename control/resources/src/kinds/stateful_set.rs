@@ -5,9 +5,7 @@ use std::collections::HashSet;
 use serde_json::{Value, json};
 
 use super::{
-    deployment::{
-        CONTAINERS, IMAGES, SCALE, at_most_100_percent, collision_count, is_zero, workload, workload_update,
-    },
+    deployment::{CONTAINERS, IMAGES, SCALE, at_most_100_percent, is_zero, workload, workload_update},
     persistent_volume_claim::PersistentVolumeClaim,
     pod,
 };
@@ -86,35 +84,12 @@ impl Strategy for StatefulSet {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        // The name is the start of each pod's hostname.
-        metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_label);
-        let path = Path::root("spec");
-        let spec = get(object, "spec").unwrap_or(&Value::Null);
-        let policy = text(spec, "podManagementPolicy");
-        if !matches!(policy, "OrderedReady" | "Parallel") {
-            let detail = "must be 'OrderedReady' or 'Parallel'";
-            errors.invalid(&path.field("podManagementPolicy"), policy, detail);
-        }
-        if let Some(strategy) = get(spec, "updateStrategy") {
-            update_strategy(&mut errors, &path.field("updateStrategy"), strategy);
-        }
-        for field in RETENTION_FIELDS {
-            let value = get(spec, RETENTION).map_or("", |policy| text(policy, field));
-            errors.one_of(
-                &path.field(RETENTION).field(field),
-                value,
-                &["Retain", "Delete"],
-                false,
-            );
-        }
-        counter(&mut errors, &path, spec, "replicas");
-        counter(&mut errors, &path, spec, "minReadySeconds");
-        errors.not_negative(&Path::root("spec.ordinals.start"), int(spec, "ordinals.start"));
+        validate_mutable(&mut errors, object);
+        let (path, spec) = (Path::root("spec"), &object["spec"]);
         let service = text(spec, "serviceName");
         if !service.is_empty() {
             errors.invalid_each(&path.field("serviceName"), service, names::dns1123_label(service));
         }
-        workload(&mut errors, &with_claim_volumes(object), "StatefulSet");
         let mut errors = errors.into_vec();
         errors.extend(claim_template_errors(spec).take(MAX_ERRORS));
         errors
@@ -129,9 +104,7 @@ impl Strategy for StatefulSet {
                 "updatedReplicas",
                 "availableReplicas",
             ];
-            let mut errors = Errors::new();
-            collision_count(&mut errors, new, old);
-            return [workload_update(self, part, new, old, &counts), errors.into_vec()].concat();
+            return workload_update(self, part, new, old, &counts);
         }
         let mut errors = Errors::new();
         metadata::update(&mut errors, new, old);
@@ -147,7 +120,8 @@ impl Strategy for StatefulSet {
                  'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden",
             );
         }
-        [errors.into_vec(), self.validate(new)].concat()
+        validate_mutable(&mut errors, new);
+        errors.into_vec()
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -193,6 +167,35 @@ impl Strategy for StatefulSet {
     fn scale(&self) -> Option<ScalePaths<'_>> {
         Some(SCALE)
     }
+}
+
+/// Validates all but `serviceName` and the claim templates, which Kubernetes checks only on create.
+fn validate_mutable(errors: &mut Errors, object: &Value) {
+    // The name is the start of each pod's hostname.
+    metadata::object(errors, object, Scope::Namespaced, names::dns1123_label);
+    let path = Path::root("spec");
+    let spec = get(object, "spec").unwrap_or(&Value::Null);
+    let policy = text(spec, "podManagementPolicy");
+    if !matches!(policy, "OrderedReady" | "Parallel") {
+        let detail = "must be 'OrderedReady' or 'Parallel'";
+        errors.invalid(&path.field("podManagementPolicy"), policy, detail);
+    }
+    if let Some(strategy) = get(spec, "updateStrategy") {
+        update_strategy(errors, &path.field("updateStrategy"), strategy);
+    }
+    for field in RETENTION_FIELDS {
+        let value = get(spec, RETENTION).map_or("", |policy| text(policy, field));
+        errors.one_of(
+            &path.field(RETENTION).field(field),
+            value,
+            &["Retain", "Delete"],
+            false,
+        );
+    }
+    counter(errors, &path, spec, "replicas");
+    counter(errors, &path, spec, "minReadySeconds");
+    errors.not_negative(&Path::root("spec.ordinals.start"), int(spec, "ordinals.start"));
+    workload(errors, &with_claim_volumes(object), "StatefulSet");
 }
 
 fn default_update_strategy(strategy: &mut Value) {

@@ -39,11 +39,7 @@ pub fn extension_object(errors: &mut Errors, object: &Value, scope: Scope, rule:
     let metadata = get(object, "metadata").unwrap_or(&Value::Null);
     let generate = text(metadata, "generateName");
     if !generate.is_empty() {
-        // The base of a generated name may end in a dash.
-        let base = generate
-            .strip_suffix('-')
-            .map_or_else(|| generate.to_owned(), |b| format!("{b}a"));
-        errors.invalid_each(&root.field("generateName"), generate, rule(&base));
+        errors.invalid_each(&root.field("generateName"), generate, name_prefix(generate, rule));
     }
     match text(metadata, "name") {
         "" => errors.required(&root.field("name"), "name or generateName is required"),
@@ -66,6 +62,23 @@ pub fn extension_object(errors: &mut Errors, object: &Value, scope: Scope, rule:
     }
     super::counter(errors, &root, metadata, "generation");
     attachments(errors, &root, metadata);
+}
+
+/// Checks a `generateName`, which may end in a dash. Kubernetes masks the byte before that dash too.
+fn name_prefix(prefix: &str, rule: NameRule) -> Vec<String> {
+    let kept = prefix
+        .strip_suffix('-')
+        .and_then(|rest| rest.get(..rest.len().checked_sub(1)?));
+    let wrong = kept.map_or_else(|| rule(prefix), |kept| rule(&format!("{kept}a")));
+    if wrong.is_empty() || wrong == names::path_segment(prefix) {
+        return path_prefix(prefix);
+    }
+    wrong
+}
+
+/// Checks the start of a path segment, which may be `.` or `..`. This rule holds for the `generateName` of every kind.
+pub(crate) fn path_prefix(prefix: &str) -> Vec<String> {
+    names::path_segment(&format!("{prefix}a"))
 }
 
 /// The labels, annotations, owners and finalizers in `metadata`.

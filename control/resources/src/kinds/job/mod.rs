@@ -61,8 +61,10 @@ impl Strategy for Job {
         };
         set_default(spec, "podReplacementPolicy", replacement);
         default_nested(spec);
-        // A new Job has no selector yet, and inherits its labels once they are generated.
-        if has(object, "spec.selector") {
+        // A new Job has no generated selector yet, and inherits its labels once they are generated.
+        if flag(object, "spec.manualSelector")
+            || entries(object, "spec.selector.matchLabels").next().is_some()
+        {
             inherit_labels(object);
         }
     }
