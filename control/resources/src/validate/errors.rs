@@ -8,6 +8,15 @@ use crate::FieldError;
 /// The most errors that a response lists. One more is kept, to tell that there were others.
 pub const MAX_ERRORS: usize = 100;
 
+/// The path of an error that refuses the operation whatever it changes, as Kubernetes prints it.
+pub(super) const OPERATION: &str = "[]";
+const INVALID_VOLUME: &str = "the volume is invalid";
+
+/// Whether an error only follows from another one, and so is tolerated whenever that one is.
+pub(super) fn is_consequence(error: &FieldError) -> bool {
+    error.reason == "FieldValueNotFound" && error.message.ends_with(INVALID_VOLUME)
+}
+
 /// The errors found so far.
 #[derive(Debug, Default)]
 pub struct Errors(Vec<FieldError>);
@@ -115,6 +124,21 @@ impl Errors {
     /// Reports a reference to something that does not exist.
     pub fn not_found(&mut self, path: &Path<'_>, value: &str) {
         self.push("FieldValueNotFound", path, &format!("Not found: {value:?}"), "");
+    }
+
+    /// Reports the use of a volume that has errors of its own. Kubernetes treats such a volume as absent.
+    pub(crate) fn invalid_volume(&mut self, path: &Path<'_>, name: &str) {
+        self.push(
+            "FieldValueNotFound",
+            path,
+            &format!("Not found: {name:?}"),
+            INVALID_VOLUME,
+        );
+    }
+
+    /// Reports an operation that this object does not support.
+    pub(crate) fn forbidden_operation(&mut self, detail: &str) {
+        self.forbidden(&Path::root(OPERATION), detail);
     }
 
     /// Reports a value that is longer than `max` bytes.

@@ -3,7 +3,7 @@
 //! They are those with which releases up to 0.2.0 ran pods. Others are refused, because 0.1.0 stored some templates unvalidated, and a
 //! node relies on valid names, paths and resources.
 
-use super::{MAX_ERRORS, ratchet::steps};
+use super::{MAX_ERRORS, errors::is_consequence, ratchet::steps};
 use crate::FieldError;
 
 /// The fields whose faults are inherited, at any depth.
@@ -58,7 +58,7 @@ pub(crate) fn are_inherited(errors: &[FieldError], of_owner: &[FieldError]) -> b
         let is_same = |known: &FieldError| {
             known.message == error.message && steps(&known.field).last() == steps(&error.field).last()
         };
-        breaks_pod_rule(error) || is_harmless && of_owner.iter().any(is_same)
+        is_consequence(error) || breaks_pod_rule(error) || is_harmless && of_owner.iter().any(is_same)
     };
     errors.len() < MAX_ERRORS && errors.iter().all(is_inherited)
 }

@@ -7,7 +7,10 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::MAX_ERRORS;
+use super::{
+    MAX_ERRORS,
+    errors::{OPERATION, is_consequence},
+};
 use crate::{
     FieldError, Part, Strategy,
     value::{carry, same},
@@ -53,12 +56,15 @@ fn without_stored(
         *stored.entry(Fault::of(&error, old)).or_default() += 1;
     }
     errors.retain(|error| match stored.get_mut(&Fault::of(error, new)) {
-        Some(count) if *count > 0 => {
+        Some(count) if *count > 0 && error.field != OPERATION => {
             *count -= 1;
             false
         }
         _ => true,
     });
+    if errors.iter().all(is_consequence) {
+        errors.clear();
+    }
     errors
 }
 

@@ -10,6 +10,7 @@ use crate::{
     value::{entries, get, has, list_mut, set, text},
 };
 
+pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
 const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
 /// These two are followed by the name of a container.
 const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
@@ -74,12 +75,35 @@ pub(super) fn validate(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
             if value.parse::<i32>().is_err() || value != "0" && value.starts_with(['+', '0']) {
                 errors.invalid(&at, value, "must be a 32bit integer");
             }
-        } else if key == "kubernetes.io/config.mirror" && text(pod, "spec.nodeName").is_empty() {
+        } else if key == MIRROR && text(pod, "spec.nodeName").is_empty() {
             errors.invalid(
                 &at,
                 value,
                 "must set spec.nodeName if mirror pod annotation is set",
             );
+        }
+    }
+}
+
+/// Refuses changes to the AppArmor and mirror annotations of a pod.
+pub(super) fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
+    const FIELD: &str = "metadata.annotations";
+    let mut refuse = |key: &str, change: &str| {
+        let noun = match key {
+            MIRROR => "mirror pod annotation",
+            _ if key.starts_with(APPARMOR) => "AppArmor annotations",
+            _ => return,
+        };
+        errors.forbidden(&Path::root(FIELD).key(key), &format!("may not {change} {noun}"));
+    };
+    for (key, value) in entries(old, FIELD) {
+        if new["metadata"]["annotations"].get(key) != Some(value) {
+            refuse(key, "remove or update");
+        }
+    }
+    for (key, _) in entries(new, FIELD) {
+        if old["metadata"]["annotations"].get(key).is_none() {
+            refuse(key, "add");
         }
     }
 }

@@ -118,6 +118,9 @@ fn container(container: &mut Value) {
         if let Some(source) = get_mut(env, "valueFrom") {
             field_source(source);
         }
+        if let Some(reference) = get_mut(env, "valueFrom.fileKeyRef") {
+            set_default(reference, "optional", false);
+        }
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(found) = get_mut(container, name) {

@@ -49,6 +49,7 @@ impl Strategy for Pod {
         }
         label_keys::merge(object);
         annotations::copy_apparmor_to_fields(object);
+        // Kubernetes keeps a class that the client sent (`GetPodQOS`). Quotas and nodes compute their own.
         let class = get(object, "status.qosClass")
             .and_then(Value::as_str)
             .unwrap_or_else(|| qos_class(object));

@@ -19,14 +19,16 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         .iter()
         .map(|claim| text(claim, "name"))
         .collect();
-    each_container(path, spec, |path, container| {
+    let mut check = |path: &Path<'_>, owner: &Value| {
         uses(
             errors,
             &path.field("resources.claims"),
-            list(container, "resources.claims"),
+            list(owner, "resources.claims"),
             &declared,
-        )
-    });
+        );
+    };
+    check(path, spec);
+    each_container(path, spec, check);
 }
 
 fn claim(errors: &mut Errors, path: &Path<'_>, claim: &Value) {

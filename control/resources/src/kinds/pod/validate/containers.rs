@@ -54,9 +54,14 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value, volumes: &
         }
     }
     let at = path.field("ephemeralContainers");
+    let targets: BTreeSet<&str> = list(spec, "containers")
+        .iter()
+        .chain(list(spec, "initContainers"))
+        .map(|container| text(container, "name"))
+        .collect();
     for (i, container) in list(spec, "ephemeralContainers").iter().enumerate() {
         let target = text(container, "targetContainerName");
-        if !target.is_empty() && !seen.contains(target) {
+        if !target.is_empty() && !targets.contains(target) {
             errors.not_found(&at.index(i).field("targetContainerName"), target);
         }
     }
@@ -192,11 +197,7 @@ fn mounts(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Vol
     let mut seen = BTreeSet::new();
     for (i, mount) in list(container, "volumeMounts").iter().enumerate() {
         let at = all.index(i);
-        match text(mount, "name") {
-            "" => errors.required(&at.field("name"), ""),
-            name if !volumes.contains(name) => errors.not_found(&at.field("name"), name),
-            _ => {}
-        }
+        volumes.require(errors, &at.field("name"), text(mount, "name"));
         let target = text(mount, "mountPath");
         if target.is_empty() {
             errors.required(&at.field("mountPath"), "");
@@ -291,15 +292,14 @@ fn devices(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Vo
     let at = path.field("volumeDevices");
     for (i, device) in list(container, "volumeDevices").iter().enumerate() {
         let at = at.index(i);
-        match text(device, "name") {
-            "" => errors.required(&at.field("name"), ""),
-            name if !volumes.contains(name) => errors.not_found(&at.field("name"), name),
-            name if !volumes.is_claim(name) => errors.invalid(
+        let name = text(device, "name");
+        volumes.require(errors, &at.field("name"), name);
+        if volumes.contains(name) && !volumes.is_claim(name) {
+            errors.invalid(
                 &at.field("name"),
                 name,
                 "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode",
-            ),
-            _ => {}
+            );
         }
         match text(device, "devicePath") {
             "" => errors.required(&at.field("devicePath"), ""),

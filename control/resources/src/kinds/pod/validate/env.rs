@@ -111,8 +111,11 @@ fn file_key_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value, volumes
         no_backsteps(errors, &path.field("path"), text(reference, "path"));
     }
     let at = path.field("volumeName");
+    if required_text(errors, path, reference, "volumeName") {
+        let name = text(reference, "volumeName");
+        errors.invalid_each(&at, name, names::dns1123_label(name));
+    }
     match text(reference, "volumeName") {
-        "" => errors.required(&at, ""),
         name if !volumes.contains(name) => errors.not_found(&at, name),
         name if !volumes.is_empty_dir(name) => {
             errors.invalid(&at, name, "referenced volume must be of type emptyDir")

@@ -59,7 +59,7 @@ fn probe(errors: &mut Errors, path: &Path<'_>, probe: &Value) {
 }
 
 fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]) {
-    exactly_one(
+    let first = exactly_one(
         errors,
         path,
         handler,
@@ -67,10 +67,11 @@ fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]
         "must specify a handler type",
         "may not specify more than 1 handler type",
     );
+    let chosen = |kind: &str| get(handler, kind).filter(|_| first == Some(kind));
     if has(handler, "exec") && list(handler, "exec.command").is_empty() {
         errors.required(&path.field("exec").field("command"), "");
     }
-    if let Some(http) = get(handler, "httpGet") {
+    if let Some(http) = chosen("httpGet") {
         let at = path.field("httpGet");
         if text(http, "path").is_empty() {
             errors.required(&at.field("path"), "");
@@ -95,10 +96,10 @@ fn handler(errors: &mut Errors, path: &Path<'_>, handler: &Value, kinds: &[&str]
             }
         }
     }
-    if let Some(tcp) = get(handler, "tcpSocket") {
+    if let Some(tcp) = chosen("tcpSocket") {
         port_or_name(errors, &path.field("tcpSocket").field("port"), get(tcp, "port"));
     }
-    if let Some(grpc) = get(handler, "grpc") {
+    if let Some(grpc) = chosen("grpc") {
         errors.enumerated(
             &path.field("grpc").field("mode"),
             get(grpc, "mode"),

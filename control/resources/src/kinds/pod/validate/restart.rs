@@ -28,7 +28,7 @@ pub(super) fn policy(errors: &mut Errors, path: &Path<'_>, container: &Value) {
     );
     let at = path.field("restartPolicyRules");
     if rules.len() > MAX_RULES {
-        errors.too_many(&at, rules.len(), MAX_RULES);
+        errors.too_long(&at, MAX_RULES);
     }
     for (i, rule) in rules.iter().enumerate() {
         let at = at.index(i);

@@ -336,7 +336,9 @@ pub(super) fn profile(errors: &mut Errors, path: &Path<'_>, context: &Value) {
             );
         } else if kind == "Localhost" && local.len() > MAX_PROFILE_BYTES {
             errors.too_long(&at.field("localhostProfile"), MAX_PROFILE_BYTES);
-        } else if kind != "Localhost" && has(profile, "localhostProfile") {
+        } else if has(profile, "localhostProfile")
+            && (field == "seccompProfile" || matches!(kind, "RuntimeDefault" | "Unconfined"))
+        {
             errors.invalid(
                 &at.field("localhostProfile"),
                 local,

@@ -136,11 +136,15 @@ fn extended_claim(errors: &mut Errors, path: &Path<'_>, claim: &Value, spec: &Va
             "at least one request mapping is required",
         );
     }
-    fields::distinct(errors, path, claim, "requestMappings");
+    let mut seen = HashSet::new();
     let mut containers = requested(spec, "containers");
     containers.extend(requested(spec, "initContainers"));
     fields::each(errors, path, claim, "requestMappings", |errors, at, mapping| {
         let (container, resource) = (text(mapping, "containerName"), text(mapping, "resourceName"));
+        if !seen.insert(mapping.clone()) {
+            errors.duplicate(&at.field("containerName"), container);
+            errors.duplicate(&at.field("resourceName"), resource);
+        }
         match containers.get(container) {
             Some(requests) if quantity::is_extended(resource) && requests.contains(resource) => {}
             Some(_) => errors.invalid(

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::whole;
 use crate::{
     Part,
-    kinds::pod::qos_class,
+    kinds::pod::{annotations, qos_class},
     validate::{Errors, Path, meta},
     value::{carry, entries, get, get_mut, has, int, list, list_mut, remove, same, text},
 };
@@ -18,7 +18,13 @@ pub(in crate::kinds::pod) fn update(part: Part, new: &Value, old: &Value) -> Err
         let mut errors = Errors::new();
         meta::status_update(&mut errors, new, old);
         super::status::validate(&mut errors, new, old);
+        annotations::validate_update(&mut errors, new, old);
         terminated(&mut errors, new, old);
+        return errors;
+    }
+    if let Some(detail) = unsupported_operation(part, old) {
+        let mut errors = Errors::new();
+        errors.forbidden_operation(detail);
         return errors;
     }
     let mut errors = whole(new);
@@ -33,6 +39,17 @@ pub(in crate::kinds::pod) fn update(part: Part, new: &Value, old: &Value) -> Err
 }
 
 const SPEC: Path<'static> = Path::root("spec");
+
+/// Returns the reason why a pod cannot be written through `part` at all.
+fn unsupported_operation(part: Part, pod: &Value) -> Option<&'static str> {
+    let is_static = pod["metadata"]["annotations"].get(annotations::MIRROR).is_some();
+    match part.name() {
+        "ephemeralcontainers" if is_static => Some("static pods do not support ephemeral containers"),
+        "resize" if is_static => Some("static pods cannot be resized"),
+        "resize" if text(pod, "spec.os.name") == "windows" => Some("windows pods cannot be resized"),
+        _ => None,
+    }
+}
 
 /// The first item of each name.
 fn by_name(items: &[Value]) -> HashMap<&str, &Value> {
@@ -63,6 +80,7 @@ fn terminated(errors: &mut Errors, new: &Value, old: &Value) {
 }
 
 fn main(errors: &mut Errors, new: &Value, old: &Value) {
+    annotations::validate_update(errors, new, old);
     for field in ["containers", "initContainers"] {
         let path = format!("spec.{field}");
         if list(new, &path).len() != list(old, &path).len() {
@@ -84,6 +102,9 @@ fn main(errors: &mut Errors, new: &Value, old: &Value) {
         _ => {}
     }
     gates(errors, new, old);
+    if is_gated(old) {
+        narrowed_nodes(errors, new, old);
+    }
     tolerations(errors, new, old);
     if !same(get(&munged(new, old), "spec"), get(old, "spec")) {
         errors.forbidden(
@@ -109,18 +130,10 @@ fn munged(new: &Value, old: &Value) -> Value {
     ] {
         carry(field, old, &mut munged);
     }
-    let gated = !list(old, "spec.schedulingGates").is_empty();
-    if gated {
-        // Before it is scheduled, a pod may be narrowed down to fewer nodes.
-        let narrowed = entries(old, "spec.nodeSelector")
-            .all(|(key, value)| get(new, "spec.nodeSelector").and_then(|n| n.get(key)) == Some(value));
-        if narrowed {
-            carry("spec.nodeSelector", old, &mut munged);
-        }
-        if !has(
-            old,
-            "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution",
-        ) {
+    if is_gated(old) {
+        carry("spec.nodeSelector", old, &mut munged);
+        let peers = ["spec.affinity.podAffinity", "spec.affinity.podAntiAffinity"];
+        if peers.iter().all(|field| same(get(new, field), get(old, field))) {
             carry("spec.affinity", old, &mut munged);
         }
     }
@@ -130,6 +143,39 @@ fn munged(new: &Value, old: &Value) -> Value {
         carry("spec.terminationGracePeriodSeconds", old, &mut munged);
     }
     munged
+}
+
+fn is_gated(pod: &Value) -> bool {
+    !list(pod, "spec.schedulingGates").is_empty()
+}
+
+/// A gated pod may be narrowed down to fewer nodes, but not opened to others.
+fn narrowed_nodes(errors: &mut Errors, new: &Value, old: &Value) {
+    const TERMS: &str =
+        "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
+    let selector = &new["spec"]["nodeSelector"];
+    if entries(old, "spec.nodeSelector").any(|(key, value)| selector.get(key) != Some(value)) {
+        let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+        errors.invalid(&SPEC.field("nodeSelector"), selector.clone(), detail);
+    }
+    let (path, after, before) = (Path::root(TERMS), list(new, TERMS), list(old, TERMS));
+    if !before.is_empty() && after.len() != before.len() {
+        let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        errors.invalid(&path, after, detail);
+        return;
+    }
+    let fields = ["matchExpressions", "matchFields"];
+    // An empty term matches no node, so an addition would widen it.
+    let is_empty = |term: &Value| fields.iter().all(|field| list(term, field).is_empty());
+    for (i, (after, before)) in after.iter().zip(before).enumerate() {
+        let is_extended = fields
+            .iter()
+            .all(|field| list(after, field).starts_with(list(before, field)));
+        if !is_extended || is_empty(before) != is_empty(after) {
+            let detail = "only additions are allowed (no mutations or deletions)";
+            errors.invalid(&path.index(i), after.clone(), detail);
+        }
+    }
 }
 
 fn gates(errors: &mut Errors, new: &Value, old: &Value) {
@@ -185,7 +231,39 @@ fn ephemeral(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
+/// Requires a resize to keep the names and the order of the containers, and returns whether it does.
+fn keeps_containers(errors: &mut Errors, new: &Value, old: &Value) -> bool {
+    let mut is_kept = true;
+    for field in ["containers", "initContainers"] {
+        let (after, before) = (list(&new["spec"], field), list(&old["spec"], field));
+        let mut refuse = |path: &Path<'_>, change: &str| {
+            errors.forbidden(path, &format!("{field} may not be {change} on resize"));
+            is_kept = false;
+        };
+        if after.len() != before.len() {
+            refuse(&SPEC.field(field), "added or removed");
+            continue;
+        }
+        for (i, (after, before)) in after.iter().zip(before).enumerate() {
+            if after["name"] != before["name"] {
+                refuse(&SPEC.field(field).index(i).field("name"), "renamed or reordered");
+            }
+        }
+    }
+    is_kept
+}
+
 fn resize(errors: &mut Errors, new: &Value, old: &Value) {
+    if qos_class(new) != qos_class(old) {
+        errors.invalid(
+            &SPEC,
+            qos_class(new),
+            "Pod QOS Class may not change as a result of resizing",
+        );
+    }
+    if !keeps_containers(errors, new, old) {
+        return;
+    }
     let mut munged = new.clone();
     for field in ["spec.containers", "spec.initContainers"] {
         let before = list(old, field);
@@ -218,12 +296,5 @@ fn resize(errors: &mut Errors, new: &Value, old: &Value) {
     }
     if !same(get(&munged, "spec"), get(old, "spec")) {
         errors.forbidden(&SPEC, "only cpu and memory resources are mutable");
-    }
-    if qos_class(new) != qos_class(old) {
-        errors.invalid(
-            &SPEC,
-            qos_class(new),
-            "Pod QOS Class may not change as a result of resizing",
-        );
     }
 }

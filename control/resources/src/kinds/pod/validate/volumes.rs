@@ -15,21 +15,36 @@ use crate::{
 };
 
 /// The volumes of a pod by name.
-pub(super) struct Volumes<'a>(BTreeMap<&'a str, &'a Value>);
+pub(super) struct Volumes<'a> {
+    all: BTreeMap<&'a str, &'a Value>,
+    valid: BTreeSet<&'a str>,
+}
 
 impl Volumes<'_> {
     /// Whether there is one of this name.
     pub(super) fn contains(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.all.contains_key(name)
+    }
+
+    /// Requires the name in a mount or device to be that of a valid volume.
+    pub(super) fn require(&self, errors: &mut Errors, path: &Path<'_>, name: &str) {
+        if name.is_empty() {
+            errors.required(path, "");
+        }
+        if !self.contains(name) {
+            errors.not_found(path, name);
+        } else if !self.valid.contains(name) {
+            errors.invalid_volume(path, name);
+        }
     }
 
     pub(super) fn is_empty_dir(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|volume| has(volume, "emptyDir"))
+        self.all.get(name).is_some_and(|volume| has(volume, "emptyDir"))
     }
 
     /// Whether it can be a block device.
     pub(super) fn is_claim(&self, name: &str) -> bool {
-        self.0
+        self.all
             .get(name)
             .is_some_and(|v| has(v, "persistentVolumeClaim") || has(v, "ephemeral"))
     }
@@ -37,21 +52,24 @@ impl Volumes<'_> {
 
 /// Checks all volumes and returns them by name.
 pub(super) fn volumes<'a>(errors: &mut Errors, path: &Path<'_>, volumes: &'a [Value]) -> Volumes<'a> {
-    let mut found = BTreeMap::new();
+    let (mut all, mut valid) = (BTreeMap::new(), BTreeSet::new());
     for (i, volume) in volumes.iter().enumerate() {
-        let at = path.index(i);
+        let (at, before) = (path.index(i), errors.reasons().count());
         let name = text(volume, "name");
         if name.is_empty() {
             errors.required(&at.field("name"), "");
         } else {
             errors.invalid_each(&at.field("name"), name, names::dns1123_label(name));
         }
-        if found.insert(name, volume).is_some() && !name.is_empty() {
+        if all.insert(name, volume).is_some() && !name.is_empty() {
             errors.duplicate(&at.field("name"), name);
         }
         source(errors, &at, volume);
+        if errors.reasons().count() == before {
+            valid.insert(name);
+        }
     }
-    Volumes(found)
+    Volumes { all, valid }
 }
 
 /// Of several sources, Kubernetes validates the first in this order and refuses the others.
@@ -68,7 +86,13 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
         return;
     };
     for extra in sources {
-        errors.forbidden(&path.field(extra), "may not specify more than 1 volume type");
+        // Kubernetes misspells these two.
+        let shown = match extra {
+            "cephfs" => "cephFS",
+            "downwardAPI" => "downwarAPI",
+            _ => extra,
+        };
+        errors.forbidden(&path.field(shown), "may not specify more than 1 volume type");
     }
     let at = path.field(first);
     let Some(source) = get(volume, first) else {

@@ -63,6 +63,12 @@ fn spec(found: &mut Vec<String>, path: &Path<'_>, spec: &Value) {
             }
         });
     }
+    each(path, spec, "dnsConfig.nameservers", |path, server| {
+        warn::ip(found, path, server)
+    });
+    each(path, spec, "hostAliases", |path, alias| {
+        warn::ip(found, &path.field("ip"), &alias["ip"])
+    });
     warn::fractional_bytes(found, path, spec, "overhead");
     each_container(path, spec, |path, container| {
         env(found, path, container);
