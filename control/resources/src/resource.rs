@@ -8,8 +8,8 @@ use skiff_schema::Schema;
 use crate::{
     FieldError, Part, Strategy,
     custom::Custom,
-    kinds::pod::pull_policy,
-    validate::{inherit, ratchet},
+    kinds::pod::{annotations, defaults, pull_policy},
+    validate::{Path, inherit, meta::path_prefix, ratchet},
     value::{get, get_mut, text},
 };
 
@@ -89,6 +89,18 @@ impl Resource {
         }
     }
 
+    /// Adds the defaults that an earlier release did not store, so that an update does not count them as changes. Copies only an
+    /// object that lacks one.
+    pub fn with_newer_defaults(&self, mut stored: Arc<Value>) -> Arc<Value> {
+        if let Some(path) = self.pod_spec()
+            && get(&stored, path).is_some_and(defaults::lacks_newer)
+            && let Some(spec) = get_mut(Arc::make_mut(&mut stored), path)
+        {
+            defaults::newer(spec);
+        }
+        stored
+    }
+
     /// Validates an update, and tolerates the invalid values that it leaves as they are stored.
     pub fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         if self.custom.is_some() {
@@ -105,7 +117,7 @@ impl Resource {
         matches!(
             &*self.kind,
             "CronJob" | "Deployment" | "PodTemplate" | "StatefulSet"
-        ) && crate::validate::meta::path_prefix(text(new, "metadata.generateName")).is_empty()
+        ) && path_prefix(text(new, "metadata.generateName")).is_empty()
     }
 
     /// Whether a new pod or workload has only faults that it inherits from `owner`, a stored object of the resource `of`.
@@ -113,6 +125,15 @@ impl Resource {
         self.pod_spec().is_some()
             && of.pod_spec().is_some()
             && inherit::are_inherited(errors, &of.strategy.validate(owner))
+    }
+
+    /// Returns the warnings about a new object whose cause [`Strategy::prepare_create`] removes.
+    pub fn warnings_before_create(&self, object: &Value) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.is("", "pods") {
+            annotations::warn_apparmor(&mut warnings, &Path::root(""), object);
+        }
+        warnings
     }
 
     /// Returns the warnings for a write of `part` of an object in the stored shape.

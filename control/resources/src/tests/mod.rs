@@ -4,6 +4,7 @@ mod columns;
 mod declared;
 mod defaults;
 mod fields;
+mod pods;
 mod ratchet;
 mod recorded;
 mod rows;

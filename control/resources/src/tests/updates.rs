@@ -18,6 +18,7 @@ fn update(part: Part, old: &Value, change: impl FnOnce(&mut Value)) -> (Value, V
     change(&mut new);
     let strategy = &super::row(old).strategy;
     strategy.default(&mut new);
+    super::row(old).keep_metadata(part, &mut new, old);
     strategy.prepare_update(part, &mut new, old);
     let errors = super::shown(strategy.validate_update(part, &new, old));
     (new, errors)
@@ -109,12 +110,19 @@ fn the_status_of_a_pod_is_written_apart() {
     let old = sample("Pod");
     let (new, errors) = update(Part::Status, &old, |o| {
         o["spec"]["nodeName"] = "n2".into();
-        o["status"] = json!({"phase": "Running", "podIP": "10.0.0.1", "qosClass": "BestEffort"});
+        o["status"] = json!({"phase": "Running", "podIP": "10.0.0.1"});
     });
     assert_eq!(errors, [""; 0]);
     assert_eq!(new["spec"], old["spec"]);
     assert_eq!(new["status"]["podIPs"], json!([{"ip": "10.0.0.1"}]));
     assert_eq!(new["status"]["qosClass"], old["status"]["qosClass"]);
+    let (_, errors) = update(Part::Status, &old, |o| {
+        o["status"]["qosClass"] = "BestEffort".into()
+    });
+    assert_eq!(
+        errors,
+        [r#"status.qosClass: Invalid value: "BestEffort": field is immutable"#]
+    );
     // A binding sets the node and its condition at once.
     let (new, errors) = update(Part::Other("binding"), &old, |o| {
         o["spec"]["nodeName"] = "n2".into();
@@ -140,11 +148,11 @@ fn ephemeral_containers_and_sizes_have_their_own_way_in() {
         errors,
         ["spec.ephemeralContainers: Forbidden: existing ephemeral containers \"debug\" may not be removed\n"]
     );
-    let (unchanged, errors) = update(Part::Main, &old, |o| {
+    let (_, errors) = update(Part::Main, &old, |o| {
         o["spec"]["ephemeralContainers"] = debug.clone()
     });
-    assert_eq!(errors, [""; 0]);
-    assert!(unchanged["spec"].get("ephemeralContainers").is_none());
+    assert_eq!(errors.len(), 1);
+    assert!(errors[0].starts_with("spec: Forbidden: pod updates may not change"));
     for part in ["resize", "ephemeralcontainers"] {
         let (new, _) = update(Part::Other(part), &old, |o| {
             o["metadata"]["labels"] = json!({"app": "other"});
@@ -158,8 +166,13 @@ fn ephemeral_containers_and_sizes_have_their_own_way_in() {
         o["spec"]["containers"][0]["resources"]["limits"]["cpu"] = "2".into();
     });
     assert_eq!(errors, [""; 0]);
-    let (_, errors) = update(Part::Other("resize"), &old, |o| {
+    let (new, errors) = update(Part::Other("resize"), &old, |o| {
         o["spec"]["containers"][0]["image"] = "x:1".into();
+    });
+    assert_eq!(errors, [""; 0]);
+    assert_eq!(new["spec"], old["spec"]);
+    let (_, errors) = update(Part::Other("resize"), &old, |o| {
+        o["spec"]["containers"][0]["resources"]["limits"]["ephemeral-storage"] = "1".into();
     });
     assert_eq!(
         errors,

@@ -196,7 +196,10 @@ fn pods() {
             "volumes",
             json!([{"name": "v", "emptyDir": {}, "hostPath": {"path": "/x"}}])
         ),
-        ["spec.volumes[0].hostPath: Forbidden: may not specify more than 1 volume type"]
+        [
+            "spec.volumes[0].hostPath: Forbidden: may not specify more than 1 volume type",
+            r#"spec.containers[0].volumeMounts[0].name: Not found: "v": the volume is invalid"#
+        ]
     );
     assert_eq!(
         changed("Pod", |o| {

@@ -157,7 +157,20 @@ pub(super) fn warn(found: &mut Vec<String>, path: &Path<'_>, pod: &Value) {
         if !has(container, SECCOMP_FIELD) {
             found.extend(removed(&format!("{SECCOMP}{name}"), "v1.27", "seccompProfile"));
         }
-        let key = format!("{APPARMOR}{name}");
+    });
+    if !path.is_empty() {
+        warn_apparmor(found, path, pod);
+    }
+}
+
+/// Warns about AppArmor annotations without an equal field. For a pod, call it before they are copied to the fields.
+pub(crate) fn warn_apparmor(found: &mut Vec<String>, path: &Path<'_>, pod: &Value) {
+    let Some(annotations) = get(pod, "metadata.annotations") else {
+        return;
+    };
+    let (at, spec) = (path.field("metadata.annotations"), &pod["spec"]);
+    each_container(path, spec, |_, container| {
+        let key = format!("{APPARMOR}{}", text(container, "name"));
         let profile = get(container, APPARMOR_FIELD).or(get(spec, APPARMOR_FIELD));
         if let Some(annotation) = annotations.get(&key)
             && profile.is_none_or(|profile| mismatch(annotation, profile).is_some())

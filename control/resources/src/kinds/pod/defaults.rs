@@ -5,16 +5,17 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{pull_policy, resources};
+use super::{CONTAINER_LISTS, pull_policy, resources};
 use crate::{
     quantity,
     value::{
-        entries, flag, get_mut, int, list, list_mut, set, set_default, set_default_int, set_default_text,
-        text,
+        entries, flag, get, get_mut, int, list, list_mut, set, set_default, set_default_int,
+        set_default_text, text,
     },
 };
 
 const FILE_MODE: i64 = 0o644;
+const FILE_KEY_REF: &str = "valueFrom.fileKeyRef";
 
 /// Defaults of a pod: those of its spec, and some that templates don't get.
 pub(crate) fn pod(object: &mut Value) {
@@ -70,6 +71,7 @@ fn pod_spec(spec: &mut Value) {
     set_default(spec, "terminationGracePeriodSeconds", 30);
     set_default(spec, "securityContext", json!({}));
     service_account(spec);
+    newer(spec);
     for_each_container(spec, &["initContainers", "containers"], container);
     for_each_container(spec, &["ephemeralContainers"], container);
     for volume_source in list_mut(spec, "volumes") {
@@ -81,6 +83,27 @@ fn pod_spec(spec: &mut Value) {
     if let Some(own) = get_mut(spec, "resources") {
         canonical_resources(own);
     }
+}
+
+/// The defaults of a pod spec that releases up to 0.2.0 did not store.
+pub(crate) fn newer(spec: &mut Value) {
+    for_each_container(spec, &CONTAINER_LISTS, |container| {
+        for env in list_mut(container, "env") {
+            if let Some(reference) = get_mut(env, FILE_KEY_REF) {
+                set_default(reference, "optional", false);
+            }
+        }
+    });
+}
+
+/// Whether [`newer`] would change a pod spec.
+pub(crate) fn lacks_newer(spec: &Value) -> bool {
+    CONTAINER_LISTS
+        .iter()
+        .flat_map(|field| list(spec, field))
+        .flat_map(|container| list(container, "env"))
+        .filter_map(|env| get(env, FILE_KEY_REF))
+        .any(|reference| reference["optional"].is_null())
 }
 
 /// `serviceAccount` is the old name of `serviceAccountName`; both are always shown.
@@ -117,9 +140,6 @@ fn container(container: &mut Value) {
     for env in list_mut(container, "env") {
         if let Some(source) = get_mut(env, "valueFrom") {
             field_source(source);
-        }
-        if let Some(reference) = get_mut(env, "valueFrom.fileKeyRef") {
-            set_default(reference, "optional", false);
         }
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {

@@ -1,6 +1,6 @@
 //! Pod.
 
-mod annotations;
+pub(crate) mod annotations;
 mod columns;
 pub(crate) mod defaults;
 mod label_keys;

@@ -35,6 +35,7 @@ fn write(json: &str, old: Option<&Value>) -> Result<(Value, BTreeSet<String>), B
     strategy.to_storage(&mut object);
     canonicalize(&mut object);
     strategy.default(&mut object);
+    let early = resource.warnings_before_create(&object);
     match old {
         Some(old) => strategy.prepare_update(Part::Main, &mut object, old),
         None => strategy.prepare_create(&mut object),
@@ -45,7 +46,10 @@ fn write(json: &str, old: Option<&Value>) -> Result<(Value, BTreeSet<String>), B
             resource.validate_update(Part::Main, &object, old),
             resource.update_warnings(Part::Main, &object, old),
         ),
-        None => (strategy.validate(&object), resource.warnings(Part::Main, &object)),
+        None => (
+            strategy.validate(&object),
+            [early, resource.warnings(Part::Main, &object)].concat(),
+        ),
     };
     if !errors.is_empty() {
         return Err(errors
