@@ -33,7 +33,11 @@ impl Strategy for ControllerRevision {
         metadata::update(&mut errors, new, old);
         errors.immutable(&Path::root("data"), get(new, "data"), get(old, "data"));
         let mut errors = errors.into_vec();
-        errors.extend(self.validate(new));
+        errors.extend(
+            self.validate(new)
+                .into_iter()
+                .filter(|error| error.field != "data"),
+        );
         errors
     }
 

@@ -1,6 +1,6 @@
 //! The objects of CSI drivers: CSIDriver, CSINode, CSIStorageCapacity, VolumeAttachment and VolumeAttributesClass.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Value, json};
 
@@ -20,8 +20,19 @@ pub(crate) const DRIVER: Declared = Declared {
     has_generation: true,
     starts_at_one: false,
     defaults: driver_defaults,
-    validate: |errors, object, _| driver(errors, &object["spec"]),
-    immutable: &["spec.attachRequired", "spec.volumeLifecycleModes"],
+    validate: |errors, object, old| {
+        driver(errors, &object["spec"]);
+        if let Some(old) = old {
+            let field = "spec.attachRequired";
+            // Kubernetes misspells the path.
+            errors.immutable(
+                &SPEC.field("attachedRequired"),
+                get(object, field),
+                get(old, field),
+            );
+        }
+    },
+    immutable: &["spec.volumeLifecycleModes"],
     columns: &[
         NAME,
         column(
@@ -96,22 +107,8 @@ pub(crate) const STORAGE_CAPACITY: Declared = Declared {
         }
     },
     immutable: &["nodeTopology", "storageClassName"],
-    columns: &[
-        NAME,
-        column(
-            "StorageClassName",
-            "string",
-            "The StorageClass that has the capacity.",
-        ),
-        column("Capacity", "string", "The available capacity."),
-        AGE,
-    ],
-    cells: |object| {
-        vec![
-            text(object, "storageClassName").into(),
-            print::text_or(object, "capacity", "<unset>"),
-        ]
-    },
+    columns: print::PLAIN,
+    cells: |object| vec![text(object, "metadata.creationTimestamp").into()],
     ..Declared::NAMESPACED
 };
 
@@ -155,7 +152,7 @@ pub(crate) const VOLUME_ATTACHMENT: Declared = Declared {
 };
 
 pub(crate) const VOLUME_ATTRIBUTES_CLASS: Declared = Declared {
-    validate: |errors, object, _| {
+    validate: |errors, object, old| {
         fields::name(errors, &Path::root(""), object, "driverName", |name| {
             names::qualified_name(&name.to_lowercase())
         });
@@ -166,8 +163,12 @@ pub(crate) const VOLUME_ATTRIBUTES_CLASS: Declared = Declared {
             );
         }
         storage_class::parameters(errors, object);
+        for field in ["driverName", "parameters"] {
+            if old.is_some_and(|old| old[field] != object[field]) {
+                errors.forbidden(&Path::root(field), &format!("updates to {field} are forbidden."));
+            }
+        }
     },
-    immutable: &["driverName", "parameters"],
     columns: &[NAME, column("DriverName", "string", "The CSI driver."), AGE],
     cells: |object| vec![text(object, "driverName").into()],
     ..Declared::CLUSTER
@@ -192,7 +193,7 @@ fn driver_defaults(object: &mut Value) {
 
 fn driver(errors: &mut Errors, spec: &Value) {
     const TOKEN_SECONDS: (i64, i64) = (600, 1 << 32);
-    fields::choice(
+    fields::supported(
         errors,
         &SPEC,
         spec,
@@ -235,12 +236,15 @@ fn node_driver(errors: &mut Errors, path: &Path<'_>, driver: &Value) {
             "must be 256 characters or less",
         );
     }
-    fields::distinct(errors, path, driver, "topologyKeys");
     required_text(errors, path, driver, "nodeID");
     counter(errors, path, driver, "allocatable.count");
-    fields::each(errors, path, driver, "topologyKeys", |errors, path, key| {
-        errors.invalid_each(path, text(key, ""), names::qualified_name(text(key, "")));
-    });
+    let mut seen = HashSet::new();
+    for key in list(driver, "topologyKeys").iter().map(|key| text(key, "")) {
+        if !seen.insert(key) {
+            errors.duplicate(path, key);
+        }
+        errors.invalid_each(path, key, names::qualified_name(key));
+    }
 }
 
 /// A driver that stays on a node may change only its `allocatable`.

@@ -33,9 +33,9 @@ pub(crate) struct Declared {
     pub(crate) warnings: fn(&Value) -> Vec<String>,
     /// Paths of the string fields that a field selector may name.
     pub(crate) selectable: &'static [&'static str],
-    /// Starts with the name and ends with the age.
+    /// Starts with the name.
     pub(crate) columns: &'static [Column],
-    /// Returns the cells between those two.
+    /// Returns the cells other than the name and the age.
     pub(crate) cells: fn(&Value) -> Vec<Value>,
     /// `None` for the version that is stored.
     pub(crate) conversion: Option<Conversion>,
@@ -153,7 +153,9 @@ impl Strategy for Declared {
     fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
         let mut cells = vec![print::name(object)];
         cells.extend((self.cells)(object));
-        cells.push(print::age(object, now));
+        if let Some(at) = self.columns.iter().position(|column| column.name == AGE.name) {
+            cells.insert(at.min(cells.len()), print::age(object, now));
+        }
         cells
     }
 }

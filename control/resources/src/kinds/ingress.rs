@@ -16,6 +16,7 @@ use crate::{
 };
 
 const SPEC: Path<'static> = Path::root("spec");
+const INVALID_PATH: &str = r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')";
 const MAX_CONTROLLER_BYTES: usize = 250;
 
 /// Whether an IngressClass is marked as the default.
@@ -147,16 +148,18 @@ fn host(errors: &mut Errors, path: &Path<'_>, host: &str) {
     }
 }
 
-fn dns_name(errors: &mut Errors, path: &Path<'_>, name: &Value) {
+fn not_an_address(errors: &mut Errors, path: &Path<'_>, name: &Value) {
     let name = text(name, "");
     if name.parse::<IpAddr>().is_ok() {
         errors.invalid(path, name, "must be a DNS name, not an IP address");
     }
-    host(errors, path, name);
 }
 
 fn rule(errors: &mut Errors, path: &Path<'_>, rule: &Value) {
-    fields::member(errors, path, rule, "host", dns_name);
+    fields::member(errors, path, rule, "host", |errors, path, name| {
+        not_an_address(errors, path, name);
+        host(errors, path, text(name, ""));
+    });
     fields::member(errors, path, rule, "http", |errors, path, http| {
         if list(http, "paths").is_empty() {
             errors.required(&path.field("paths"), "");
@@ -228,7 +231,8 @@ fn status(errors: &mut Errors, object: &Value) {
         fields::member(errors, path, point, "ip", |errors, path, ip| {
             validate::ip(errors, path, text(ip, ""))
         });
-        fields::member(errors, path, point, "hostname", dns_name);
+        fields::member(errors, path, point, "hostname", not_an_address);
+        fields::optional_name(errors, path, point, "hostname", names::dns1123_subdomain);
     });
 }
 
@@ -270,14 +274,21 @@ fn class(errors: &mut Errors, spec: &Value) {
     fields::name(errors, &SPEC, spec, "controller", |name| {
         match name.split_once('/') {
             Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
-                names::dns1123_subdomain(domain)
+                let mut wrong = names::dns1123_subdomain(domain);
+                if !path
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+,;=:".contains(c))
+                {
+                    wrong.push(INVALID_PATH.to_owned());
+                }
+                wrong
             }
             _ => vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".to_owned()],
         }
     });
     fields::member(errors, &SPEC, spec, "parameters", |errors, path, parameters| {
         reference(errors, path, parameters);
-        fields::choice(errors, path, parameters, "scope", &["Cluster", "Namespace"]);
+        fields::supported(errors, path, parameters, "scope", &["Cluster", "Namespace"]);
         let at = path.field("namespace");
         match (text(parameters, "scope"), has(parameters, "namespace")) {
             ("Namespace", false) => errors.required(&at, "`parameters.scope` is set to 'Namespace'"),

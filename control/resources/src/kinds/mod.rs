@@ -47,4 +47,6 @@ pub(crate) mod service_cidr;
 pub(crate) mod stateful_set;
 pub mod storage_class;
 pub(crate) mod storage_version_migration;
+#[cfg(test)]
+mod tests;
 pub(crate) mod webhook_configuration;

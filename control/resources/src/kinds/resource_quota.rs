@@ -52,15 +52,19 @@ impl Strategy for ResourceQuota {
         metadata::update(&mut errors, new, old);
         metadata::object(&mut errors, new, Scope::Namespaced, names::dns1123_subdomain);
         if part == Part::Status {
-            for path in ["status.hard", "status.used"] {
-                for (name, _) in crate::value::entries(new, path) {
-                    errors.invalid_each(&Path::root(path).key(name), name, quantity::resource_name(name));
+            for field in ["status.hard", "status.used"] {
+                // The controller copies the spec, which an earlier release may have stored with faults.
+                for (name, value) in entries(new, field) {
+                    let mut stored = Errors::new();
+                    if let Some(limit) = old["spec"]["hard"].get(name) {
+                        amount(&mut stored, field, name, limit);
+                    }
+                    if stored.into_vec().is_empty() {
+                        amount(&mut errors, field, name, value);
+                    } else {
+                        quantity::amount(&mut errors, &Path::root(field).key(name), value);
+                    }
                 }
-                quantity::amounts(
-                    &mut errors,
-                    &Path::root(path),
-                    get(new, path).unwrap_or(&Value::Null),
-                );
             }
         } else if !same(get(new, "spec"), get(old, "spec")) {
             // An unchanged spec stays valid: skiff 0.1.0 accepted more.
@@ -163,25 +167,30 @@ pub(crate) fn is_standard(name: &str) -> bool {
         || name.trim_start_matches("requests.").starts_with("hugepages-")
 }
 
+/// Validates one entry of the resource list in `field`.
+fn amount(errors: &mut Errors, field: &str, name: &str, value: &Value) {
+    let path = Path::root(field);
+    let (at, malformed) = (path.key(name), names::qualified_name(name));
+    let is_qualified = name.contains('/');
+    if !is_qualified && !is_standard(name) {
+        if malformed.is_empty() && name != "storage" {
+            errors.invalid(&at, name, "must be a standard resource type or fully qualified");
+        }
+        errors.invalid(&at, name, "must be a standard resource for quota");
+    }
+    errors.invalid_each(&at, name, malformed);
+    let is_extended = is_qualified && !name.starts_with("requests.") && !name.contains("kubernetes.io/");
+    if let Some(amount) = quantity::amount(errors, &at, value)
+        && !amount.is_whole()
+        && (is_extended || COUNTS.contains(&name))
+    {
+        errors.invalid(&at, amount.to_string(), "must be an integer");
+    }
+}
+
 fn spec(errors: &mut Errors, object: &Value) {
-    let hard = Path::root("spec.hard");
     for (name, value) in entries(object, "spec.hard") {
-        let (at, malformed) = (hard.key(name), names::qualified_name(name));
-        let is_qualified = name.contains('/');
-        if !is_qualified && !is_standard(name) {
-            if malformed.is_empty() && name != "storage" {
-                errors.invalid(&at, name, "must be a standard resource type or fully qualified");
-            }
-            errors.invalid(&at, name, "must be a standard resource for quota");
-        }
-        errors.invalid_each(&at, name, malformed);
-        let is_extended = is_qualified && !name.starts_with("requests.") && !name.contains("kubernetes.io/");
-        if let Some(amount) = quantity::amount(errors, &at, value)
-            && !amount.is_whole()
-            && (is_extended || COUNTS.contains(&name))
-        {
-            errors.invalid(&at, amount.to_string(), "must be an integer");
-        }
+        amount(errors, "spec.hard", name, value);
     }
     let given = list(object, "spec.scopes").iter().filter_map(Value::as_str);
     let given: BTreeSet<&str> = given.collect();

@@ -3,18 +3,33 @@
 use serde_json::Value;
 
 use crate::{
-    Column, FieldError, Strategy,
+    Column, FieldError, Part, Strategy, meta,
     print::{self, AGE, NAME},
     validate::{
         Errors,
         meta::{self as metadata, Scope},
         names,
     },
+    value::list_mut,
 };
 
 pub(crate) struct ServiceAccount;
 
 impl Strategy for ServiceAccount {
+    fn prepare_create(&self, object: &mut Value) {
+        for secret in list_mut(object, "secrets")
+            .iter_mut()
+            .filter_map(Value::as_object_mut)
+        {
+            secret.retain(|field, _| field == "name");
+        }
+    }
+
+    fn prepare_update(&self, _part: Part, new: &mut Value, old: &Value) {
+        self.prepare_create(new);
+        meta::keep_generation(new, old);
+    }
+
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
         metadata::object(&mut errors, object, Scope::Namespaced, names::dns1123_subdomain);

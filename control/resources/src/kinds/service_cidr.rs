@@ -13,7 +13,8 @@ use crate::{
 };
 
 pub(crate) const SERVICE_CIDR: Declared = Declared {
-    status: Some(fields::conditions),
+    // Kubernetes does not validate these conditions.
+    status: Some(|_, _| {}),
     validate: ranges,
     columns: &[NAME, column("CIDRs", "string", "The ranges of cluster IPs."), AGE],
     cells: |object| vec![print::joined(list(object, "spec.cidrs"), "", "")],
@@ -31,7 +32,6 @@ pub(crate) const IP_ADDRESS: Declared = Declared {
     columns: &[
         NAME,
         column("ParentRef", "string", "The object that has the address."),
-        AGE,
     ],
     cells: |object| {
         let parent = &object["spec"]["parentRef"];
@@ -49,6 +49,18 @@ pub(crate) const IP_ADDRESS: Declared = Declared {
 
 fn ranges(errors: &mut Errors, object: &Value, old: Option<&Value>) {
     let (path, cidrs) = (Path::root("spec.cidrs"), list(object, "spec.cidrs"));
+    if let Some(before) = old.map(|old| list(old, "spec.cidrs")) {
+        // An update may only add the second family.
+        if cidrs.len() != before.len() && (before.len(), cidrs.len()) != (1, 2) {
+            return errors.invalid(&path, cidrs, "field is immutable");
+        }
+        for (i, (new, old)) in cidrs.iter().zip(before).enumerate() {
+            errors.immutable(&path.index(i), Some(new), Some(old));
+        }
+        if cidrs.len() == before.len() {
+            return;
+        }
+    }
     let mut is_ipv4 = Vec::new();
     for (i, cidr) in cidrs.iter().map(|cidr| text(cidr, "")).enumerate() {
         match cidr.parse::<IpNet>() {
@@ -73,10 +85,6 @@ fn ranges(errors: &mut Errors, object: &Value, old: Option<&Value>) {
             cidrs.to_vec(),
             "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64",
         );
-    }
-    // An update may only add the second family.
-    if old.is_some_and(|old| !cidrs.starts_with(list(old, "spec.cidrs"))) {
-        errors.invalid(&path, cidrs.to_vec(), "field is immutable");
     }
 }
 

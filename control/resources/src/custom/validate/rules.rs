@@ -8,9 +8,8 @@ use skiff_schema::structural::{Kind, ListType};
 
 use super::Validator;
 use crate::{
-    custom::json_path::JsonPath,
     validate::{Errors, Path},
-    value::{flag, text},
+    value::{flag, get, text},
 };
 
 /// The longest result of a `messageExpression` that is used.
@@ -299,13 +298,46 @@ pub(crate) fn check(
         trimmed if trimmed.contains('\n') => errors.invalid(&at, message, "must not contain line breaks"),
         _ => {}
     }
-    errors.one_of(&path.field("reason"), text(rule, "reason"), &REASONS, false);
-    if JsonPath::parse(text(rule, "fieldPath")).is_none() {
+    errors.enumerated(&path.field("reason"), get(rule, "reason"), &REASONS);
+    if schema_at(scope.schema, text(rule, "fieldPath")).is_none() {
         errors.invalid(
             &path.field("fieldPath"),
             text(rule, "fieldPath"),
             "must be a valid path",
         );
+    }
+}
+
+/// Follows a path of `.name` and `['name']` steps. Returns `None` if it is malformed or names an undeclared field.
+pub(crate) fn schema_at<'a>(mut schema: &'a Value, mut path: &str) -> Option<&'a Value> {
+    while !path.is_empty() {
+        let (name, rest) = first_step(path)?;
+        schema = match get(schema, "properties") {
+            Some(properties) => properties.get(name)?,
+            None => get(schema, "additionalProperties")?,
+        };
+        path = rest;
+    }
+    Some(schema)
+}
+
+/// Splits a path into its first name and the other steps.
+fn first_step(path: &str) -> Option<(String, &str)> {
+    if let Some(path) = path.strip_prefix('.') {
+        let (name, rest) = path.split_at(path.find(['.', '[', ']', '\n', '\r']).unwrap_or(path.len()));
+        return (!name.is_empty()).then(|| (name.to_owned(), rest));
+    }
+    let (mut name, mut rest) = (String::new(), path.strip_prefix("['")?.chars());
+    loop {
+        match rest.next()? {
+            '\'' => return Some((name, rest.as_str().strip_prefix(']')?)),
+            '\n' | '\r' => return None,
+            '\\' => {
+                let escape = r"abfnrtv'\".find(rest.next()?)?;
+                name.push(char::from(b"\x07\x08\x0c\n\r\t\x0b'\\"[escape]));
+            }
+            other => name.push(other),
+        }
     }
 }
 

@@ -115,7 +115,7 @@ fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, reference: &Value) {
 fn validate_actions(errors: &mut Errors, path: &Path<'_>, actions: &[Value]) {
     let mut seen = HashSet::new();
     for (index, action) in actions.iter().filter_map(Value::as_str).enumerate() {
-        errors.one_of(&path.index(index), action, &["Audit", "Deny", "Warn"], true);
+        errors.enumerated(&path.index(index), actions.get(index), &["Audit", "Deny", "Warn"]);
         if !seen.insert(action) {
             errors.duplicate(&path.index(index), action);
         }

@@ -1,5 +1,6 @@
 //! CustomResourceDefinition. [`crate::custom`] makes resources of it.
 
+mod resource_schema;
 mod schema;
 mod validate;
 
@@ -61,7 +62,7 @@ impl Strategy for CustomResourceDefinition {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::new();
-        validate::definition(&mut errors, object, None);
+        validate::create(&mut errors, object);
         errors.into_vec()
     }
 

@@ -1,9 +1,12 @@
 //! Checks that an `openAPIV3Schema` is structural, and that its extensions, patterns, rules and defaults are valid.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 use skiff_cel::RuleScope;
 use skiff_schema::structural::Node;
 
+use super::resource_schema;
 use crate::{
     Part,
     custom::validate::{RULES, Validator, rules},
@@ -12,12 +15,13 @@ use crate::{
 };
 
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
-const EMBEDDED: &str = "x-kubernetes-embedded-resource";
-const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
-const LIST_TYPE: &str = "x-kubernetes-list-type";
-const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
-const MAP_TYPE: &str = "x-kubernetes-map-type";
+pub(super) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+pub(super) const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
+pub(super) const LIST_TYPE: &str = "x-kubernetes-list-type";
+pub(super) const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
+pub(super) const MAP_TYPE: &str = "x-kubernetes-map-type";
 const AT_ROOT: &str = "at the root";
+const ONE_ITEM_SCHEMA: &str = "items must be a schema object and not an array";
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 const UNSUPPORTED: [&str; 6] = [
     "$ref",
@@ -63,7 +67,9 @@ pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
         );
     }
     let metadata = &schema["properties"]["metadata"];
-    let is_other_keyword = |(keyword, _): (&str, _)| !["type", "properties", "default"].contains(&keyword);
+    let is_other_keyword = |(keyword, _): (&str, _)| {
+        !["type", "properties", "default", "example", "externalDocs"].contains(&keyword)
+    };
     let keywords = metadata
         .as_object()
         .into_iter()
@@ -75,6 +81,8 @@ pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.forbidden(&path.field("properties").key("metadata"), why);
     }
+    resource_schema::no_dialect(errors, path, schema);
+    resource_schema::complete(errors, path, schema);
     node(errors, path, schema, AT_ROOT, true);
 }
 
@@ -86,6 +94,9 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
         errors.required(&path.field("type"), &format!("must not be empty {place}"));
     }
     errors.one_of(&path.field("type"), kind, &TYPES, false);
+    if place == AT_ROOT || flag(schema, EMBEDDED) {
+        resource_schema::meta_fields(errors, path, schema, place == AT_ROOT);
+    }
     extensions(errors, path, schema);
     for (index, rule) in list(schema, RULES).iter().enumerate() {
         let scope = RuleScope {
@@ -101,7 +112,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
             is_correlatable,
         );
     }
-    constraints(errors, path, schema, flag(schema, INT_OR_STRING));
+    constraints(errors, path, schema, Position::Outside);
     for (name, property) in entries(schema, "properties") {
         node(
             errors,
@@ -138,10 +149,7 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
             "for specified array items",
             is_correlatable && schema[LIST_TYPE] == "map",
         ),
-        Some(_) => errors.forbidden(
-            &path.field("items"),
-            "items must be a schema object and not an array",
-        ),
+        Some(_) => errors.forbidden(&path.field("items"), ONE_ITEM_SCHEMA),
         None if kind == "array" => errors.required(&path.field("items"), "must be specified"),
         None => {}
     }
@@ -150,8 +158,24 @@ fn node(errors: &mut Errors, path: &Path<'_>, schema: &Value, place: &str, is_co
     }
 }
 
-/// The keywords that only validate. With `int_or_string` its alternatives may name those two types.
-fn constraints(errors: &mut Errors, path: &Path<'_>, schema: &Value, int_or_string: bool) {
+/// The position of a schema among `allOf`, `anyOf`, `oneOf` and `not`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    Outside,
+    /// The first item in the `allOf` of a schema that is outside.
+    FirstOfAll,
+    /// Any other, where not even `anyOf: [{type: integer}, {type: string}]` may name types.
+    Inside,
+}
+
+fn is_int_or_string(alternatives: &[Value]) -> bool {
+    let is_only =
+        |schema: &Value, kind: &str| text(schema, "type") == kind && entries(schema, "").count() == 1;
+    matches!(alternatives, [first, second] if is_only(first, "integer") && is_only(second, "string"))
+}
+
+/// Validates the keywords that only constrain a value.
+fn constraints(errors: &mut Errors, path: &Path<'_>, schema: &Value, position: Position) {
     for keyword in UNSUPPORTED.into_iter().filter(|keyword| has(schema, keyword)) {
         errors.forbidden(&path.field(keyword), &format!("{keyword} is not supported"));
     }
@@ -171,37 +195,49 @@ fn constraints(errors: &mut Errors, path: &Path<'_>, schema: &Value, int_or_stri
         );
     }
     for keyword in ["allOf", "anyOf", "oneOf"] {
+        if keyword == "anyOf" && position != Position::Inside && is_int_or_string(list(schema, keyword)) {
+            continue;
+        }
         for (index, alternative) in list(schema, keyword).iter().enumerate() {
-            nested(
-                errors,
-                &path.field(keyword).index(index),
-                alternative,
-                int_or_string,
-            );
+            let position = match (position, keyword, index) {
+                (Position::Outside, "allOf", 0) => Position::FirstOfAll,
+                _ => Position::Inside,
+            };
+            nested(errors, &path.field(keyword).index(index), alternative, position);
         }
     }
     if let Some(negated) = schema.get("not") {
-        nested(errors, &path.field("not"), negated, false);
+        nested(errors, &path.field("not"), negated, Position::Inside);
     }
 }
 
 /// A schema inside `allOf`, `anyOf`, `oneOf` or `not`.
-fn nested(errors: &mut Errors, path: &Path<'_>, schema: &Value, int_or_string: bool) {
-    let is_exempt = |keyword: &str| {
-        int_or_string && keyword == "type" && matches!(text(schema, "type"), "integer" | "string")
-    };
-    for keyword in STRUCTURAL
-        .into_iter()
-        .filter(|keyword| has(schema, keyword) && schema[keyword] != false && !is_exempt(keyword))
-    {
-        errors.forbidden(&path.field(keyword), "must be empty to be structural");
+fn nested(errors: &mut Errors, path: &Path<'_>, schema: &Value, position: Position) {
+    for keyword in STRUCTURAL {
+        if has(schema, keyword) && (schema[keyword] != false || matches!(keyword, "default" | PRESERVE)) {
+            errors.forbidden(&path.field(keyword), "must be empty to be structural");
+        }
     }
-    constraints(errors, path, schema, int_or_string);
+    constraints(errors, path, schema, position);
+    let properties = path.field("properties");
     for (name, property) in entries(schema, "properties") {
-        nested(errors, &path.field("properties").key(name), property, false);
+        if name == "metadata" {
+            errors.forbidden(&properties.key(name), "must not be specified in a nested context");
+        }
+        nested(errors, &properties.key(name), property, Position::Inside);
     }
-    if let Some(items) = schema.get("items") {
-        nested(errors, &path.field("items"), items, false);
+    match get(schema, "items") {
+        Some(Value::Array(_)) => errors.forbidden(&path.field("items"), ONE_ITEM_SCHEMA),
+        Some(items) => nested(errors, &path.field("items"), items, Position::Inside),
+        None => {}
+    }
+}
+
+/// Reports a keyword that is absent as required, and one with another value as invalid.
+fn mismatch(errors: &mut Errors, path: &Path<'_>, schema: &Value, keyword: &str, why: &str) {
+    match schema[keyword].as_str() {
+        Some(value) => errors.invalid(&path.field(keyword), value, why),
+        None => errors.required(&path.field(keyword), why),
     }
 }
 
@@ -212,12 +248,24 @@ fn extensions(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
     }
     for (extension, expected) in [(EMBEDDED, "object"), (MAP_TYPE, "object"), (LIST_TYPE, "array")] {
         if has(schema, extension) && schema[extension] != false && kind != expected {
+            let why = format!("must be {expected} if {extension} is specified");
+            mismatch(errors, path, schema, "type", &why);
+        }
+    }
+    for extension in [PRESERVE, EMBEDDED] {
+        if flag(schema, INT_OR_STRING) && flag(schema, extension) {
             errors.invalid(
-                &path.field("type"),
-                kind,
-                &format!("must be {expected} if {extension} is specified"),
+                &path.field(extension),
+                true,
+                &format!("must be false if {INT_OR_STRING} is true"),
             );
         }
+    }
+    if flag(schema, EMBEDDED) && has(schema, "additionalProperties") {
+        errors.forbidden(
+            &path.field("additionalProperties"),
+            &format!("must not be used if {EMBEDDED} is set"),
+        );
     }
     if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && entries(schema, "properties").next().is_none() {
         errors.required(
@@ -235,23 +283,31 @@ fn extensions(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
         get(schema, LIST_TYPE),
         &["atomic", "set", "map"],
     );
-    let items = &schema["items"];
-    match text(schema, LIST_TYPE) {
-        "map" => list_map(errors, path, schema),
-        other if !list(schema, LIST_KEYS).is_empty() => errors.invalid(
-            &path.field(LIST_TYPE),
-            other,
-            &format!("must be map if {LIST_KEYS} is non-empty"),
-        ),
-        "set" if items["type"] == "object" && items[MAP_TYPE] != "atomic" => {
-            let why = format!("must be atomic as item of a list with {LIST_TYPE}=set");
-            errors.invalid(
-                &path.field("items").field(MAP_TYPE),
-                items[MAP_TYPE].clone(),
-                &why,
-            );
-        }
-        _ => {}
+    list_type(errors, path, schema);
+}
+
+fn list_type(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
+    let (kind, items) = (text(schema, LIST_TYPE), &schema["items"]);
+    if matches!(kind, "map" | "set") && flag(items, "nullable") {
+        errors.forbidden(
+            &path.field("items.nullable"),
+            &format!("cannot be nullable when {LIST_TYPE} is {kind}"),
+        );
+    }
+    if kind == "map" {
+        list_map(errors, path, schema);
+    } else if !list(schema, LIST_KEYS).is_empty() {
+        let why = format!("must be map if {LIST_KEYS} is non-empty");
+        mismatch(errors, path, schema, LIST_TYPE, &why);
+    }
+    let keyword = match (kind, text(items, "type")) {
+        ("set", "object") => MAP_TYPE,
+        ("set", "array") if has(items, LIST_TYPE) => LIST_TYPE,
+        _ => return,
+    };
+    if items[keyword] != "atomic" {
+        let why = format!("must be atomic as item of a list with {LIST_TYPE}=set");
+        errors.invalid(&path.field("items").field(keyword), items[keyword].clone(), &why);
     }
 }
 
@@ -263,12 +319,21 @@ fn list_map(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
             &format!("must not be empty if {LIST_TYPE} is map"),
         );
     }
+    if items.is_null() {
+        return errors.required(
+            &path.field("items"),
+            &format!("must have a schema if {LIST_TYPE} is map"),
+        );
+    }
     if items["type"] != "object" {
         return errors.invalid(
             &path.field("items.type"),
             text(items, "type"),
             &format!("must be object if parent array's {LIST_TYPE} is map"),
         );
+    }
+    if keys.iter().collect::<HashSet<_>>().len() < keys.len() {
+        errors.invalid(&path.field(LIST_KEYS), keys, "must not contain duplicate entries");
     }
     let properties = path.field("items.properties");
     for key in keys.iter().filter_map(Value::as_str) {
@@ -285,6 +350,10 @@ fn list_map(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
                 text(property, "type"),
                 &format!("must be a scalar type if parent array's {LIST_TYPE} is map"),
             );
+        }
+        if flag(property, "nullable") {
+            let why = format!("this property is in {LIST_KEYS}, so it cannot be nullable");
+            errors.forbidden(&properties.key(key).field("nullable"), &why);
         }
         if !has(property, "default") && !list(items, "required").iter().any(|name| name == key) {
             let why = format!(
@@ -352,6 +421,24 @@ mod tests {
                 json!({"type": "integer", RULES: [{"rule": "true", "messageExpression": "self"}]}),
                 "x-kubernetes-validations[0].messageExpression",
             ),
+            (json!({"type": "string", "$schema": "x"}), "s"),
+            (
+                json!({"type": "object", RULES: [{"rule": "true", "fieldPath": ".a"}]}),
+                "x-kubernetes-validations[0].fieldPath",
+            ),
+            (json!({INT_OR_STRING: true, PRESERVE: true}), PRESERVE),
+            (
+                json!({INT_OR_STRING: true, "oneOf": [{"type": "string"}]}),
+                "oneOf[0].type",
+            ),
+            (
+                json!({"type": "object", EMBEDDED: true, "properties": {"kind": {"type": "integer"}}}),
+                "properties[kind].type",
+            ),
+            (
+                json!({"type": "array", LIST_TYPE: "set", "items": {"type": "string", "nullable": true}}),
+                "items.nullable",
+            ),
             (json!({"type": "string", "$ref": "x"}), "$ref"),
             (json!({"type": "string", "pattern": "("}), "pattern"),
             (
@@ -368,6 +455,8 @@ mod tests {
         ] {
             assert_eq!(faulty_fields(property), [field]);
         }
+        let map = json!({"type": "object", "additionalProperties": keyed, RULES: [{"rule": "true", "fieldPath": r"['a.\'b'].k"}]});
+        assert_eq!(faulty_fields(map), [""; 0]);
         let quantity = json!({INT_OR_STRING: true, "anyOf": [{"type": "integer"}, {"type": "string"}], "default": "1Gi"});
         assert_eq!(faulty_fields(quantity), [""; 0]);
     }

@@ -2,25 +2,42 @@
 
 use std::collections::HashSet;
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
-use super::schema;
+use super::{resource_schema, schema};
 use crate::{
     Part,
-    custom::is_established,
+    custom::{is_established, validate::rules},
     validate::{
         Errors, Path,
         meta::{self as metadata, Scope},
-        names, webhook,
+        names, required_text, webhook,
     },
     value::{flag, get, has, list, text},
 };
 
 const APPROVAL: &str = "api-approved.kubernetes.io";
+const CA_BUNDLE: &str = "spec.conversion.webhook.clientConfig.caBundle";
 const MAX_SELECTABLE_FIELDS: usize = 8;
 
+pub(super) fn create(errors: &mut Errors, crd: &Value) {
+    let expected = format!("{}.{}", text(crd, "spec.names.plural"), text(crd, "spec.group"));
+    for field in ["metadata.generateName", "metadata.name"] {
+        let name = text(crd, field);
+        if !name.is_empty() && name != expected {
+            errors.invalid(
+                &Path::root(field),
+                name,
+                "must be spec.names.plural+\".\"+spec.group",
+            );
+        }
+    }
+    definition(errors, crd, None);
+}
+
 /// Validates a new definition, or a changed one. Schemas that `old` has too are not checked again.
-pub(super) fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
+fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
     metadata::extension_object(errors, crd, Scope::Cluster, names::dns1123_subdomain);
     group_and_name(errors, crd);
     errors.one_of(
@@ -29,6 +46,9 @@ pub(super) fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) 
         &["Cluster", "Namespaced"],
         true,
     );
+    for field in ["plural", "singular", "kind", "listKind"] {
+        required_text(errors, &Path::root("spec.names"), &crd["spec"]["names"], field);
+    }
     resource_names(errors, &Path::root("spec.names"), &crd["spec"]["names"]);
     if flag(crd, "spec.preserveUnknownFields") {
         let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
@@ -36,6 +56,9 @@ pub(super) fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) 
     }
     let (path, versions) = (Path::root("spec.versions"), list(crd, "spec.versions"));
     let names: Vec<&str> = versions.iter().map(|version| text(version, "name")).collect();
+    if let Some(first) = names.first().filter(|name| !name.is_empty()) {
+        errors.invalid_each(&Path::root("spec.version"), first, names::dns1035_label(first));
+    }
     if names.iter().collect::<HashSet<_>>().len() < names.len() {
         errors.invalid(&path, names.clone(), "must contain unique version names");
     }
@@ -69,27 +92,45 @@ pub(super) fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) 
 pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) {
     metadata::update(errors, new, old);
     if part == Part::Status {
-        return stored_versions(errors, new);
+        return resource_names(
+            errors,
+            &Path::root("status.acceptedNames"),
+            &new["status"]["acceptedNames"],
+        );
     }
     // Ratcheting passes the stored object twice to learn its faults, which include those of its schemas.
     definition(errors, new, (!std::ptr::eq(new, old)).then_some(old));
+    for field in ["spec.group", "spec.names.plural"] {
+        errors.immutable(&Path::root(field), get(new, field), get(old, field));
+    }
     if is_established(old) {
+        if has_unusable_bundle(new) && !has_unusable_bundle(old) {
+            let why = "unable to load root certificates: unable to parse bytes as PEM block";
+            errors.invalid(
+                &Path::root("spec.conversion.webhookClientConfig.caBundle"),
+                text(new, CA_BUNDLE),
+                why,
+            );
+        }
         for field in ["spec.scope", "spec.names.kind"] {
             errors.immutable(&Path::root(field), get(new, field), get(old, field));
         }
     }
 }
 
+/// Whether the conversion webhook has a `caBundle` without any certificate. A definition may start with such a placeholder.
+fn has_unusable_bundle(crd: &Value) -> bool {
+    let bundle = STANDARD.decode(text(crd, CA_BUNDLE)).unwrap_or_default();
+    let blocks = pem::parse_many(&bundle).unwrap_or_default();
+    !bundle.is_empty()
+        && !blocks.iter().any(|block| {
+            block.tag() == "CERTIFICATE" && x509_parser::parse_x509_certificate(block.contents()).is_ok()
+        })
+}
+
 fn group_and_name(errors: &mut Errors, crd: &Value) {
     let [name, group, plural] =
         ["metadata.name", "spec.group", "spec.names.plural"].map(|field| text(crd, field));
-    if name != format!("{plural}.{group}") {
-        errors.invalid(
-            &Path::root("metadata.name"),
-            name,
-            "must be spec.names.plural+\".\"+spec.group",
-        );
-    }
     // Its objects would share their keys with the built-in ones.
     if crate::table().iter().any(|resource| resource.is(group, plural)) {
         errors.invalid(
@@ -100,6 +141,8 @@ fn group_and_name(errors: &mut Errors, crd: &Value) {
     }
     if group.is_empty() {
         errors.required(&Path::root("spec.group"), "");
+    } else if let Some(why) = names::dns1123_subdomain(group).first() {
+        errors.invalid(&Path::root("spec.group"), group, why);
     } else if !group.contains('.') {
         errors.invalid(
             &Path::root("spec.group"),
@@ -136,7 +179,7 @@ fn resource_names(errors: &mut Errors, path: &Path<'_>, all: &Value) {
         ("listKind", true),
     ] {
         match text(all, field) {
-            "" => errors.required(&path.field(field), ""),
+            "" => {}
             name if may_be_mixed => {
                 for message in names::dns1035_label(&name.to_ascii_lowercase()) {
                     errors.invalid(
@@ -149,7 +192,7 @@ fn resource_names(errors: &mut Errors, path: &Path<'_>, all: &Value) {
             name => errors.invalid_each(&path.field(field), name, names::dns1035_label(name)),
         }
     }
-    if has(all, "kind") && all["kind"] == all["listKind"] {
+    if !text(all, "kind").is_empty() && all["kind"] == all["listKind"] {
         errors.invalid(
             &path.field("listKind"),
             text(all, "listKind"),
@@ -172,6 +215,8 @@ fn version(errors: &mut Errors, path: &Path<'_>, version: &Value, shared: &[&str
         let at = path.field("deprecationWarning");
         if !flag(version, "deprecated") {
             errors.invalid(&at, warning, "can only be set for deprecated versions");
+        } else if warning.is_empty() {
+            errors.invalid(&at, warning, "must not be an empty string");
         } else if warning.len() > 256 || warning.contains(char::is_control) {
             errors.invalid(&at, warning, "must be at most 256 printable characters");
         }
@@ -186,6 +231,9 @@ fn version(errors: &mut Errors, path: &Path<'_>, version: &Value, shared: &[&str
         } else {
             at
         };
+        if has(version, "subresources.status") {
+            resource_schema::separable_status(errors, &at, root);
+        }
         schema::root(errors, &at, root);
     } else {
         errors.required(&at, "");
@@ -236,23 +284,16 @@ fn printer_column(errors: &mut Errors, path: &Path<'_>, column: &Value) {
     if text(column, "name").is_empty() {
         errors.required(&path.field("name"), "");
     }
-    errors.one_of(
-        &path.field("type"),
-        text(column, "type"),
-        &["boolean", "date", "integer", "number", "string"],
-        true,
-    );
-    let formats = [
-        "byte",
-        "date",
-        "date-time",
-        "double",
-        "float",
-        "int32",
-        "int64",
-        "password",
-    ];
-    errors.enumerated(&path.field("format"), get(column, "format"), &formats);
+    required_text(errors, path, column, "type");
+    for (field, supported) in [
+        ("type", "boolean,date,integer,number,string"),
+        ("format", "byte,date,date-time,double,float,int32,int64,password"),
+    ] {
+        let value = text(column, field);
+        if !value.is_empty() && !supported.split(',').any(|known| known == value) {
+            errors.invalid(&path.field(field), value, &format!("must be one of {supported}"));
+        }
+    }
     match text(column, "jsonPath") {
         "" => errors.required(&path.field("JSONPath"), ""),
         value if !value.starts_with('.') => errors.invalid(
@@ -267,17 +308,11 @@ fn printer_column(errors: &mut Errors, path: &Path<'_>, column: &Value) {
 fn selectable_fields(errors: &mut Errors, path: &Path<'_>, fields: &[Value], root: &Value) {
     for (index, field) in fields.iter().enumerate() {
         let (item, value) = (path.index(index), text(field, "jsonPath"));
-        let (at, mut steps) = (item.field("jsonPath"), value.split('.').skip(1));
-        let found = steps.try_fold(root, |schema, name| {
-            schema["properties"]
-                .get(name)
-                .or(schema.get("additionalProperties"))
-        });
-        match found
-            .filter(|_| value.starts_with('.'))
-            .map(|schema| text(schema, "type"))
-        {
-            _ if value.starts_with(".metadata") => {
+        let at = item.field("jsonPath");
+        let found = rules::schema_at(root, value).filter(|_| !value.contains('['));
+        match found.map(|schema| text(schema, "type")) {
+            _ if value.is_empty() => errors.required(&at, ""),
+            _ if value.split('.').nth(1) == Some("metadata") => {
                 errors.invalid(&at, value, "must not point to fields in metadata")
             }
             None => errors.invalid(&at, value, "is an invalid path: does not refer to a valid field"),
@@ -305,31 +340,25 @@ fn conversion(errors: &mut Errors, conversion: &Value) {
         &["None", "Webhook"],
         true,
     );
-    match (
-        conversion["strategy"] == "Webhook",
+    let (config_at, config) = (
+        path.field("webhookClientConfig"),
         get(conversion, "webhook.clientConfig"),
-    ) {
-        (true, Some(config)) => {
-            webhook::client_config(errors, &path.field("webhookClientConfig"), config);
-            webhook::review_versions(
-                errors,
-                &path.field("conversionReviewVersions"),
-                list(conversion, "webhook.conversionReviewVersions"),
-            );
+    );
+    let (versions_at, versions) = (
+        path.field("conversionReviewVersions"),
+        list(conversion, "webhook.conversionReviewVersions"),
+    );
+    if conversion["strategy"] == "Webhook" {
+        match config {
+            Some(config) => webhook::client_config(errors, &config_at, config),
+            None => errors.required(&config_at, "required when strategy is set to Webhook"),
         }
-        (true, None) => errors.required(
-            &path.field("webhookClientConfig"),
-            "required when strategy is set to Webhook",
-        ),
-        (false, Some(_)) => errors.forbidden(
-            &path.field("webhookClientConfig"),
-            "should not be set when strategy is not set to Webhook",
-        ),
-        (false, None) if has(conversion, "webhook.conversionReviewVersions") => errors.forbidden(
-            &path.field("conversionReviewVersions"),
-            "should not be set when strategy is not set to Webhook",
-        ),
-        (false, None) => {}
+        return webhook::review_versions(errors, &versions_at, versions);
+    }
+    for (at, is_set) in [(config_at, config.is_some()), (versions_at, !versions.is_empty())] {
+        if is_set {
+            errors.forbidden(&at, "should not be set when strategy is not set to Webhook");
+        }
     }
 }
 
@@ -340,6 +369,9 @@ fn stored_versions(errors: &mut Errors, crd: &Value) {
         list(crd, "status.storedVersions"),
         list(crd, "spec.versions"),
     );
+    if stored.is_empty() {
+        return errors.invalid(&path, Value::Null, "must have at least one stored version");
+    }
     if let Some(storage) = versions
         .iter()
         .find(|version| flag(version, "storage") && !stored.contains(&version["name"]))

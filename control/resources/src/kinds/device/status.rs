@@ -108,6 +108,7 @@ fn reference(errors: &mut Errors, path: &Path<'_>, device: &Value) {
 fn network(errors: &mut Errors, path: &Path<'_>, data: &Value) {
     fields::no_longer(errors, path, data, "interfaceName", 256);
     fields::no_longer(errors, path, data, "hardwareAddress", 128);
+    fields::at_most(errors, path, data, "ips", 16);
     fields::distinct(errors, path, data, "ips");
     fields::each_name(errors, path, data, "ips", |address| {
         let why = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";

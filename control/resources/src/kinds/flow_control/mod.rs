@@ -55,12 +55,21 @@ pub(crate) const FLOW_SCHEMA: Declared = Declared {
             "How requests are divided into flows.",
         ),
         AGE,
+        column(
+            "MissingPL",
+            "string",
+            "Whether the priority level does not exist.",
+        ),
     ],
     cells: |object| {
+        let dangling = list(object, "status.conditions")
+            .iter()
+            .find(|condition| text(condition, "type") == "Dangling");
         vec![
             text(object, "spec.priorityLevelConfiguration.name").into(),
             int(object, "spec.matchingPrecedence").unwrap_or_default().into(),
             print::text_or(object, "spec.distinguisherMethod.type", "<none>"),
+            dangling.map_or("?", |condition| text(condition, "status")).into(),
         ]
     },
     ..Declared::CLUSTER
@@ -123,7 +132,7 @@ fn flow_schema(errors: &mut Errors, spec: &Value, name: &str) {
         spec,
         "distinguisherMethod",
         |errors, path, method| {
-            fields::choice(errors, path, method, "type", &["ByNamespace", "ByUser"]);
+            fields::supported(errors, path, method, "type", &["ByNamespace", "ByUser"]);
         },
     );
     fields::name(
@@ -178,7 +187,7 @@ fn matchers(errors: &mut Errors, path: &Path<'_>, rule: &Value, lists: &[&str]) 
         } else if field == "verbs" {
             values
                 .iter()
-                .for_each(|verb| errors.one_of(&at, text(verb, ""), &VERBS, true));
+                .for_each(|verb| errors.enumerated(&at, Some(verb), &VERBS));
         }
     }
 }
@@ -189,10 +198,17 @@ fn subject(errors: &mut Errors, path: &Path<'_>, subject: &Value) {
         ("ServiceAccount", "serviceAccount"),
         ("User", "user"),
     ];
-    fields::choice(errors, path, subject, "kind", &KINDS.map(|(kind, _)| kind));
+    fields::supported(errors, path, subject, "kind", &KINDS.map(|(kind, _)| kind));
+    if KINDS.iter().all(|(kind, _)| *kind != text(subject, "kind")) {
+        return;
+    }
     for (kind, field) in KINDS {
         let at = path.field(field);
         if text(subject, "kind") == kind {
+            if !has(subject, field) {
+                errors.required(&at, &format!("{field} is required when subject kind is '{kind}'"));
+                continue;
+            }
             required_text(errors, &at, &subject[field], "name");
             if kind == "ServiceAccount" {
                 if !matches!(text(&subject[field], "name"), "" | "*") {
@@ -232,7 +248,7 @@ fn priority_level(errors: &mut Errors, spec: &Value, name: &str) {
             "must be 'Exempt' if and only if `name` is 'exempt'",
         );
     }
-    fields::choice(errors, &SPEC, spec, "type", &["Exempt", "Limited"]);
+    fields::supported(errors, &SPEC, spec, "type", &["Exempt", "Limited"]);
     if text(spec, "type") == "Limited" && !has(spec, "limited") {
         errors.required(&SPEC.field("limited"), "must not be empty when type is Limited");
     }
@@ -255,7 +271,7 @@ fn priority_level(errors: &mut Errors, spec: &Value, name: &str) {
 }
 
 fn limit_response(errors: &mut Errors, path: &Path<'_>, response: &Value) {
-    fields::choice(errors, path, response, "type", &["Queue", "Reject"]);
+    fields::supported(errors, path, response, "type", &["Queue", "Reject"]);
     let at = path.field("queuing");
     match (text(response, "type"), get(response, "queuing")) {
         ("Reject", Some(_)) => {

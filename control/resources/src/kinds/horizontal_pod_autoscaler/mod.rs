@@ -1,5 +1,6 @@
 //! HorizontalPodAutoscaler, stored as `autoscaling/v2`.
 
+mod go_json;
 mod v1;
 mod validate;
 

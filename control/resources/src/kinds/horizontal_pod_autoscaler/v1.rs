@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
-use super::{cpu_target, source_field};
-use crate::value::{get, get_mut, has, int, list, make_object, remove, set};
+use super::{cpu_target, go_json, source_field};
+use crate::value::{get, get_mut, has, int, list, make_object, remove, set, set_default};
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
@@ -22,7 +22,11 @@ pub(super) fn from_v2(object: &mut Value) {
         set(object, TARGET_CPU, cpu_percent(&metrics.remove(at), "target"));
     }
     let mut current = take_list(object, "status.currentMetrics");
-    if let Some(percent) = current.iter().find_map(|metric| cpu_percent(metric, "current")) {
+    if let Some(percent) = current
+        .iter()
+        .rev()
+        .find_map(|metric| cpu_percent(metric, "current"))
+    {
         set(object, CURRENT_CPU, percent);
     }
     metrics.iter_mut().for_each(|metric| flatten(metric, "target"));
@@ -38,11 +42,14 @@ pub(super) fn from_v2(object: &mut Value) {
         }
     }
     if let Some(behavior) = remove(object, "spec.behavior") {
-        annotate(
-            object,
-            BEHAVIOR,
-            &with_initials(behavior, str::make_ascii_uppercase),
-        );
+        let mut behavior = with_initials(behavior, str::make_ascii_uppercase);
+        for direction in ["ScaleUp", "ScaleDown"] {
+            if let Some(rules) = get_mut(&mut behavior, direction) {
+                set_default(rules, "StabilizationWindowSeconds", Value::Null);
+                set_default(rules, "Tolerance", Value::Null);
+            }
+        }
+        annotate(object, BEHAVIOR, &behavior);
     }
     set(object, "apiVersion", "autoscaling/v1");
     if let Some(ty) = skiff_schema::lookup("autoscaling/v1", "HorizontalPodAutoscaler") {
@@ -128,6 +135,12 @@ fn flatten(metric: &mut Value, role: &str) {
     remove(source, "metric");
     remove(source, role);
     rename(source, "describedObject", "target");
+    // These quantities are not optional in v1.
+    match (field, role) {
+        ("object", _) | ("external", "current") => set_default(source, &format!("{role}Value"), "0"),
+        ("pods", _) | (_, "current") => set_default(source, &format!("{role}AverageValue"), "0"),
+        _ => {}
+    }
 }
 
 /// The inverse of [`flatten`].
@@ -164,7 +177,7 @@ fn rename(object: &mut Value, from: &str, to: &str) {
     }
 }
 
-/// Changes the first letter of every key. The annotation of the behavior has the field names of Go.
+/// Changes the first letter of every key, and drops nulls. The annotation of the behavior has the field names of Go.
 fn with_initials(value: Value, change: fn(&mut str)) -> Value {
     match value {
         Value::Array(items) => items
@@ -173,6 +186,7 @@ fn with_initials(value: Value, change: fn(&mut str)) -> Value {
             .collect(),
         Value::Object(members) => members
             .into_iter()
+            .filter(|(_, member)| !member.is_null())
             .map(|(mut key, member)| {
                 if let Some(initial) = key.get_mut(..1) {
                     change(initial);
@@ -193,7 +207,7 @@ fn take_list(object: &mut Value, path: &str) -> Vec<Value> {
 
 fn annotate(object: &mut Value, key: &str, value: &Value) {
     if let Some(annotations) = make_object(object, "metadata.annotations") {
-        annotations.insert(key.to_owned(), value.to_string().into());
+        annotations.insert(key.to_owned(), go_json::encode(value).into());
     }
 }
 

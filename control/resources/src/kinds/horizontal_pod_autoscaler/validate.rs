@@ -17,13 +17,10 @@ pub(super) fn spec(errors: &mut Errors, spec: &Value) {
     // Only a metric that does not come from the pods can scale up from zero.
     let mut metrics = list(spec, "metrics").iter();
     let can_be_zero = metrics.any(|metric| matches!(text(metric, "type"), "External" | "Object"));
-    let lowest = i64::from(!can_be_zero);
-    if let Some(min) = min.filter(|min| *min < lowest) {
-        errors.invalid(
-            &path.field("minReplicas"),
-            min,
-            &format!("must be greater than or equal to {lowest}"),
-        );
+    counter(errors, &path, spec, "minReplicas");
+    if min == Some(0) && !can_be_zero {
+        let why = "must specify at least one Object or External metric to support scaling to zero replicas";
+        errors.forbidden(&path.field("metrics"), why);
     }
     fields::positive(errors, &path, spec, "maxReplicas");
     if max < min {
@@ -70,28 +67,43 @@ fn reference(errors: &mut Errors, path: &Path<'_>, reference: &Value) {
 }
 
 fn metric(errors: &mut Errors, path: &Path<'_>, metric: &Value) {
-    fields::choice(errors, path, metric, "type", &SOURCES.map(|(kind, _)| kind));
-    let Some(field) = source_field(metric) else {
-        return;
-    };
-    for (_, other) in SOURCES {
-        if other != field && has(metric, other) {
-            errors.forbidden(&path.field(other), "must populate the given metric source only");
-        }
+    required_text(errors, path, metric, "type");
+    fields::supported(errors, path, metric, "type", &SOURCES.map(|(kind, _)| kind));
+    // Kubernetes validates the first source in this order, whatever the type says.
+    let mut present = vec!["object", "external", "pods", "resource", "containerResource"];
+    present.retain(|field| has(metric, field));
+    if let Some(&field) = present.first() {
+        metric_source(errors, &path.field(field), &metric[field], field);
     }
-    let (path, source) = (path.field(field), &metric[field]);
-    if source.is_null() {
-        return errors.required(&path, "must populate information for the given metric source");
+    let expected = source_field(metric);
+    if let Some(field) = expected.filter(|field| !has(metric, field)) {
+        errors.required(
+            &path.field(field),
+            "must populate information for the given metric source",
+        );
     }
+    if present.len() > 1 {
+        present.retain(|field| Some(*field) != expected);
+        fields::forbid(
+            errors,
+            path,
+            metric,
+            &present,
+            "must populate the given metric source only",
+        );
+    }
+}
+
+fn metric_source(errors: &mut Errors, path: &Path<'_>, source: &Value, field: &str) {
     if field == "containerResource" {
-        fields::name(errors, &path, source, "name", quantity::container_resource_name);
+        fields::name(errors, path, source, "name", quantity::container_resource_name);
     } else if field == "resource" {
-        required_text(errors, &path, source, "name");
+        required_text(errors, path, source, "name");
     } else {
-        fields::name(errors, &path, source, "metric.name", names::path_segment);
+        fields::name(errors, path, source, "metric.name", names::path_segment);
     }
     match field {
-        "containerResource" => fields::name(errors, &path, source, "container", names::dns1123_label),
+        "containerResource" => fields::name(errors, path, source, "container", names::dns1123_label),
         "object" => reference(errors, &path.field("describedObject"), &source["describedObject"]),
         _ => {}
     }
@@ -99,13 +111,15 @@ fn metric(errors: &mut Errors, path: &Path<'_>, metric: &Value) {
 }
 
 fn target(errors: &mut Errors, path: &Path<'_>, target: &Value, source: &str) {
-    fields::choice(
-        errors,
-        path,
-        target,
-        "type",
-        &["AverageValue", "Utilization", "Value"],
-    );
+    required_text(errors, path, target, "type");
+    let kind = text(target, "type");
+    if !matches!(kind, "AverageValue" | "Utilization" | "Value") {
+        errors.invalid(
+            &path.field("type"),
+            kind,
+            "must be either Utilization, Value, or AverageValue",
+        );
+    }
     fields::positive(errors, path, target, "averageUtilization");
     for field in ["value", "averageValue"] {
         fields::member(errors, path, target, field, |errors, path, value| {
@@ -139,6 +153,9 @@ fn rules(errors: &mut Errors, path: &Path<'_>, rules: &Value) {
     let window = "stabilizationWindowSeconds";
     errors.within(&path.field(window), int(rules, window), 0, MAX_WINDOW_SECONDS);
     fields::supported(errors, path, rules, "selectPolicy", &["Disabled", "Max", "Min"]);
+    if list(rules, "policies").is_empty() {
+        errors.required(&path.field("policies"), "must specify at least one Policy");
+    }
     fields::each(errors, path, rules, "policies", |errors, path, policy| {
         fields::supported(errors, path, policy, "type", &["Percent", "Pods"]);
         fields::positive(errors, path, policy, "value");

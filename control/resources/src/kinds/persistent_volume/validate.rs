@@ -12,20 +12,33 @@ use crate::{
         names, no_backsteps, required_text,
         volume_source::{self, Owner},
     },
-    value::{entries, get, has, list, same, text},
+    value::{entries, get, has, list, list_mut, remove, same, set, text},
 };
 
-/// Fields of the spec that are not a volume source.
-const OTHER_FIELDS: &[&str] = &[
-    "accessModes",
-    "capacity",
-    "claimRef",
-    "mountOptions",
-    "nodeAffinity",
-    "persistentVolumeReclaimPolicy",
-    "storageClassName",
-    "volumeAttributesClassName",
-    "volumeMode",
+/// The volume sources, in the order in which Kubernetes looks for them.
+const SOURCES: &[&str] = &[
+    "hostPath",
+    "gcePersistentDisk",
+    "awsElasticBlockStore",
+    "glusterfs",
+    "flocker",
+    "nfs",
+    "rbd",
+    "quobyte",
+    "cephfs",
+    "iscsi",
+    "cinder",
+    "fc",
+    "flexVolume",
+    "azureFile",
+    "vsphereVolume",
+    "photonPersistentDisk",
+    "portworxVolume",
+    "azureDisk",
+    "scaleIO",
+    "local",
+    "storageos",
+    "csi",
 ];
 
 /// Validates a new volume.
@@ -45,7 +58,14 @@ pub(super) fn create(object: &Value) -> Vec<FieldError> {
 pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::new();
     meta::update(&mut errors, new, old);
-    let (spec, before) = (&new["spec"], &old["spec"]);
+    let before = &old["spec"];
+    let spec = &without_permitted_changes(new["spec"].clone(), before);
+    if has(before, "volumeAttributesClassName") && !has(spec, "volumeAttributesClassName") {
+        errors.forbidden(
+            &Path::root("spec.volumeAttributesClassName"),
+            "update from non-nil value to nil is forbidden",
+        );
+    }
     let mut all_sources = sources(spec).chain(sources(before));
     if all_sources
         .any(|(name, _)| has(spec, name) != has(before, name) || !same(get(spec, name), get(before, name)))
@@ -61,6 +81,34 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         }
     }
     [errors.into_vec(), create(new)].concat()
+}
+
+/// Undoes the changes that immutable fields allow: a first secret for expansion, and the successor of a beta node label.
+fn without_permitted_changes(mut spec: Value, before: &Value) -> Value {
+    const SECRET: &str = "csi.controllerExpandSecretRef";
+    const TERMS: &str = "nodeAffinity.required.nodeSelectorTerms";
+    if !has(before, SECRET) {
+        remove(&mut spec, SECRET);
+    }
+    for (term, old) in list_mut(&mut spec, TERMS).iter_mut().zip(list(before, TERMS)) {
+        for (new, old) in list_mut(term, "matchExpressions")
+            .iter_mut()
+            .zip(list(old, "matchExpressions"))
+        {
+            let successor = match text(old, "key") {
+                "beta.kubernetes.io/arch" => "kubernetes.io/arch",
+                "beta.kubernetes.io/instance-type" => "node.kubernetes.io/instance-type",
+                "beta.kubernetes.io/os" => "kubernetes.io/os",
+                "failure-domain.beta.kubernetes.io/region" => "topology.kubernetes.io/region",
+                "failure-domain.beta.kubernetes.io/zone" => "topology.kubernetes.io/zone",
+                _ => continue,
+            };
+            if text(new, "key") == successor {
+                set(new, "key", text(old, "key"));
+            }
+        }
+    }
+    spec
 }
 
 /// Validates `accessModes`. `missing` is the detail of the error for an empty list.
@@ -114,8 +162,10 @@ pub(crate) fn class_and_mode(errors: &mut Errors, path: &Path<'_>, spec: &Value)
     }
 }
 
-fn sources(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    entries(spec, "").filter(|(name, value)| !OTHER_FIELDS.contains(name) && !value.is_null())
+fn sources(spec: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
+    SOURCES
+        .iter()
+        .filter_map(move |&name| Some((name, get(spec, name)?)))
 }
 
 fn volume_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: &str) {
@@ -203,10 +253,7 @@ fn capacity(errors: &mut Errors, path: &Path<'_>, capacity: &Value) {
 }
 
 fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: &str) {
-    // Kubernetes looks at `csi` last.
-    let mut sources = sources(spec)
-        .filter(|(name, _)| *name != "csi")
-        .chain(get(spec, "csi").map(|csi| ("csi", csi)));
+    let mut sources = sources(spec);
     let Some((name, source)) = sources.next() else {
         return errors.required(path, "must specify a volume type");
     };
@@ -225,8 +272,14 @@ fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: &str)
         }
         _ => volume_source::check(errors, path, name, source, Owner::PersistentVolume, volume_name),
     }
-    for (extra, _) in sources {
-        errors.forbidden(&path.field(extra), "may not specify more than 1 volume type");
+    for (extra, source) in sources {
+        // Kubernetes accepts this one after another source.
+        if extra == "flexVolume" {
+            volume_source::check(errors, path, extra, source, Owner::PersistentVolume, volume_name);
+        } else {
+            let shown = if extra == "cephfs" { "cephFS" } else { extra };
+            errors.forbidden(&path.field(shown), "may not specify more than 1 volume type");
+        }
     }
 }
 

@@ -81,7 +81,7 @@ fn data_sources(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     if let (Some(source), Some(reference)) = (get(spec, "dataSource"), get(spec, "dataSourceRef"))
         && ["apiGroup", "kind", "name"]
             .iter()
-            .any(|f| text(source, f) != text(reference, f))
+            .any(|f| get(source, f) != get(reference, f))
     {
         errors.invalid(path, serde_json::json!({}), "must match dataSourceRef");
     }
@@ -108,6 +108,16 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
             &Path::root("spec"),
             "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims",
         );
+    }
+    let class = "spec.volumeAttributesClassName";
+    if has(old, "status.currentVolumeAttributesClassName")
+        && text(new, class).is_empty()
+        && get(new, class) != get(old, class)
+    {
+        let to = if has(new, class) { "empty string" } else { "nil" };
+        let why =
+            format!("update to {to} is forbidden when status.currentVolumeAttributesClassName is not nil");
+        errors.forbidden(&Path::root(class), &why);
     }
     // A request may shrink to recover from a failed expansion, but must stay above the volume's size.
     let capacity = Quantity::from_value(&old["status"]["capacity"]["storage"]).unwrap_or(Quantity::ZERO);
@@ -151,7 +161,7 @@ fn allocation(errors: &mut Errors, claim: &Value) {
     for field in ["status.allocatedResources", STATUSES] {
         for (name, _) in entries(claim, field) {
             errors.invalid_each(&Path::root(field), name, names::qualified_name(name));
-            if name != "storage" && !quantity::is_extended(name) {
+            if name != "storage" && !quantity::is_extended(name) && names::qualified_name(name).is_empty() {
                 errors.not_supported(&Path::root(field), name, &["storage"]);
             }
         }

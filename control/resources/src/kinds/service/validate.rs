@@ -280,6 +280,8 @@ fn external_access(errors: &mut Errors, object: &Value, spec: &Value, kind: &str
             health,
             "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'",
         );
+    } else if health != 0 {
+        port(errors, &SPEC.field("healthCheckNodePort"), health);
     }
     if kind != "LoadBalancer" {
         for field in ["loadBalancerClass", "allocateLoadBalancerNodePorts"] {
