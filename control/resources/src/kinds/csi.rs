@@ -7,10 +7,8 @@ use serde_json::{Value, json};
 use super::{declared::Declared, persistent_volume, storage_class};
 use crate::{
     print::{self, AGE, NAME, column},
-    validate::{
-        Errors, Path, counter, exactly_one, fields, labels, names, quantity, required_text, volume_source,
-    },
-    value::{entries, flag, get, get_mut, int, list, set_default, text},
+    validate::{Errors, Path, counter, fields, labels, names, quantity, required_text, volume_source},
+    value::{entries, flag, get, get_mut, has, int, list, set_default, text},
 };
 
 const SPEC: Path<'static> = Path::root("spec");
@@ -127,7 +125,7 @@ pub(crate) const VOLUME_ATTACHMENT: Declared = Declared {
             );
         }
     }),
-    validate: |errors, object, _| attachment(errors, &object["spec"]),
+    validate: |errors, object, old| attachment(errors, &object["spec"], old.is_none()),
     immutable: &["spec"],
     columns: &[
         NAME,
@@ -240,6 +238,9 @@ fn node_driver(errors: &mut Errors, path: &Path<'_>, driver: &Value) {
     counter(errors, path, driver, "allocatable.count");
     let mut seen = HashSet::new();
     for key in list(driver, "topologyKeys").iter().map(|key| text(key, "")) {
+        if key.is_empty() {
+            errors.required(path, "");
+        }
         if !seen.insert(key) {
             errors.duplicate(path, key);
         }
@@ -265,19 +266,23 @@ fn unchanged_drivers(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-fn attachment(errors: &mut Errors, spec: &Value) {
-    volume_source::driver(errors, &SPEC, spec, "attacher");
+fn attachment(errors: &mut Errors, spec: &Value, is_new: bool) {
+    if is_new {
+        volume_source::driver(errors, &SPEC, spec, "attacher");
+    } else {
+        required_text(errors, &SPEC, spec, "attacher");
+    }
     fields::formatted(errors, &SPEC, spec, "nodeName", names::dns1123_subdomain);
     let (path, source) = (SPEC.field("source"), &spec["source"]);
     let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
-    exactly_one(
-        errors,
-        &path,
-        source,
-        &["inlineVolumeSpec", "persistentVolumeName"],
-        why,
-        why,
-    );
+    match (
+        has(source, "inlineVolumeSpec"),
+        has(source, "persistentVolumeName"),
+    ) {
+        (true, true) => return errors.forbidden(&path, why),
+        (false, false) => return errors.required(&path, why),
+        _ => {}
+    }
     fields::member(
         errors,
         &path,

@@ -139,11 +139,12 @@ fn endpoints(errors: &mut Errors, endpoints: &[Value], kind: &str) {
             let (at, address) = (at.index(i), address.as_str().unwrap_or_default());
             let parsed = address.parse::<IpAddr>().ok();
             match kind {
-                "IPv4" if !parsed.is_some_and(|a| a.is_ipv4()) => {
-                    errors.invalid(&at, address, "must be a valid IPv4 address");
-                }
-                "IPv6" if !parsed.is_some_and(|a| a.is_ipv6()) => {
-                    errors.invalid(&at, address, "must be a valid IPv6 address");
+                "IPv4" | "IPv6" if parsed.is_some_and(|ip| ip.is_ipv4() != (kind == "IPv4")) => {
+                    errors.invalid(
+                        &path.field("addresses"),
+                        address,
+                        &format!("must be an {kind} address"),
+                    );
                 }
                 "IPv4" | "IPv6" => usable_ip(errors, &at, address),
                 "FQDN" => errors.invalid_each(&at, address, domain(address)),

@@ -355,6 +355,9 @@ mod tests {
             json!({"metadata": {"name": "e", "namespace": "a"}, "involvedObject": {"namespace": "b"}});
         assert_eq!(strategy.validate(&event).len(), 1);
         event["eventTime"] = json!("2026-01-01T00:00:00.000000Z");
+        for field in ["reportingComponent", "reportingInstance", "action", "reason"] {
+            event[field] = json!("a");
+        }
         assert_eq!(strategy.validate(&event), []);
     }
 }

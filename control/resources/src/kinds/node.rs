@@ -69,6 +69,12 @@ impl Strategy for Node {
         let mut errors = Errors::new();
         metadata::object(&mut errors, object, Scope::Cluster, names::dns1123_subdomain);
         taints(&mut errors, list(object, "spec.taints"));
+        fields::positive(
+            &mut errors,
+            &Path::root("metadata.nodeSwapStatus"),
+            &object["status"]["nodeInfo"]["swap"],
+            "capacity",
+        );
         let ranges = Path::root("spec.podCIDRs");
         one_per_family(&mut errors, &ranges, list(object, "spec.podCIDRs"), "", "CIDR");
         for (i, range) in list(object, "spec.podCIDRs").iter().enumerate() {

@@ -109,7 +109,8 @@ pub(super) fn audit_annotations(errors: &mut Errors, path: &Path<'_>, policy: &V
         list(policy, "spec.auditAnnotations"),
     );
     if annotations.len() > MAX_AUDIT_ANNOTATIONS {
-        return errors.too_many(&path, annotations.len(), MAX_AUDIT_ANNOTATIONS);
+        let why = format!("must not have more than {MAX_AUDIT_ANNOTATIONS} auditAnnotations");
+        return errors.invalid(&path, annotations, &why);
     }
     let mut seen = HashSet::new();
     for (index, annotation) in annotations.iter().enumerate() {

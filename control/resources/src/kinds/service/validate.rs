@@ -23,7 +23,7 @@ const SPEC: Path<'static> = Path::root("spec");
 /// A whole service, after defaults.
 pub(super) fn service(object: &Value) -> Errors {
     let mut errors = Errors::new();
-    meta::object(&mut errors, object, Scope::Namespaced, names::dns1035_label);
+    meta::object(&mut errors, object, Scope::Namespaced, names::dns1123_label);
     let empty = Value::Null;
     let spec = get(object, "spec").unwrap_or(&empty);
     let kind = text(spec, "type");
