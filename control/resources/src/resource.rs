@@ -103,21 +103,24 @@ impl Resource {
 
     /// Validates an update, and tolerates the invalid values that it leaves as they are stored.
     pub fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
-        if self.custom.is_some() {
+        let mut errors = if self.custom.is_some() {
             // Custom resources ratchet by their schema, and a transition rule may refuse an unchanged value.
-            return self.strategy.validate_update(part, new, old);
-        }
-        let mut errors = ratchet::update(&*self.strategy, part, new, old);
+            self.strategy.validate_update(part, new, old)
+        } else {
+            ratchet::update(&*self.strategy, part, new, old)
+        };
         errors.retain(|error| error.field != "metadata.generateName" || !self.may_update_name_prefix(new));
         errors
     }
 
     /// Whether `generateName` is valid after an update because Kubernetes applies the name rule of this kind only to a create.
     fn may_update_name_prefix(&self, new: &Value) -> bool {
-        matches!(
-            &*self.kind,
-            "CronJob" | "Deployment" | "PodTemplate" | "StatefulSet"
-        ) && path_prefix(text(new, "metadata.generateName")).is_empty()
+        (self.custom.is_some()
+            || matches!(
+                &*self.kind,
+                "CronJob" | "Deployment" | "PodTemplate" | "StatefulSet"
+            ))
+            && path_prefix(text(new, "metadata.generateName")).is_empty()
     }
 
     /// Whether a new pod or workload has only faults that it inherits from `owner`, a stored object of the resource `of`.

@@ -21,7 +21,9 @@ gates:
   MaxUnavailableStatefulSet: {release: "1.37", source: 139466}
   MutableCSINodeAllocatableCount: {release: "1.35", source: 134647}
   PodCertificateRequest: {release: "1.37", source: 139579}
+  RelaxedServiceNameValidation: {release: "1.36", source: 136389}
   ResourceHealthStatus: {release: "1.36", source: kubernetes/website#54420}
+  SELinuxMount: {release: "1.37", source: 139956}
 
 # A pattern matches "KIND CHANGE: DIFFERENCE", as the report prints them. These differences are counted apart.
 differences:
@@ -31,3 +33,10 @@ differences:
   - {release: "1.36", source: 137053, pattern: '\| 422 .*"010\.0\.0\.1": must be a valid IP'}
   - {release: "1.36", source: 137352, pattern: '^Pod.*resources for non-sidecar init containers are immutable'}
   - {release: "1.35", source: 134189, pattern: '^ResourceSlice.*: \S+(spec\.devices: null|f:devices: \{\}) \| "<absent>"'}
+  - {release: "1.36", source: 136681, pattern: 'restartPolicyRules are not allowed for init'}
+  - {release: "1.36", source: 137684, pattern: 'pod-level resources cannot be resized'}
+  - {release: "1.36", source: 135965, pattern: '^Job \S+\.resources\S*: 422 .*spec\.template: Invalid.*\| 200'}
+  - {release: after 1.35, source: 135989, pattern: '\| 422 .*image\.reference: Required'}
+  - {release: "1.36", source: 137715, pattern: '^ServiceCIDR.*: (\S*(status\.conditions|f:status)|409 .*\.status\.conditions)'}
+  # With its gate off, 1.37 accepts a stop signal without `os.name`.
+  - {release: alpha, source: KEP-4960, pattern: 'stopSignal: Forbidden: may not be set for containers with empty'}

@@ -270,7 +270,14 @@ mod tests {
 
     fn built_in() -> Config {
         let of_kind = |kind: &str| {
-            let objects = skiff_resources::kinds::flow_control::built_in().into_iter();
+            let objects = skiff_resources::kinds::flow_control::built_in()
+                .into_iter()
+                .map(|mut object| {
+                    let ty =
+                        skiff_schema::lookup(text(&object, "apiVersion"), text(&object, "kind")).unwrap();
+                    skiff_schema::canonicalize(&mut object, ty);
+                    object
+                });
             Arc::new(
                 objects
                     .filter(|object| object["kind"] == kind)
@@ -326,5 +333,11 @@ mod tests {
         let level = level.unwrap();
         assert_eq!((level.nominal, level.lendable), (49, 24));
         assert!(config.levels.iter().all(|level| &*level.name != "exempt"));
+    }
+
+    #[test]
+    fn a_rule_whose_namespaces_are_null_is_read() {
+        let rule = serde_json::json!({"clusterScope": true, "namespaces": null});
+        assert!(ResourceRule::deserialize(rule).unwrap().cluster_scope);
     }
 }

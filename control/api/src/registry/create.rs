@@ -71,6 +71,7 @@ impl Registry {
         self.admission.mutate(&attributes, &mut object).await?;
         owners::deduplicate(ctx, &mut object, Stage::Admitted);
         admission::certificate::fill_requester(resource, &ctx.user, &mut object);
+        let early_warnings = resource.warnings_before_create(&object);
         // The name is generated only now, as in Kubernetes: mutating admission sees the prefix alone.
         let prefix = meta::name(&object)
             .is_empty()
@@ -86,7 +87,8 @@ impl Registry {
             if !errors.is_empty() && !self.inherits_errors(ctx, resource, &object, &errors) {
                 return Err(Status::invalid(resource, meta::name(&object), &errors));
             }
-            let warnings = resource.warnings(Part::Main, &object);
+            let mut warnings = resource.warnings(Part::Main, &object);
+            warnings.extend_from_slice(&early_warnings);
             let written = if is_service(resource) {
                 Box::pin(self.insert_service(&attributes, &object, &warnings)).await?
             } else {

@@ -114,7 +114,7 @@ impl DeleteOptions {
             (None, Value::Bool(false)) => Some(Propagation::Background),
             (None, _) => None,
         };
-        let text = |path: &str| Some(meta::text(value, path).to_owned()).filter(|t| !t.is_empty());
+        let text = |path: &str| skiff_json_path::get(value, path)?.as_str().map(str::to_owned);
         Ok(Self {
             grace_seconds: value["gracePeriodSeconds"].as_i64(),
             propagation,
@@ -340,7 +340,7 @@ fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
     if was_deleting {
         // A second delete can only shorten the grace period, and only with an explicit one.
         let shortens = |left| options.grace_seconds.is_some() && grace < left;
-        if left.is_some_and(shortens) || (left.is_none() && !held) {
+        if left.is_some_and(shortens) || (left.is_none() && !held && !resource.is("", "namespaces")) {
             metadata.insert("deletionGracePeriodSeconds".into(), json!(grace));
             if let Some(left) = left {
                 let begun = metadata

@@ -163,6 +163,9 @@ impl Registry {
         }
         let resource = target.resource;
         let parsed = body::json(&patch.body)?;
+        if patch.format == PatchFormat::Merge && !parsed.is_object() {
+            return Err(Status::bad_request("error decoding patch: it is not an object"));
+        }
         let ty = resource.schema.ty();
         self.modify(
             ctx,

@@ -146,7 +146,7 @@ impl Registry {
         let old = if resource.custom.is_some() {
             self.parse(&entry)?
         } else {
-            canonical::of(&stored)
+            resource.with_newer_defaults(canonical::of(&stored))
         };
         update
             .preconditions

@@ -112,7 +112,7 @@ impl Syntax {
     /// # Errors
     /// 415 for anything but JSON, YAML and protobuf.
     pub fn of(media: &str) -> Result<Self, Status> {
-        match media {
+        match &*media.to_ascii_lowercase() {
             "" | "application/json" | "*/*" => Ok(Self::Json),
             "application/yaml" | "application/x-yaml" | "text/yaml" => Ok(Self::Yaml),
             protobuf::MEDIA_TYPE => Ok(Self::Protobuf),

@@ -54,7 +54,13 @@ impl RequestInfo {
             path: path.to_owned(),
             ..Self::default()
         };
-        let segments: Vec<&str> = path.split('/').filter(|s| !s.is_empty()).collect();
+        let mut segments: Vec<&str> = Vec::new();
+        for segment in path.trim_end_matches('/').split('/') {
+            // `/namespaces//pods` means the pods of all namespaces, not a namespace called `pods`.
+            if !segment.is_empty() || segments.last() == Some(&"namespaces") {
+                segments.push(segment);
+            }
+        }
         let mut rest: &[&str] = match segments.as_slice() {
             ["api", version, rest @ ..] if !rest.is_empty() => {
                 info.version = (*version).to_owned();
@@ -77,7 +83,7 @@ impl RequestInfo {
         if let ["namespaces", namespace, after @ ..] = rest {
             info.namespace = decode(namespace);
             // /namespaces/{name}/status and /finalize belong to the namespace itself.
-            let own = after.is_empty() || matches!(after, ["status" | "finalize"]);
+            let own = after.is_empty() || (!namespace.is_empty() && matches!(after, ["status" | "finalize"]));
             if !own {
                 rest = after;
             }

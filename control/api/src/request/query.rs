@@ -116,7 +116,7 @@ impl FieldValidation {
 /// # Errors
 /// 422 for any other value.
 pub fn dry_run(query: &Query, options: &str) -> Result<bool, Status> {
-    dry_run_of(query.all("dryRun").filter(|value| !value.is_empty()), options)
+    dry_run_of(query.all("dryRun"), options)
 }
 
 /// Returns whether there is any `dryRun` value, and refuses all but `All`.

@@ -148,7 +148,7 @@ fn order(errors: &mut Errors, path: &Path<'_>, limit: &Value) {
     ] {
         for (name, _) in entries(limit, low) {
             if let (Some(l), Some(h)) = (amount(low, name), amount(high, name))
-                && l > h
+                && crate::validate::quantity::exceeds(name, l, h)
             {
                 let detail = what.replace("%l", &l.to_string()).replace("%h", &h.to_string());
                 let (field, value) = if low == "min" && high != "max" {

@@ -98,7 +98,7 @@ fn a_bad_field_is_named() {
             "DeviceClass",
             "spec.selectors",
             json!([{}]),
-            "spec.selectors[0].cel.expression: Required",
+            "spec.selectors[0].cel: Required",
         ),
         (
             "ResourceClaim",

@@ -173,7 +173,11 @@ fn columns_and_cells_have_the_same_length() {
         );
         assert_eq!(
             columns.iter().filter(|c| c.format == "name").count(),
-            1,
+            if object["kind"] == "VolumeAttachment" {
+                2
+            } else {
+                1
+            },
             "{}",
             object["kind"]
         );

@@ -342,8 +342,8 @@ fn services() {
         ]
     );
     assert!(
-        changed("Service", |o| o["metadata"]["name"] = "1web".into())[0]
-            .starts_with("metadata.name: Invalid value: \"1web\": a DNS-1035 label must consist of"),
+        changed("Service", |o| o["metadata"]["name"] = "Web".into())[0]
+            .starts_with("metadata.name: Invalid value: \"Web\": a lowercase RFC 1123 label must consist of"),
     );
 }
 
@@ -383,7 +383,7 @@ fn other_kinds() {
     );
     assert_eq!(
         changed("EndpointSlice", |o| o["addressType"] = "IPv6".into()),
-        [r#"endpoints[0].addresses[0]: Invalid value: "10.0.0.1": must be a valid IPv6 address"#]
+        [r#"endpoints[0].addresses: Invalid value: "10.0.0.1": must be an IPv6 address"#]
     );
     assert_eq!(
         changed("PodDisruptionBudget", |o| o["spec"]["maxUnavailable"] = 1.into()).len(),

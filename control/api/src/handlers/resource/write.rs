@@ -1,6 +1,7 @@
 //! Create, update, patch and delete, and the reviews that look like a create.
 
 use http::Response;
+use skiff_json_path::set_default;
 use skiff_resources::{Part, Resource};
 
 use super::exchange::{Parts, asks_dry_run, context, parse, parse_as, patch_of, split, target, written};
@@ -63,13 +64,18 @@ fn delete_options(
 ) -> Result<(DeleteOptions, bool), Status> {
     let mut value = parse_as(ctx, "v1", "DeleteOptions", parts, bytes)?;
     if let Some(seconds) = parts.query.number::<i64>("gracePeriodSeconds")? {
-        value["gracePeriodSeconds"] = seconds.into();
+        set_default(&mut value, "gracePeriodSeconds", seconds);
     }
     if let Some(policy) = parts.query.get("propagationPolicy") {
-        value["propagationPolicy"] = policy.into();
+        set_default(&mut value, "propagationPolicy", policy);
     }
     if let Some(orphan) = parts.query.choice("orphanDependents") {
-        value["orphanDependents"] = orphan.into();
+        set_default(&mut value, "orphanDependents", orphan);
+    }
+    for field in ["uid", "resourceVersion"] {
+        if let Some(wanted) = parts.query.all(field).next().filter(|_| bytes.is_empty()) {
+            value["preconditions"][field] = wanted.into();
+        }
     }
     Ok((DeleteOptions::from_value(&value)?, asks_dry_run(&value)?))
 }

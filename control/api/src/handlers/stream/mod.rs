@@ -124,7 +124,9 @@ pub(crate) async fn answer(
     if node.is_empty() {
         if !connect {
             // Nothing has run, so nothing was logged.
-            return Ok(Response::new(Body::empty()));
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = http::StatusCode::NO_CONTENT;
+            return Ok(response);
         }
         return Err(Status::bad_request(format!(
             "pod {} does not have a host assigned",

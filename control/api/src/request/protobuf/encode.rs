@@ -319,7 +319,7 @@ mod tests {
                 "apps/v1",
                 "StatefulSet",
                 json!({
-                "spec": {"replicas": 0, "serviceName": "", "template": template,
+                "spec": {"replicas": 0, "selector": null, "serviceName": "", "template": template,
                     "updateStrategy": {"rollingUpdate": {"partition": 0}}, "ordinals": {"start": 0}},
                 "status": {"replicas": 0, "availableReplicas": 0, "collisionCount": 0}}),
             ),

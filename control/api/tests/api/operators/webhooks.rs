@@ -340,3 +340,26 @@ async fn a_webhook_on_quota_status_refuses_the_write_that_raises_the_usage() -> 
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_validating_webhook_sees_the_address_and_ports_that_a_service_gets() -> anyhow::Result<()> {
+    let (_cluster, admin, _controllers) = cluster().await?;
+    let server = WebhookServer::start(admission).await?;
+    configure(&admin, "validating", &[webhook(&server, "judge", &["services"])]).await?;
+    let ports = ["TCP", "UDP"]
+        .map(|protocol| json!({"name": protocol.to_lowercase(), "port": 53, "protocol": protocol}));
+    let service =
+        json!({"metadata": hooked("dns")["metadata"], "spec": {"type": "NodePort", "ports": ports}});
+    let made = create(
+        &admin,
+        "/api/v1/namespaces/default/services?fieldValidation=Strict",
+        service,
+    )
+    .await?;
+    let (_, request) = &server.take()[0];
+    assert_eq!(request["object"]["spec"], made["spec"]);
+    assert_eq!(request["options"]["fieldValidation"], "Strict");
+    let [tcp, udp] = [0, 1].map(|index| made["spec"]["ports"][index]["nodePort"].as_u64().unwrap());
+    assert_eq!(tcp, udp);
+    Ok(())
+}

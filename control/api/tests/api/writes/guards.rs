@@ -10,14 +10,62 @@ use crate::support::{Cluster, eventually};
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test]
-async fn a_misspelled_dry_run_deletes_nothing() -> Result<()> {
+async fn a_delete_with_a_bad_option_or_precondition_deletes_nothing() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (admin, path) = (cluster.admin()?, format!("{CONFIG_MAPS}/a"));
     admin
         .post(CONFIG_MAPS, &json!({"metadata": {"name": "a"}}))
         .await?;
-    assert_eq!(admin.delete(&path, &json!({"dryRun": ["all"]})).await?.code, 422);
-    assert_eq!(admin.get(&path).await?.code, 200);
+    for (query, body, code) in [
+        ("", r#"{"dryRun": ["all"]}"#, 422),
+        ("dryRun=", "", 422),
+        ("dryRun=All", "{}", 200),
+        ("uid=other", "", 409),
+        ("resourceVersion=1", "", 409),
+        ("", r#"{"preconditions": {"uid": ""}}"#, 409),
+    ] {
+        let answer = admin
+            .send("DELETE", &format!("{path}?{query}"), &[], body)
+            .await?;
+        assert_eq!(
+            (answer.code, admin.get(&path).await?.code),
+            (code, 200),
+            "{query} {body}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_empty_namespace_in_the_path_lists_all_and_deletes_nothing() -> Result<()> {
+    const PATH: &str = "/api/v1/namespaces//configmaps";
+    let cluster = Cluster::start().await?;
+    let (admin, object) = (cluster.admin()?, json!({"metadata": {"name": "configmaps"}}));
+    admin.post("/api/v1/namespaces", &object).await?;
+    admin.post(CONFIG_MAPS, &object).await?;
+    assert_eq!(admin.delete(PATH, &json!({})).await?.code, 405);
+    assert_eq!(
+        admin.get(PATH).await?.json()["items"][0]["metadata"]["name"],
+        "configmaps"
+    );
+    assert_eq!(
+        admin.get("/api/v1/namespaces/configmaps").await?.json()["status"]["phase"],
+        "Active"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_services_fill_a_small_range() -> Result<()> {
+    let cluster = Cluster::start_with_services("10.96.0.0/28").await?;
+    let admin = cluster.admin()?;
+    let service = json!({"metadata": {"generateName": "s"}, "spec": {"ports": [{"port": 1}]}});
+    let creates = (0..10).map(|_| admin.post("/api/v1/namespaces/default/services", &service));
+    let mut addresses = std::collections::BTreeSet::new();
+    for answer in futures::future::try_join_all(creates).await? {
+        assert_eq!(answer.code, 201, "{:?}", answer.body);
+        assert!(addresses.insert(answer.json()["spec"]["clusterIP"].to_string()));
+    }
     Ok(())
 }
 

@@ -99,6 +99,7 @@ impl Strategy for Pod {
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {
         match path {
+            "spec.host" => self.field(object, "spec.nodeName"),
             "spec.nodeName"
             | "spec.restartPolicy"
             | "spec.schedulerName"

@@ -45,6 +45,14 @@ fn unsupported_operation(part: Part, pod: &Value) -> Option<&'static str> {
     let is_static = pod["metadata"]["annotations"].get(annotations::MIRROR).is_some();
     match part.name() {
         "ephemeralcontainers" if is_static => Some("static pods do not support ephemeral containers"),
+        // Kubernetes takes unchanged claims for a change.
+        "resize"
+            if list(pod, "spec.containers")
+                .iter()
+                .any(|container| !list(container, "resources.claims").is_empty()) =>
+        {
+            Some("pods with resource claims cannot be resized")
+        }
         "resize" if is_static => Some("static pods cannot be resized"),
         "resize" if text(pod, "spec.os.name") == "windows" => Some("windows pods cannot be resized"),
         _ => None,
