@@ -109,17 +109,33 @@ impl Resource {
         } else {
             ratchet::update(&*self.strategy, part, new, old)
         };
-        errors.retain(|error| error.field != "metadata.generateName" || !self.may_update_name_prefix(new));
+        errors.retain(|error| {
+            error.field != "metadata.generateName" || !self.may_update_name_prefix(part, new)
+        });
         errors
     }
 
     /// Whether `generateName` is valid after an update because Kubernetes applies the name rule of this kind only to a create.
-    fn may_update_name_prefix(&self, new: &Value) -> bool {
-        (self.custom.is_some()
-            || matches!(
-                &*self.kind,
-                "CronJob" | "Deployment" | "PodTemplate" | "StatefulSet"
-            ))
+    fn may_update_name_prefix(&self, part: Part, new: &Value) -> bool {
+        const KINDS: &[&str] = &[
+            "CSIDriver",
+            "CronJob",
+            "CustomResourceDefinition",
+            "DaemonSet",
+            "Deployment",
+            "Event",
+            "HorizontalPodAutoscaler",
+            "Lease",
+            "PodTemplate",
+            "PriorityClass",
+            "ReplicaSet",
+            "ResourceQuota",
+            "ResourceSlice",
+            "Service",
+            "ServiceCIDR",
+            "StatefulSet",
+        ];
+        (part == Part::Status || self.custom.is_some() || KINDS.contains(&&*self.kind))
             && path_prefix(text(new, "metadata.generateName")).is_empty()
     }
 

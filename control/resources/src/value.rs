@@ -49,7 +49,6 @@ fn is_plain_map(key: &str) -> bool {
             | "annotations"
             | "matchLabels"
             | "nodeSelector"
-            | "selector"
             | "limits"
             | "requests"
             | "data"

@@ -184,7 +184,14 @@ impl Registry {
         change: impl Fn(&Value) -> Result<Value, Status>,
     ) -> Result<Value, Status> {
         for _ in 0..RETRIES {
-            let old = self.get_scale(target).await?;
+            let (live, paths) = (self.get_value(target).await?, Self::scale_paths(target)?);
+            // A Scale without managed fields is not tracked.
+            let tracking = if has_owner(&live, &paths) {
+                Tracking::Under(SCALE)
+            } else {
+                Tracking::Done
+            };
+            let old = of(&live, &paths);
             let mut new = change(&old)?;
             super::identity::check_identity(target, &new)?;
             super::identity::check_uid(target, meta::uid(&new), Some(&old))?;
@@ -196,7 +203,7 @@ impl Registry {
                 .admit_payload(ctx, target, UPDATE, &mut new, Some(&old))
                 .await?;
             meta::metadata(&mut new).insert("resourceVersion".into(), seen.into());
-            match self.write_scale(&ctx, target, &new).await {
+            match self.write_scale(&ctx, target, tracking, &new).await {
                 Err(status) if status.reason == "Conflict" => {}
                 done => return done,
             }
@@ -208,6 +215,7 @@ impl Registry {
         &self,
         ctx: &RequestContext,
         target: &Target<'_>,
+        tracking: Tracking,
         scale: &Value,
     ) -> Result<Value, Status> {
         let paths = Self::scale_paths(target)?;
@@ -216,7 +224,7 @@ impl Registry {
                 ctx,
                 target,
                 Part::Main,
-                Tracking::Under(SCALE),
+                tracking,
                 &Preconditions::default(),
                 |old| {
                     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
@@ -240,14 +248,18 @@ impl Registry {
     }
 }
 
-/// Refuses to change replicas that have no owner. Their Scale has no managed fields, so Kubernetes gives them to a placeholder.
-fn refuse_unowned(object: &Value, paths: &ScalePaths) -> Result<(), Status> {
+/// Whether a field manager owns the replicas.
+fn has_owner(object: &Value, paths: &ScalePaths) -> bool {
     let field = paths.spec_replicas.replace('/', "/f:");
     let entries = skiff_json_path::list(object, "metadata.managedFields");
-    if entries
+    entries
         .iter()
         .any(|entry| entry["fieldsV1"].pointer(&field).is_some())
-    {
+}
+
+/// Refuses to change replicas that have no owner. Their Scale has no managed fields, so Kubernetes gives them to a placeholder.
+fn refuse_unowned(object: &Value, paths: &ScalePaths) -> Result<(), Status> {
+    if has_owner(object, paths) {
         return Ok(());
     }
     Err(Status::patch(PatchError::Conflicts(vec![FieldConflict {

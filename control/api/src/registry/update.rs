@@ -287,6 +287,13 @@ fn check_metadata(
             return Err(invalid_metadata(target, field, value, "field is immutable"));
         }
     }
+    // Both forms reset the managed fields, but canonical form would drop the first.
+    if new["metadata"]["managedFields"]
+        .as_array()
+        .is_some_and(Vec::is_empty)
+    {
+        new["metadata"]["managedFields"] = json!([{}]);
+    }
     carry_over(old, new);
     refuse_new_finalizers(target, old, new)
 }

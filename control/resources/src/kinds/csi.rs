@@ -14,7 +14,7 @@ use crate::{
 const SPEC: Path<'static> = Path::root("spec");
 
 pub(crate) const DRIVER: Declared = Declared {
-    name_rule: |name| names::dns1123_subdomain(&name.to_lowercase()),
+    name_rule: names::dns1123_subdomain,
     has_generation: true,
     starts_at_one: false,
     defaults: driver_defaults,

@@ -19,6 +19,9 @@ use crate::{
 
 pub(crate) struct Node;
 
+/// The path under which Kubernetes reports `status.nodeInfo.swap`. A write of the status is not checked.
+const SWAP: &str = "metadata.nodeSwapStatus";
+
 impl Strategy for Node {
     fn default(&self, object: &mut Value) {
         // `podCIDR` and `podCIDRs` must agree.
@@ -71,7 +74,7 @@ impl Strategy for Node {
         taints(&mut errors, list(object, "spec.taints"));
         fields::positive(
             &mut errors,
-            &Path::root("metadata.nodeSwapStatus"),
+            &Path::root(SWAP),
             &object["status"]["nodeInfo"]["swap"],
             "capacity",
         );
@@ -128,7 +131,11 @@ impl Strategy for Node {
             );
         }
         let mut errors = errors.into_vec();
-        errors.extend(self.validate(new));
+        errors.extend(
+            self.validate(new)
+                .into_iter()
+                .filter(|error| part == Part::Main || !error.field.starts_with(SWAP)),
+        );
         errors
     }
 

@@ -244,7 +244,9 @@ fn with_claim_volumes(object: &Value) -> Value {
     let others = list(object, "spec.template.spec.volumes")
         .iter()
         .filter(|volume| !names.contains(text(volume, "name")));
+    let mut seen = HashSet::new();
     let volumes: Value = claimed()
+        .filter(|name| seen.insert(*name))
         .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
         .chain(others.cloned())
         .collect();

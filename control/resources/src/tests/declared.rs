@@ -192,7 +192,8 @@ fn cells_show_the_defaults() {
     ] {
         let object = sample(kind);
         let cells = super::row(&object).strategy.cells(&object, 0);
-        assert_eq!(Value::from(cells[1..cells.len() - 1].to_vec()), expected);
+        let ages = usize::from(kind != "IPAddress");
+        assert_eq!(Value::from(cells[1..cells.len() - ages].to_vec()), expected);
     }
 }
 

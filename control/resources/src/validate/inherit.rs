@@ -13,6 +13,7 @@ const FIELDS: &[&str] = &[
     "claims",
     "configMapKeyRef",
     "envFrom",
+    "hostnameOverride",
     "preemptionPolicy",
     "procMount",
     "recursiveReadOnly",

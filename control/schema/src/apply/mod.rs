@@ -156,9 +156,11 @@ pub fn track<'a>(
     let stored = old
         .and_then(|old| old.get("metadata"))
         .and_then(|metadata| metadata.get("managedFields"));
-    if managers::is_reset(sent.as_ref()) {
+    let is_reset = managers::is_reset(sent.as_ref());
+    if is_reset && old.is_some() {
         return Ok(());
     }
+    let sent = sent.filter(|_| !is_reset);
     if old.is_none() && sent.is_none() && writer.subresource.is_empty() {
         let managed = made_by(writer, new, &zero(layout), scope);
         put_managed(new, managed);
@@ -344,12 +346,13 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<
     let owned = left(walk::remove(&merged, &unowned, shape, Emptied::Null));
     let mut gone = everything;
     gone.subtract(&all(&owned));
-    left(walk::remove(
-        &merged,
-        &gone.intersection(&last),
-        shape,
-        Emptied::Removed,
-    ))
+    // Decoding drops the null of an emptied struct, and keeps its parent. A custom object would be refused for it.
+    let emptied = if matches!(shape, Shape::BuiltIn(_)) {
+        Emptied::Null
+    } else {
+        Emptied::Removed
+    };
+    left(walk::remove(&merged, &gone.intersection(&last), shape, emptied))
 }
 
 /// Returns the object that a create is compared with. Nobody owns its fields.

@@ -352,6 +352,12 @@ impl<'de> Visitor<'de> for Seed<'_> {
         let items = match self.shape.map(|shape| shape.narrow(false)) {
             None => None,
             Some(Shape::List(list)) => Some(list.items),
+            // Go also reads bytes from a list of numbers.
+            Some(Shape::Bytes) => {
+                let bytes: Vec<u8> = std::iter::from_fn(|| source.next_element::<u8>().transpose())
+                    .collect::<Result<_, _>>()?;
+                return Ok(STANDARD.encode(bytes).into());
+            }
             Some(_) => {
                 while source.next_element::<IgnoredAny>()?.is_some() {}
                 return Ok(self.mismatch("array"));

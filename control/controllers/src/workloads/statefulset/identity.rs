@@ -71,14 +71,18 @@ pub fn new_pod(set: &StatefulSet, ordinal: i64, revision: &str, template: &PodTe
 
     let spec = pod.spec.get_or_insert_default();
     let claims = claim_templates(set);
-    let claimed = claims.iter().map(|claim| Volume {
-        name: claim.name().to_owned(),
-        persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-            claim_name: claim_name(claim, &name),
-            read_only: None,
-        }),
-        ..Volume::default()
-    });
+    let mut names = std::collections::HashSet::new();
+    let claimed = claims
+        .iter()
+        .filter(|claim| names.insert(claim.name()))
+        .map(|claim| Volume {
+            name: claim.name().to_owned(),
+            persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+                claim_name: claim_name(claim, &name),
+                read_only: None,
+            }),
+            ..Volume::default()
+        });
     let others = spec.volumes.take().into_iter().flatten();
     let others = others.filter(|volume| claims.iter().all(|claim| claim.name() != volume.name));
     let volumes: Vec<Volume> = claimed.chain(others).collect();

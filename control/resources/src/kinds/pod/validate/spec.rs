@@ -41,7 +41,7 @@ pub(crate) fn spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         }
     }
     let host_name = text(spec, "hostnameOverride");
-    if !host_name.is_empty() {
+    if has(spec, "hostnameOverride") {
         let at = path.field("hostnameOverride");
         if host_name.len() > 64 {
             errors.invalid(&at, host_name, "must be no more than 64 bytes");
