@@ -152,7 +152,12 @@ mod tests {
             };
             let der = issue(Usage::ClientAuth, 600);
             assert!(is_client(&der) && !is_client(&issue(Usage::ServerAuth, 600)));
-            let user = skiff_auth::authn::from_certificate(&der).unwrap();
+            let mut user = skiff_auth::authn::from_certificate(&der).unwrap();
+            assert!(
+                user.extra
+                    .remove("authentication.kubernetes.io/credential-id")
+                    .is_some()
+            );
             assert_eq!(user, skiff_auth::User::authenticated("jane", &["dev", "ops"]));
             let (_, certificate) = x509_parser::parse_x509_certificate(&der).unwrap();
             assert!(!certificate.is_ca() && certificate.key_usage().unwrap().is_none());

@@ -56,7 +56,12 @@ fn made_value(value: &Value, zero: Option<&Value>, shape: Shape<'_>) -> Option<M
     if zero.is_none() && !below.is_empty() {
         below.insert(".".into(), Map::new().into());
     }
-    Some(below)
+    // A struct that only lacks members of its zero value has nothing to own.
+    let is_struct = zero
+        .and_then(Value::as_object)
+        .is_some_and(|zero| !zero.is_empty())
+        && (value.is_object() || value.is_null());
+    (!is_struct || !below.is_empty()).then_some(below)
 }
 
 fn made_items(items: &[Value], list: List<'_>) -> Map<String, Value> {

@@ -296,7 +296,8 @@ fn times_change_only_with_the_fields() {
 
 #[test]
 fn writes_through_the_status_sub_resource_own_status_alone() {
-    let live = track_as(None, deployment(json!({"replicas": 1})), "one", "t1");
+    let mut live = track_as(None, deployment(json!({"replicas": 1})), "one", "t1");
+    crate::canonicalize(&mut live, ty());
     let mut new = live.clone();
     new["spec"]["replicas"] = json!(9);
     new["status"] = json!({"conditions": [{"type": "Available", "status": "True"}], "replicas": 1});
@@ -320,7 +321,7 @@ fn writes_through_the_status_sub_resource_own_status_alone() {
 #[test]
 fn duplicate_keys_unknown_fields_and_managed_fields_are_refused() {
     let text = |applied: &Value| match apply_as(None, applied, "me", "t") {
-        Err(PatchError::BadRequest(text)) => text,
+        Err(PatchError::Schema(text)) => text,
         other => panic!("{other:?}"),
     };
     let env = json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]);
@@ -342,7 +343,12 @@ fn duplicate_keys_unknown_fields_and_managed_fields_are_refused() {
     );
     let managed = json!({"apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": "web", "managedFields": [{"manager": "x"}]}});
-    assert_eq!(text(&managed), "metadata.managedFields must be nil");
+    assert_eq!(
+        apply_as(None, &managed, "me", "t"),
+        Err(PatchError::BadRequest(
+            "metadata.managedFields must be nil".into()
+        ))
+    );
 }
 
 #[test]
@@ -657,12 +663,14 @@ proptest! {
         let object = apply_as(Some(&live), &second, "one", "t2").unwrap();
         let mut bare = object.clone();
         take_managed(&mut bare);
-        let shape = Shape::from(Layout::from(ty()));
-        let delta = compare::compare(Some(&second), Some(&bare), shape);
-        // A sole owner's object is what it applied last, but for empty containers.
-        let leaves = |set: &FieldSet| set.paths(usize::MAX).into_iter().filter(|path| !empty_at(path)).collect::<Vec<_>>();
-        prop_assert_eq!(leaves(&delta.changed), Vec::<String>::new());
-        prop_assert_eq!(leaves(&delta.removed), Vec::<String>::new());
+        let mut second = second;
+        for object in [&mut bare, &mut second] {
+            crate::canonicalize(object, ty());
+        }
+        // A sole owner's object is what it applied last.
+        let delta = compare::compare(Some(&second), Some(&bare), Layout::from(ty()).into());
+        prop_assert_eq!(delta.changed.paths(usize::MAX), Vec::<String>::new());
+        prop_assert_eq!(delta.removed.paths(usize::MAX), Vec::<String>::new());
     }
 
     #[test]

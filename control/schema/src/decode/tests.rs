@@ -165,7 +165,8 @@ fn values_get_the_form_in_which_kubernetes_stores_them() {
 fn micro_times_keep_six_digits() {
     let lease = lookup("coordination.k8s.io/v1", "Lease").unwrap();
     let json =
-        br#"{"spec":{"renewTime":"2024-05-01T12:00:00Z","acquireTime":"2024-05-01T12:00:00.123456Z"}}"#;
+        br#"{"spec":{"renewTime":"2024-05-01T13:00:00.000000+01:00","acquireTime":"2024-05-01T12:00:00.123456Z"}}"#;
+    assert!(decode(br#"{"spec":{"renewTime":"2024-05-01T12:00:00Z"}}"#, Some(lease)).is_err());
     let (value, _) = decode(json, Some(lease)).unwrap();
     let spec =
         json!({"renewTime": "2024-05-01T12:00:00.000000Z", "acquireTime": "2024-05-01T12:00:00.123456Z"});

@@ -218,8 +218,19 @@ impl Connection {
         self.0.ready().await?;
         let (head, body) = self.0.send_request(request).await?.into_parts();
         let body = body.collect().await?.to_bytes();
-        anyhow::ensure!(head.status.as_u16() < 500, "{method} {path}: {body:?}");
-        Ok((head.status.as_u16(), serde_json::from_slice(&body)?))
+        let answer: Value = serde_json::from_slice(&body)?;
+        // As in Kubernetes, an apply that does not fit the schema gets 500.
+        let is_misfit = [
+            "failed to create typed patch object",
+            "failed to convert new object",
+        ]
+        .iter()
+        .any(|start| skiff_json_path::text(&answer, "message").starts_with(start));
+        anyhow::ensure!(
+            head.status.as_u16() < 500 || is_misfit,
+            "{method} {path}: {body:?}"
+        );
+        Ok((head.status.as_u16(), answer))
     }
 }
 

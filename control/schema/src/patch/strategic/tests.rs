@@ -18,7 +18,7 @@ fn containers(old: Value, new: Value) -> Value {
 
 fn refusal(object: Value, patch: Value) -> String {
     match pod(object, patch) {
-        Err(PatchError::BadRequest(message)) => message,
+        Err(PatchError::Schema(message)) => message,
         other => panic!("{other:?}"),
     }
 }
@@ -99,7 +99,12 @@ fn retain_keys_drops_the_members_of_the_former_kind() {
 fn retain_keys_refuses_members_it_does_not_name() {
     let patch = json!({"spec": {"volumes": [{"$retainKeys": ["name"], "name": "v", "emptyDir": {}}]}});
     let object = json!({"spec": {"volumes": [{"name": "v"}]}});
-    assert_eq!(refusal(object, patch), "invalid patch format of retainKeys");
+    assert_eq!(
+        pod(object, patch),
+        Err(PatchError::BadRequest(
+            "invalid patch format of retainKeys".into()
+        ))
+    );
 }
 
 #[test]
