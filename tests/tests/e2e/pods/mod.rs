@@ -1,6 +1,7 @@
 //! Pods as the API describes them, in real namespaces.
 
 mod admission;
+mod certificates;
 mod cleanup;
 mod configuration;
 mod eviction;
@@ -9,6 +10,7 @@ mod host;
 mod images;
 mod inside;
 mod isolation;
+mod kubelet;
 mod life;
 mod limits;
 mod many;

@@ -1,0 +1,45 @@
+//! The kubelet's settings, and the paths that report them and the probes.
+
+use anyhow::Result;
+use serde_json::{Value, json};
+use skiff_tests::{Cluster, User, shell_pod};
+
+use crate::{has, same};
+
+skiff_tests::cases! {
+    ordinary:
+        a_node_without_the_default_seccomp_profile_reports_that_and_its_probes;
+}
+
+fn a_node_without_the_default_seccomp_profile_reports_that_and_its_probes(user: User) -> Result<()> {
+    let cluster = Cluster::start_with(user, "--seccomp-default=false --node-name one")?;
+    let ns = cluster.namespace()?;
+    for (name, profile, mode) in [
+        ("plain", Value::Null, "Seccomp:\t0"),
+        ("confined", json!({"type": "RuntimeDefault"}), "Seccomp:\t2"),
+    ] {
+        let mut pod = shell_pod(name, &cluster.image("v1")?, "sleep 1000");
+        pod["spec"]["securityContext"]["seccompProfile"] = profile;
+        pod["spec"]["containers"][0]["readinessProbe"] =
+            json!({"exec": {"command": ["true"]}, "periodSeconds": 1, "timeoutSeconds": 30});
+        ns.apply(&[pod])?;
+        ns.wait_ready(name)?;
+        has(
+            &ns.kubectl(format!("exec {name} -- cat /proc/1/status")).ok()?,
+            &[mode],
+        )?;
+    }
+    let get = |path| {
+        cluster
+            .kubectl(format!("get --raw /api/v1/nodes/one/proxy/{path}"))
+            .ok()
+    };
+    same(
+        get("configz")?.parse::<Value>()?["kubeletconfig"]["seccompDefault"].as_bool(),
+        Some(false),
+    )?;
+    has(
+        &get("metrics/probes")?,
+        &["prober_probe_total{", r#"pod="plain""#, r#"result="successful""#],
+    )
+}
