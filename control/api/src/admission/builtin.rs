@@ -102,7 +102,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
     if matches!(
         operation,
         Operation::Create | Operation::Update(Part::Other("resize"))
-    ) || attributes.updates("persistentvolumeclaims")
+    ) || (attributes.updates("persistentvolumeclaims") && !old.is_some_and(meta::deleting))
     {
         limits::check(storage, resource, object)?;
     }

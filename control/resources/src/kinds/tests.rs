@@ -95,3 +95,18 @@ fn an_autoscaler_annotation_has_the_bytes_that_go_writes() {
         r#"[{"type":"Resource","resource":{"name":"cpu","currentAverageUtilization":1,"currentAverageValue":"0"}}]"#
     );
 }
+
+#[test]
+fn a_definition_with_a_stored_fault_can_gain_a_version() {
+    let version = |name: &str, storage: bool, schema: &Value| json!({"name": name, "storage": storage, "schema": {"openAPIV3Schema": schema}});
+    let (faulty, valid) = (
+        json!({"type": "object", "$schema": "x"}),
+        json!({"type": "object"}),
+    );
+    let old = json!({"spec": {"versions": [version("v1", true, &faulty)]}});
+    let versions = json!([version("v1", false, &faulty), version("v2", true, &valid)]);
+    assert_eq!(
+        added_faults("CustomResourceDefinition", &old, "spec.versions", versions),
+        ""
+    );
+}

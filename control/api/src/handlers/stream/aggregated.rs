@@ -60,6 +60,11 @@ pub(crate) async fn answer(app: &App, call: Call, service: ApiService) -> Result
     {
         return Err(Status::bad_request("the path may not contain '.' or '..'"));
     }
+    if call.info.path.contains("/namespaces//") && !call.info.name.is_empty() {
+        return Err(Status::bad_request(
+            "the namespace in the path of an object may not be empty",
+        ));
+    }
     headers::identify(request.headers_mut(), &call.user)?;
     // The server would answer an outdated `?hash=` with a redirect.
     let query = request.uri().query().filter(|_| !is_openapi);

@@ -123,3 +123,23 @@ async fn a_binding_is_checked_against_the_role_as_just_written() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_later_limit_range_does_not_hold_a_deleted_claim() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let (admin, claims) = (
+        cluster.admin()?,
+        "/api/v1/namespaces/default/persistentvolumeclaims",
+    );
+    let claim = json!({"metadata": {"name": "a"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}});
+    admin.post(claims, &claim).await?;
+    let range = json!({"metadata": {"name": "a"}, "spec": {"limits": [{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]}});
+    admin
+        .post("/api/v1/namespaces/default/limitranges", &range)
+        .await?;
+    let (path, release) = (format!("{claims}/a"), json!({"metadata": {"finalizers": null}}));
+    assert_eq!(admin.patch(&path, "merge-patch+json", &release).await?.code, 403);
+    admin.delete(&path, &json!({})).await?;
+    assert_eq!(admin.patch(&path, "merge-patch+json", &release).await?.code, 200);
+    Ok(())
+}

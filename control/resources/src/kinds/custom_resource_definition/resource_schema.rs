@@ -87,6 +87,9 @@ pub(super) fn complete(errors: &mut Errors, path: &Path<'_>, root: &Value) {
 
 /// Requires `schema`, at `path`, to have the properties and items that `nested` has.
 fn declares(errors: &mut Errors, path: &Path<'_>, schema: &Value, at: &Path<'_>, nested: &Value) {
+    if errors.is_full() {
+        return;
+    }
     if schema.is_null() {
         return errors.required(path, &format!("because it is defined in {at}"));
     }

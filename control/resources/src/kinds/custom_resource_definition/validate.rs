@@ -78,12 +78,18 @@ fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
     ];
     shared.retain(|field| versions.windows(2).all(|pair| pair[0][field] == pair[1][field]));
     let known = old.map_or(&[][..], |old| list(old, "spec.versions"));
+    let schemas: HashSet<_> = known
+        .iter()
+        .map(|item| (&item["schema"], &item["subresources"]))
+        .collect();
     for (index, item) in versions
         .iter()
         .enumerate()
         .filter(|(_, item)| !known.contains(item))
     {
-        version(errors, &path.index(index), item, &shared);
+        // The path of a stored schema's faults changes when another version is added, so ratcheting would miss them.
+        let is_stored = schemas.contains(&(&item["schema"], &item["subresources"]));
+        version(errors, &path.index(index), item, &shared, is_stored);
     }
     conversion(errors, &crd["spec"]["conversion"]);
     stored_versions(errors, crd);
@@ -206,7 +212,7 @@ fn resource_names(errors: &mut Errors, path: &Path<'_>, all: &Value) {
     }
 }
 
-fn version(errors: &mut Errors, path: &Path<'_>, version: &Value, shared: &[&str]) {
+fn version(errors: &mut Errors, path: &Path<'_>, version: &Value, shared: &[&str], is_schema_stored: bool) {
     let spec = Path::root("spec");
     let owner = |field| if shared.contains(&field) { &spec } else { path };
     let name = text(version, "name");
@@ -225,7 +231,9 @@ fn version(errors: &mut Errors, path: &Path<'_>, version: &Value, shared: &[&str
         path.field("schema.openAPIV3Schema"),
         &version["schema"]["openAPIV3Schema"],
     );
-    if root.is_object() {
+    if !root.is_object() {
+        errors.required(&at, "");
+    } else if !is_schema_stored {
         let at = if shared.contains(&"schema") {
             spec.field("validation.openAPIV3Schema")
         } else {
@@ -235,8 +243,6 @@ fn version(errors: &mut Errors, path: &Path<'_>, version: &Value, shared: &[&str
             resource_schema::separable_status(errors, &at, root);
         }
         schema::root(errors, &at, root);
-    } else {
-        errors.required(&at, "");
     }
     if let Some(scale) = get(version, "subresources.scale") {
         scale_paths(errors, &owner("subresources").field("subresources.scale"), scale);

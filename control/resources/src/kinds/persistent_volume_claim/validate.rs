@@ -81,7 +81,7 @@ fn data_sources(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     if let (Some(source), Some(reference)) = (get(spec, "dataSource"), get(spec, "dataSourceRef"))
         && ["apiGroup", "kind", "name"]
             .iter()
-            .any(|f| get(source, f) != get(reference, f))
+            .any(|f| text(source, f) != text(reference, f))
     {
         errors.invalid(path, serde_json::json!({}), "must match dataSourceRef");
     }
