@@ -108,9 +108,8 @@ impl Partials {
     ) -> io::Result<(Vec<u8>, S)> {
         let (connection, there) = self.resume(member, of);
         let mut left = of.2.saturating_sub(there as u64);
-        match there {
-            0 => tracing::debug!(member, left, "taking a snapshot in from the beginning"),
-            there => tracing::debug!(member, there, left, "going on with a snapshot"),
+        if there > 0 {
+            tracing::debug!(member, there, left, "going on with a snapshot");
         }
         let superseded = || io::Error::other("another connection has resumed the snapshot transfer");
         let rest = async move {
@@ -125,6 +124,9 @@ impl Partials {
                 }
                 if !self.add(member, connection, &chunk[..read]) {
                     return Err(superseded());
+                }
+                if left == of.2 {
+                    tracing::debug!(member, left, "taking a snapshot in from the beginning");
                 }
                 left -= read as u64;
                 heard();
