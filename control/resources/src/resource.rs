@@ -151,6 +151,13 @@ impl Resource {
         let mut warnings = Vec::new();
         if self.is("", "pods") {
             annotations::warn_apparmor(&mut warnings, &Path::root(""), object);
+        } else if self.is("", "persistentvolumeclaims")
+            && !text(object, "spec.dataSourceRef.namespace").is_empty()
+        {
+            warnings.push(
+                "spec.dataSourceRef: dropped, because skiff does not support a source with a namespace"
+                    .into(),
+            );
         }
         warnings
     }

@@ -39,7 +39,11 @@ impl Resource {
     /// Returns the paths that the managed fields of a write leave out, beside the part that it does not reach.
     pub fn unowned_fields(&self, subresource: &str) -> &'static [&'static str] {
         match &*self.kind {
-            "CertificateSigningRequest" if self.custom.is_none() => &["spec"],
+            "CertificateSigningRequest" if self.custom.is_none() => match subresource {
+                "status" => &["spec", "status.conditions"],
+                "approval" => &["spec", "status.certificate"],
+                _ => &["spec"],
+            },
             _ if subresource != "status" => &[],
             _ if self.custom.is_some() => &["metadata"],
             "Deployment" => &["metadata.labels"],

@@ -34,7 +34,7 @@ def settled(body):
         body.pop("status", None)
         meta["managedFields"] = [entry for entry in meta.get("managedFields", []) if entry.get("subresource") != "status"]
     # kube-controller-manager sets this a moment later, and skiff at once.
-    if "matchConstraints" in (body.get("spec") or {}):
+    if isinstance(body.get("spec"), dict) and "matchConstraints" in body["spec"]:
         body.get("status", {}).pop("observedGeneration", None)
     # The order is by time, in seconds.
     meta.get("managedFields", []).sort(key=lambda entry: [entry.get(key, "") for key in ("operation", "manager", "subresource", "apiVersion")])

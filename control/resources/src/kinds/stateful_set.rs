@@ -252,6 +252,10 @@ fn with_claim_volumes(object: &Value) -> Value {
         .collect();
     let mut object = object.clone();
     set(&mut object, "spec.template.spec.volumes", volumes);
+    // The controller replaces these too.
+    for field in ["spec.template.spec.hostname", "spec.template.spec.subdomain"] {
+        crate::value::remove(&mut object, field);
+    }
     object
 }
 

@@ -81,6 +81,11 @@ pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.forbidden(&path.field("properties").key("metadata"), why);
     }
+    if let Some(default) = get(schema, "default") {
+        for field in ["apiVersion", "kind"] {
+            crate::validate::required_text(errors, &path.field("default"), default, field);
+        }
+    }
     resource_schema::no_dialect(errors, path, schema);
     resource_schema::complete(errors, path, schema);
     node(errors, path, schema, AT_ROOT, true);

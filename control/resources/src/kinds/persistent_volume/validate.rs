@@ -229,13 +229,7 @@ pub(crate) fn inline_spec(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     if !has(spec, "csi") {
         errors.required(&path.field("csi"), &format!("has to be specified {CONTEXT}"));
     }
-    fields::optional_name(
-        errors,
-        path,
-        spec,
-        "volumeAttributesClassName",
-        names::dns1123_subdomain,
-    );
+
     source(errors, path, spec, "");
 }
 

@@ -51,12 +51,16 @@ impl Strategy for PersistentVolumeClaim {
 
     fn prepare_create(&self, object: &mut Value) {
         set(object, "status", json!({"phase": "Pending"}));
+        drop_foreign_source(object);
         mirror_data_source(object);
     }
 
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
         meta::separate_status(part, new, old);
         meta::keep_generation(new, old);
+        if !has(old, "spec.dataSourceRef") {
+            drop_foreign_source(new);
+        }
         // Release 0.1.0 stored either field alone, and the spec is immutable.
         if has(old, "spec.dataSource") == has(old, "spec.dataSourceRef") {
             mirror_data_source(new);
@@ -116,6 +120,13 @@ impl Strategy for PersistentVolumeClaim {
     }
 }
 
+/// Drops a source with a namespace, as Kubernetes does while that alpha feature is off.
+fn drop_foreign_source(claim: &mut Value) {
+    if !text(claim, "spec.dataSourceRef.namespace").is_empty() {
+        remove(claim, "spec.dataSourceRef");
+    }
+}
+
 /// Copies `dataSource` to `dataSourceRef` or the reverse. Like Kubernetes, drops a lone `dataSource` that is neither a claim nor a snapshot.
 fn mirror_data_source(claim: &mut Value) {
     match (
@@ -129,7 +140,7 @@ fn mirror_data_source(claim: &mut Value) {
             _ => drop(remove(claim, "spec.dataSource")),
         },
         (None, Some(mut reference)) => {
-            // Sources in other namespaces are an alpha feature that is off.
+            // Release 0.2.0 stored the reference without it.
             remove(&mut reference, "namespace");
             set(claim, "spec.dataSource", reference.clone());
             set(claim, "spec.dataSourceRef", reference);
