@@ -337,7 +337,6 @@ impl Ord for Quantity {
 /// Returns the text that is stored for a quantity: `0.5` becomes `500m`, `1024Mi` becomes `1Gi`. A decimal value beyond 2^63-1 is
 /// kept as it was written.
 ///
-
 /// # Errors
 /// When `text` is not a quantity.
 pub fn canonical(text: &str) -> Result<String, ParseError> {
