@@ -60,7 +60,8 @@ fn made_value(value: &Value, zero: Option<&Value>, shape: Shape<'_>) -> Option<M
     let is_struct = zero
         .and_then(Value::as_object)
         .is_some_and(|zero| !zero.is_empty())
-        && (value.is_object() || value.is_null());
+        && (value.is_object() || value.is_null())
+        && matches!(shape.node(value), Node::Object);
     (!is_struct || !below.is_empty()).then_some(below)
 }
 

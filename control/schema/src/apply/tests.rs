@@ -335,12 +335,10 @@ fn duplicate_keys_unknown_fields_and_managed_fields_are_refused() {
         "failed to create typed patch object (default/web; apps/v1, Kind=Deployment): \
          .spec.foo: field not declared in schema"
     );
-    assert_eq!(
-        text(&containers(json!([{"image": "i"}]))),
-        "failed to create typed patch object (default/web; apps/v1, Kind=Deployment): \
-         .spec.template.spec.containers: element 0: associative list with keys has an element that omits all key \
-         fields [\"name\"] (and doesn't have default values for any key fields)"
-    );
+    // A key without `omitempty` defaults to its zero value, so validation is what refuses a container without a name.
+    let unnamed = apply_as(None, &containers(json!([{"image": "i"}])), "me", "t").unwrap();
+    let owned = &entry(&unnamed, "me")["fieldsV1"]["f:spec"]["f:template"]["f:spec"]["f:containers"];
+    assert!(owned.get(r#"k:{"name":""}"#).is_some(), "{owned}");
     let managed = json!({"apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": "web", "managedFields": [{"manager": "x"}]}});
     assert_eq!(

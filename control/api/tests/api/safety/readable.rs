@@ -116,7 +116,7 @@ fn spoil(object: &mut Value, case: u64, rng: &mut StdRng) {
         "9999-12-30T00:00:00Z",
     ];
     let time = times[rng.random_range(0..times.len())];
-    let entry = |fields, time| json!([{"manager": "m", "operation": "Apply", "apiVersion": "v1", "fieldsV1": fields, "time": time}]);
+    let entry = |fields, time| json!([{"manager": "m", "operation": "Apply", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": fields, "time": time}]);
     object["metadata"]["labels"] = json!({"case": case.to_string()});
     match case % 6 {
         0 if case == 0 => {}
@@ -201,7 +201,7 @@ fn body((_, _, subresource, media): WritePath, mut object: Value, grace: i64) ->
 struct Connection(SendRequest<Full<Bytes>>);
 
 impl Connection {
-    /// Fails on a 5xx, and on a response that does not parse.
+    /// Fails on an unexpected 5xx, and on a response that does not parse.
     async fn send(
         &mut self,
         method: &str,
