@@ -1,6 +1,7 @@
 # The machines of the cluster and their settings, from the environment.
 
 require "etc"
+require_relative "box"
 
 module Skiff
   class Error < Vagrant::Errors::VagrantError
@@ -20,14 +21,15 @@ module Skiff
   class Cluster
     BUILT_PACKAGE = File.join(__dir__, ".vagrant", "skiff.deb")
 
-    attr_reader :nodes, :boxes, :memory, :cpus, :mode, :package, :builder_memory, :builder_cpus
+    attr_reader :nodes, :box, :builder_box, :memory, :cpus, :mode, :package, :builder_memory, :builder_cpus
 
     def initialize(env)
       @env = env.to_h.reject { |_, value| value.empty? }
       network = text("SKIFF_NETWORK", "192.168.58", /\A\d{1,3}(\.\d{1,3}){2}\z/, "three octets, such as 192.168.58")
       @nodes = (1..number("SKIFF_SERVERS", 1, 1..7)).map { |n| Node.new("server-#{n}", "server", "#{network}.#{10 + n}") } +
                (1..number("SKIFF_WORKERS", 2, 0..200)).map { |n| Node.new("worker-#{n}", "agent", "#{network}.#{20 + n}") }
-      @boxes = { libvirt: @env.fetch("SKIFF_BOX", "debian/bookworm64"), virtualbox: @env.fetch("SKIFF_BOX", "bento/debian-12") }
+      @box = Box.new(@env["SKIFF_BOX"], @env["SKIFF_BOX_URL"])
+      @builder_box = Box.new(@env["SKIFF_BUILDER_BOX"], @env["SKIFF_BUILDER_BOX_URL"])
       @memory = number("SKIFF_MEMORY", 1536, 512..1_048_576)
       @cpus = number("SKIFF_CPUS", 2, 1..256)
       @builder_memory = number("SKIFF_BUILDER_MEMORY", 8192, 2048..1_048_576)

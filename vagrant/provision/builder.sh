@@ -1,5 +1,6 @@
 #!/bin/bash
-# builder.sh package|runtime-tests SOURCE.tar: on a Debian 13 guest, builds ~/skiff.deb or runs the runtime's integration tests as root.
+# builder.sh package|runtime-tests SOURCE.tar [CARGO TEST ARGUMENT...]: builds ~/skiff.deb, or runs the runtime's integration tests
+# as root. The guest's distribution must package rustup, as Debian 13 does.
 set -euo pipefail
 # shellcheck source=vagrant/provision/lib.sh
 . "$(dirname "$0")/lib.sh"
@@ -9,7 +10,9 @@ rm -rf ~/source
 mkdir ~/source
 tar -C ~/source -xf "$2"
 cd ~/source
-rustup toolchain install --profile minimal "$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)"
+channel=$(sed -n 's/^channel = "\(.*\)".*/\1/p' rust-toolchain.toml)
+# Installing contacts the network even if the toolchain is there.
+[[ $(rustup toolchain list) == *"$channel-"* ]] || rustup toolchain install --profile minimal "$channel"
 # Outside the source, so that the next build is incremental.
 export CARGO_TARGET_DIR=~/target
 
@@ -21,7 +24,7 @@ case $1 in
         ;;
     runtime-tests)
         # Compiles as the login user, and runs only the test binaries as root.
-        cargo --config "target.'cfg(unix)'.runner='sudo'" test --locked --package skiff-runtime --test kernel --test binary
+        cargo --config "target.'cfg(unix)'.runner='sudo'" test --locked --package skiff-runtime --test kernel --test binary "${@:3}"
         ;;
     *) echo "builder.sh: unknown command $1" >&2; exit 2 ;;
 esac

@@ -28,7 +28,13 @@ sudo loginctl enable-linger "$user"
 settings='[Service]
 Delegate=cpu cpuset io memory pids
 TimeoutStopSec=120'
-drop_in=/etc/systemd/system/user@.service.d/skiff.conf
+# Drop-ins apply in the order of their names, and Ubuntu's timeout.conf allows 5 s.
+drop_in=/etc/systemd/system/user@.service.d/zz-skiff.conf
+# Release 0.2.0 wrote the same settings under another name. Restarting the manager for that would stop the pods.
+if [ "$settings" = "$(cat "${drop_in/zz-/}" 2>/dev/null)" ]; then
+    sudo mv "${drop_in/zz-/}" "$drop_in"
+    sudo systemctl daemon-reload
+fi
 if [ "$settings" != "$(cat "$drop_in" 2>/dev/null)" ]; then
     sudo install -D -m 644 /dev/stdin "$drop_in" <<<"$settings"
     sudo systemctl daemon-reload
