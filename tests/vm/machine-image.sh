@@ -1,53 +1,40 @@
 #!/bin/bash
-# Builds $VMCACHE/machine once from the image of vm-image.sh: a guest that resembles a Vagrant box. It has ssh, DHCP on eth0 and a user
-# "vagrant" with sudo, but no lingering, no delegation and no subordinate IDs. The packages that provisioning asks for are preinstalled,
-# because the guests cannot reach a mirror. Needs root.
+# machine-image.sh RELEASE-ARCHITECTURE: builds $VMCACHE/debian-13-amd64 or the like, once. It is the system of the Vagrant box with a
+# kernel that QEMU boots directly. What the tests use is preinstalled, because the guests cannot reach a mirror. Needs root.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 cache=${VMCACHE:-/var/cache/skiff-vm}
-[ ! -e "$cache/machine" ] || exit 0
-[ -n "${SKIFF_UNSHARED:-}" ] || SKIFF_UNSHARED=1 exec unshare --mount "$0"
-TCG=1 "$here/vm-image.sh"
+release=${1%-*} architecture=${1#*-}
+[ ! -e "$cache/debian-$1" ] || exit 0
 # shellcheck source=tests/lib/packages.sh
 . "$here/../lib/packages.sh"
-need_packages openssh-client e2fsprogs
+need_packages mmdebstrap openssh-client e2fsprogs busybox-static kmod xz-utils
+mkdir -p "$cache"
 work=$(mktemp -d -p "$cache")
-root=$work/root image=$work/machine/root.img
-trap 'umount -qR "$root" || true; rm -rf --one-file-system "$work"' EXIT
-mkdir "$root" "$work/machine"
-cp --sparse=always "$cache/root.img" "$image"
-resize2fs -f "$image" 8G &>/dev/null
-# Tests cut the power.
-tune2fs -O has_journal "$image" >/dev/null
-mount -o loop "$image" "$root"
-ssh-keygen -q -t ed25519 -N '' -C skiff-test -f "$work/machine/key"
-install -D -m 600 "$work/machine/key.pub" "$root/etc/skel/.ssh/authorized_keys"
-cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
-# The host's proxy settings.
-cp -r /etc/apt/apt.conf.d "$root/tmp/"
+trap 'rm -rf --one-file-system "$work"' EXIT
+root=$work/root image=$work/debian-$1
+[ -e "$cache/key" ] || ssh-keygen -q -t ed25519 -N '' -C skiff-test -f "$cache/key"
 
-cat >"$root/tmp/setup" <<'SETUP'
-export DEBIAN_FRONTEND=noninteractive
-apt='apt-get -qq -o Dir::Etc::Parts=/tmp/apt.conf.d -o APT::Sandbox::User=root --no-install-recommends -y'
-printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
-chmod +x /usr/sbin/policy-rc.d
-$apt update
-$apt install openssh-server ifupdown isc-dhcp-client rsync kubernetes-client >/dev/null
-$apt clean
-userdel -r dev 2>/dev/null
-useradd -m -u 1000 -s /bin/bash -p '*' -K SUB_UID_COUNT=0 -K SUB_GID_COUNT=0 vagrant
-echo 'vagrant ALL=(ALL) NOPASSWD:ALL' >/etc/sudoers.d/vagrant
-printf 'auto eth0\niface eth0 inet dhcp\n' >/etc/network/interfaces.d/eth0
-echo '127.0.0.1 localhost guest' >/etc/hosts
-: >/etc/resolv.conf
-: >/etc/machine-id
-systemctl --quiet disable vmjob.service
-systemctl --quiet unmask systemd-journal-flush.service systemd-machine-id-commit.service
-rm -r /tmp/* /usr/sbin/policy-rc.d /etc/skel/.ssh /etc/sudoers.d/dev /var/lib/systemd/linger /var/lib/apt/lists/* \
-    /etc/systemd/system/user@.service.d /etc/systemd/journald.conf.d
-SETUP
-mount --bind /dev "$root/dev"
-mount -t proc proc "$root/proc"
-unshare --pid --fork chroot "$root" sh -e /tmp/setup
-umount -R "$root"
-mv "$work/machine" "$cache/"
+packages=linux-image-cloud-$architecture,tiny-initramfs isolated=(unshare --mount)
+if [ "$architecture" = amd64 ]; then
+    packages+=,ufw,firewalld,rpm
+else
+    need_packages qemu-user-static arch-test
+    # systemd registers the emulator. Without it, use a binfmt_misc of our own, which needs Linux 6.7.
+    arch-test "$architecture" >/dev/null || isolated=("$here/with-binfmt.sh")
+fi
+BOX_KEY=$(<"$cache/key.pub") "${isolated[@]}" "$here/../../vagrant/box/root.sh" "$release" "$architecture" "$packages" "$root"
+rm -f "$root"/etc/systemd/system/{multi-user.target.wants/firewalld.service,dbus-org.fedoraproject.FirewallD1.service}
+# These only slow an emulated boot down.
+for unit in {apt-daily,apt-daily-upgrade,dpkg-db-backup,e2scrub_all,fstrim}.timer \
+    {e2scrub_reap,getty@,serial-getty@,getty-static,systemd-timesyncd,modprobe@}.service; do
+    ln -sf /dev/null "$root/etc/systemd/system/$unit"
+done
+# Of Debian 13's hundred profiles, none is for a program that the guests have.
+find "$root/etc/apparmor.d" -maxdepth 1 -type f -delete
+
+mkdir "$image"
+"$here/initrd.sh" "$root" >"$image/initrd"
+cp "$root"/boot/vmlinuz-* "$image/vmlinuz"
+mke2fs -q -t ext4 -d "$root" "$image/root.img" 8G
+mv "$image" "$cache/"

@@ -40,10 +40,21 @@ in_parallel() {
 diagnose() {
     local n
     kubectl get nodes,pods -o wide || true
-    for n in 1 2 3; do
+    for n in $(seq "$(wc -w <<<"$VMSYSTEMS")"); do
         echo "-- n$n"
         timeout 30 guest ssh "$n" sudo journalctl --no-pager -n 15 -t skiff-server -t skiff-agent </dev/null || true
     done
+}
+
+# run_steps STEP...: calls the function step_STEP for each.
+run_steps() {
+    local step
+    trap '[ $? -eq 0 ] || diagnose' EXIT
+    for step; do
+        echo "== $step (at $SECONDS s)"
+        "step_$step"
+    done
+    echo "== passed in $SECONDS s: $*"
 }
 
 ## Guests

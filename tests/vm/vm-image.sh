@@ -9,26 +9,17 @@ tcg=${TCG:-0}
 if [ -e "$cache/root.img" ] && { [ "$tcg" = 0 ] || [ -e "$cache/vmlinuz" ]; }; then
     exit 0
 fi
+here=$(dirname "$(readlink -f "$0")")
 # shellcheck source=tests/lib/packages.sh
-. "$(dirname "$(readlink -f "$0")")/../lib/packages.sh"
-need_packages user-mode-linux mmdebstrap busybox-static e2fsprogs
+. "$here/../lib/packages.sh"
+# shellcheck source=tests/lib/qemu.sh
+. "$here/../lib/qemu.sh"
+need_packages user-mode-linux mmdebstrap busybox-static e2fsprogs kmod
 mkdir -p "$cache"
 work=$(mktemp -d -p "$cache")
 trap 'rm -rf --one-file-system "$work"' EXIT
 
-if [ "$tcg" != 0 ] && ! command -v qemu-system-x86_64 >/dev/null; then
-    if [[ $(dpkg-query -W -f '${Version}' qemu-utils 2>/dev/null) == *~bpo12* ]]; then
-        # The stable QEMU would remove a qemu-utils from backports, so take it from there too, through a private source list.
-        mkdir -p "$work/lists/partial"
-        sed '/^Suites:.*-updates/s/$/ bookworm-backports/' /etc/apt/sources.list.d/debian.sources >"$work/backports.sources"
-        apt=(apt-get -qq -o "Dir::Etc::SourceList=$work/backports.sources" -o Dir::Etc::SourceParts=/dev/null
-            -o "Dir::State::Lists=$work/lists" -o APT::Sandbox::User=root -o DPkg::Lock::Timeout=300)
-        "${apt[@]}" update
-        DEBIAN_FRONTEND=noninteractive "${apt[@]}" install -y --no-install-recommends -t bookworm-backports qemu-system-x86
-    else
-        need_packages qemu-system-x86
-    fi
-fi
+[ "$tcg" = 0 ] || need_qemu qemu-system-x86
 
 root=$work/root
 contents=systemd,systemd-sysv,udev,dbus,dbus-user-session,libpam-systemd,login,passwd,uidmap,passt,busybox-static,crun
@@ -107,28 +98,9 @@ systemctl --quiet enable vmjob.service
 systemctl --quiet set-default multi-user.target
 SETUP
 
-# The cloud kernel has ext4 built in but virtio as modules, so it needs a small initrd.
 if [ "$tcg" != 0 ]; then
-    kernel=$(basename "$root"/lib/modules/*cloud*)
-    initrd=$work/initrd
-    mkdir -p "$initrd"/{bin,dev,modules,root}
-    cp "$root/bin/busybox" "$initrd/bin"
-    order=10
-    while read -r module; do
-        xz -dcf "$root$module" >"$initrd/modules/$order.ko"
-        order=$((order + 1))
-    done < <(chroot "$root" modprobe -S "$kernel" -a --show-depends virtio_pci virtio_blk | awk '/insmod/ && !seen[$2]++ {print $2}')
-    cat >"$initrd/init" <<'INIT'
-#!/bin/busybox sh
-/bin/busybox mount -t devtmpfs dev /dev
-for module in /modules/*; do /bin/busybox insmod $module; done
-/bin/busybox mount -t ext4 -o rw,noatime /dev/vda /root
-/bin/busybox umount /dev
-exec /bin/busybox switch_root /root /sbin/init
-INIT
-    chmod +x "$initrd/init"
-    (cd "$initrd" && find . | bin/busybox cpio -o -H newc 2>/dev/null | gzip -1) >"$cache/initrd"
-    cp "$root/boot/vmlinuz-$kernel" "$work/vmlinuz"
+    "$here/initrd.sh" "$root" >"$cache/initrd"
+    cp "$root"/boot/vmlinuz-* "$work/vmlinuz"
 fi
 rm -f "$root"/boot/initrd* "$root"/var/cache/apt/*.bin
 mke2fs -q -F -t ext4 -O ^has_journal -E lazy_itable_init=1 -m 0 -d "$root" "$work/root.img" 2600M
