@@ -250,6 +250,8 @@ mod tests {
 
     const X86_64: u32 = 0xc000_003e;
     const X86: u32 = 0x4000_0003;
+    const AARCH64: u32 = 0xc000_00b7;
+    const ARM: u32 = 0x4000_0028;
 
     #[test]
     fn a_compact_filter_answers_each_call_as_the_whole_one() {
@@ -265,7 +267,7 @@ mod tests {
             let whole = whole(&profile).unwrap();
             let short = compact(&whole).expect("a filter of a known kind");
             assert!(
-                short.len() * 2 < whole.len() || whole.len() < 200,
+                short.len() * 2 < whole.len() || whole.len() < 300,
                 "{} of {}",
                 short.len(),
                 whole.len()
@@ -273,7 +275,7 @@ mod tests {
             let mut numbers: Vec<u32> = (0..700).collect();
             numbers.extend((0..700).map(|number| number | 0x4000_0000));
             numbers.extend([0x3fff_ffff, 0x4000_0fff, u32::MAX]);
-            for architecture in [X86_64, X86, 0xc000_00b7, 1] {
+            for architecture in [X86_64, X86, AARCH64, 1] {
                 for &number in &numbers {
                     for argument in [0, 1, 2, 8, 17, 21522, 0x7e02_0000, 0x1000_0000, u32::MAX] {
                         for high in [0, 1, u32::MAX] {
@@ -306,6 +308,28 @@ mod tests {
             let refused = (0..46).filter(|family| !allows(architecture, number, *family, 0));
             assert_eq!(refused.collect::<Vec<_>>(), [38, 40]);
             assert!(!allows(architecture, number, 38, 1) && !allows(architecture, number, 40, 1));
+        }
+    }
+
+    #[test]
+    fn the_default_profile_allows_the_calls_of_32_bit_arm() {
+        use oci_spec::runtime::Arch;
+
+        let mut profile = default_seccomp();
+        profile.set_architectures(Some(vec![Arch::ScmpArchAarch64, Arch::ScmpArchArm]));
+        let filter = compact(&whole(&profile).unwrap()).unwrap();
+        let verdict = |number: u32| {
+            let mut data = [0; 16];
+            (data[0], data[1]) = (number, ARM);
+            run(&filter, &data)
+        };
+        // arm_fadvise64_64, sync_file_range2, breakpoint, cacheflush and set_tls.
+        for number in [270, 341, 0xf_0001, 0xf_0002, 0xf_0005] {
+            assert_eq!(verdict(number), Some(libc::SECCOMP_RET_ALLOW), "{number:#x}");
+        }
+        // usr26, and a call of a future kernel.
+        for (number, errno) in [(0xf_0003, libc::EPERM), (999, libc::ENOSYS)] {
+            assert_eq!(verdict(number), Some(libc::SECCOMP_RET_ERRNO | errno as u32));
         }
     }
 

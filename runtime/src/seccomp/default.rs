@@ -395,6 +395,13 @@ const ALLOWED: &[&str] = &[
     "shutdown",
     "socketcall",
     "socketpair",
+    // Only 32-bit ARM has these.
+    "arm_fadvise64_64",
+    "arm_sync_file_range",
+    "breakpoint",
+    "cacheflush",
+    "set_tls",
+    "sync_file_range2",
     // Random numbers.
     "getrandom",
 ];

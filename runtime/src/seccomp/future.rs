@@ -14,6 +14,9 @@ use super::program::{
 /// The bit in the numbers of x32, which has the architecture of x86-64. Source: `__X32_SYSCALL_BIT`.
 const X32: u32 = 0x4000_0000;
 
+/// The start of 32-bit ARM's private calls, such as `set_tls`, far above those that new kernels add. Source: `__ARM_NR_BASE`.
+const ARM_PRIVATE: u32 = 0x000f_0000;
+
 const RETURN_ERRNO: u32 = 0x0005_0000;
 
 /// Returns the instructions to prepend to a profile's filter; none if the default action allows calls or hands them to a
@@ -57,6 +60,7 @@ fn last_call(profile: &LinuxSeccomp, arch: Arch) -> Option<u32> {
         .filter_map(|name| ScmpSyscall::from_name_by_arch(name, known).ok())
         // Calls that this architecture lacks have a negative number.
         .filter_map(|call| u32::try_from(i32::from(call)).ok())
+        .filter(|number| arch != Arch::ScmpArchArm || *number < ARM_PRIVATE)
         .max()
 }
 
@@ -81,6 +85,11 @@ fn instructions(last: &[(u32, u32)]) -> Vec<Instruction> {
                     refuse,
                     Instruction::plain(JUMP, 2),
                     Instruction::branch(IF_GREATER, x32 | X32, 0, 1),
+                    refuse,
+                ]),
+                None if arch == Arch::ScmpArchArm as u32 => section.extend([
+                    Instruction::branch(IF_NOT_LESS, ARM_PRIVATE, 2, 0),
+                    Instruction::branch(IF_GREATER, number, 0, 1),
                     refuse,
                 ]),
                 None => section.extend([Instruction::branch(IF_GREATER, number, 0, 1), refuse]),
