@@ -21,7 +21,7 @@ use std::{
 use parking_lot::Mutex;
 use rustix::{
     net::{RecvFlags, SendFlags, recv, send},
-    pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice},
+    pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size, pipe_with, splice},
 };
 use skiff_sys::net::is_at_urgent_mark;
 
@@ -76,8 +76,10 @@ impl Pipe {
         is_large = is_large && fcntl_setpipe_size(&write, LARGE_PIPE_BYTES).is_ok();
         if !is_large {
             LARGE.fetch_sub(1, Relaxed);
-            // Smaller is slower, not wrong.
-            let _ = fcntl_setpipe_size(&write, PIPE_BYTES);
+            // Smaller is slower, not wrong. With 64 KiB pages, a new pipe is larger already.
+            if fcntl_getpipe_size(&write).is_ok_and(|bytes| bytes < PIPE_BYTES) {
+                let _ = fcntl_setpipe_size(&write, PIPE_BYTES);
+            }
         }
         Some(Self {
             read,

@@ -172,7 +172,8 @@ mod tests {
         while !sinks.is_empty() {
             written += rustix::io::write(&write, &line).unwrap();
             pump(&mut stream, &mut log, &mut sinks, &mut buffer, 16);
-            assert!(written < 1 << 20, "the reader was never dropped");
+            // With 64 KiB pages, the pipe alone holds 1 MiB.
+            assert!(written < 2 << 20, "the reader was never dropped");
         }
         drop(write);
         assert_eq!(

@@ -447,12 +447,15 @@ pub fn forget_unused_pages() -> io::Result<()> {
     let text = fs::read_to_string("/proc/self/smaps")?;
     let mut range = None;
     let here = (&raw const range) as usize;
+    // SAFETY: sysconf takes no pointer, and this name cannot fail.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
     for line in text.lines() {
         if let Some((start, end)) = line.ends_with("[stack]").then(|| mapping_range(line)).flatten()
             && (start..end).contains(&here)
         {
             // Only this function's callees use the stack below this frame, and they need far less than the margin.
-            let unused = (here - 16 * 1024) & !0xfff;
+            // madvise rounds a length up to whole pages, which would reach live frames.
+            let unused = (here - 16 * 1024) & !(page_bytes - 1);
             if unused > start {
                 // SAFETY: the stack of this, the only thread that uses it, grows downwards; below its lowest live frame
                 // nothing is alive, and the pages come back zeroed when a deeper call touches them.
