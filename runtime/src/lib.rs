@@ -72,6 +72,7 @@
 //! }
 //! ```
 
+pub mod apparmor;
 mod cgroup;
 pub mod cli;
 mod container;

@@ -3,13 +3,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, SecurityContext};
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use kube::{Api, ResourceExt as _};
 use skiff_pod_spec::{placement, pod, quantity};
 
 use crate::{
     allocation::Conflict,
     arrivals::Lookup,
+    container::apparmor::Request,
     context::Context,
     model::{self, View},
     pressure,
@@ -126,6 +127,14 @@ pub(crate) fn reject(context: &Context, pod: &Pod, (reason, message): Refusal) -
 
 /// Returns the reason and message if this node cannot run the pod. `unsafe_sysctls` are allowed in addition to the safe ones.
 pub(crate) fn refusal(pod: &Pod, unsafe_sysctls: &[String]) -> Option<(&'static str, String)> {
+    refusal_on(pod, unsafe_sysctls, skiff_runtime::apparmor::is_enabled)
+}
+
+fn refusal_on(
+    pod: &Pod,
+    unsafe_sysctls: &[String],
+    has_apparmor: fn() -> bool,
+) -> Option<(&'static str, String)> {
     let spec = pod.spec.as_ref()?;
     if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
         let text = "Failed to admit pod as the OS field doesn't match node OS";
@@ -134,9 +143,8 @@ pub(crate) fn refusal(pod: &Pod, unsafe_sysctls: &[String]) -> Option<(&'static 
     if let Some(why) = forbidden_sysctl(spec, unsafe_sysctls) {
         return Some((SYSCTL, format!("forbidden sysctl: {why}")));
     }
-    // `RuntimeDefault` is what every container gets here.
-    if wants_apparmor_profile(pod, spec) {
-        let text = "Cannot enforce AppArmor: this node applies no AppArmor profiles";
+    if wants_apparmor_profile(pod) && !has_apparmor() {
+        let text = "Cannot enforce AppArmor: AppArmor is not enabled on the host";
         return Some((APPARMOR, text.into()));
     }
     None
@@ -206,21 +214,10 @@ fn dotted(name: &str) -> String {
 }
 
 /// Returns whether any container requests a `Localhost` AppArmor profile.
-fn wants_apparmor_profile(pod: &Pod, spec: &PodSpec) -> bool {
-    let of_pod = spec.security_context.as_ref();
-    let of_pod = of_pod.and_then(|context| context.app_armor_profile.as_ref());
-    pod::containers(pod).iter().any(|(_, container)| {
-        let own = container.security_context.as_ref();
-        let own = own.and_then(|context: &SecurityContext| context.app_armor_profile.as_ref());
-        let annotation = format!(
-            "container.apparmor.security.beta.kubernetes.io/{}",
-            container.name
-        );
-        match (own, pod.annotations().get(&annotation)) {
-            (None, Some(profile)) => profile.starts_with("localhost/"),
-            _ => own.or(of_pod).is_some_and(|profile| profile.type_ == "Localhost"),
-        }
-    })
+fn wants_apparmor_profile(pod: &Pod) -> bool {
+    pod::containers(pod)
+        .iter()
+        .any(|(_, container)| matches!(Request::of(pod, container), Request::Localhost(_)))
 }
 
 #[cfg(test)]
@@ -234,7 +231,7 @@ mod tests {
         let fields = pod["spec"].as_object_mut().unwrap();
         fields.extend(spec.as_object().unwrap().clone());
         let allowed: Vec<String> = allowed.iter().map(|name| (*name).to_owned()).collect();
-        refusal(&serde_json::from_value(pod).unwrap(), &allowed)
+        refusal_on(&serde_json::from_value(pod).unwrap(), &allowed, || false)
     }
 
     fn sysctl(name: &str, allowed: &[&str]) -> Option<String> {
@@ -282,11 +279,13 @@ mod tests {
     }
 
     #[test]
-    fn an_apparmor_profile_by_annotation_is_refused_too() {
+    fn an_apparmor_profile_by_annotation_is_refused_only_without_apparmor() {
         let reason = |profile: &str| {
             let pod = json!({"metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/a": profile}},
                 "spec": {"containers": [{"name": "a"}]}});
-            refusal(&serde_json::from_value(pod).unwrap(), &[]).map(|(reason, _)| reason)
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(refusal_on(&pod, &[], || true), None);
+            refusal_on(&pod, &[], || false).map(|(reason, _)| reason)
         };
         assert_eq!(
             ["localhost/x", "runtime/default", "unconfined"].map(reason),

@@ -232,7 +232,6 @@ fn every_field_behaves_as_classified_wherever_it_is_set() {
 #[test]
 fn unsupported_values_of_honoured_fields_are_warned_about() {
     let mount = "spec.containers[0].volumeMounts[0].mountPropagation";
-    let profile = "spec.securityContext.appArmorProfile";
     for (kind, path, warned, quiet) in [
         ("Pod", mount, json!("Bidirectional"), json!("HostToContainer")),
         (
@@ -246,12 +245,6 @@ fn unsupported_values_of_honoured_fields_are_warned_about() {
             "spec.volumes[0].emptyDir.medium",
             json!("HugePages-2Mi"),
             json!("Memory"),
-        ),
-        (
-            "Pod",
-            profile,
-            json!({"type": "Localhost"}),
-            json!({"type": "Unconfined"}),
         ),
         (
             "Pod",

@@ -7,7 +7,7 @@ use std::{
 
 use skiff_volume::{BindError, IdError, MountPointError};
 
-use super::{declared_volumes, objects, rootfs, seccomp, user};
+use super::{apparmor, declared_volumes, objects, rootfs, seccomp, user};
 use crate::env;
 
 /// Why a container did not start.
@@ -61,6 +61,8 @@ pub(crate) enum CreateError {
     MountPoint(#[from] MountPointError),
     #[error(transparent)]
     Seccomp(#[from] seccomp::Error),
+    #[error(transparent)]
+    AppArmor(#[from] apparmor::Error),
     #[error("configuration")]
     Spec(#[source] serde_json::Error),
 }
@@ -84,6 +86,7 @@ impl CreateError {
             | Self::DeclaredVolumes(_)
             | Self::MountPoint(_)
             | Self::Seccomp(_)
+            | Self::AppArmor(_)
             | Self::Spec(_) => "CreateContainerError",
         }
     }

@@ -1,5 +1,6 @@
 //! Creates and starts a container: image, environment, volumes → OCI configuration → supervisor.
 
+pub(crate) mod apparmor;
 pub(crate) mod declared_volumes;
 mod devices;
 mod error;
@@ -181,6 +182,7 @@ fn build(
     if args.is_empty() {
         return Err(CreateError::NoCommand);
     }
+    let apparmor_profile = apparmor::profile(context, pod, container)?;
     let layers = match &request.source {
         Source::Image(image) => image.layers.clone(),
         Source::Bundle { rootfs, .. } => vec![rootfs.clone()],
@@ -284,7 +286,7 @@ fn build(
         &pod_security,
         &security,
     )?;
-    let value = spec::spec(&spec::Input {
+    let mut value = spec::spec(&spec::Input {
         pod,
         container,
         args,
@@ -312,6 +314,9 @@ fn build(
         filter: &filter,
         root: &root,
     });
+    if let Some(profile) = apparmor_profile {
+        value["process"]["apparmorProfile"] = profile.into();
+    }
     // The process template for exec, which must survive a restart of the agent.
     let process = instance.join(PROCESS);
     write_private(&process, value["process"].to_string().as_bytes()).map_err(CreateError::file(&process))?;

@@ -105,11 +105,6 @@ fn security(found: &mut Vec<String>, path: &Path<'_>, owner: &Value) {
         &["seLinuxChangePolicy", "seLinuxOptions", "windowsOptions"],
         IGNORED,
     );
-    match text(context, "appArmorProfile.type") {
-        "Unconfined" => {}
-        "Localhost" => if_set(found, &at, context, &["appArmorProfile"], NO_START),
-        _ => if_set(found, &at, context, &["appArmorProfile"], IGNORED),
-    }
 }
 
 /// Checks the `resources` of a pod or a container.

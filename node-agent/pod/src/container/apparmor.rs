@@ -1,0 +1,178 @@
+//! Selects the AppArmor profile of a container.
+
+use std::io;
+
+use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod};
+use kube::ResourceExt as _;
+use parking_lot::Mutex;
+use skiff_runtime::apparmor::{self, DEFAULT_NAME};
+
+use crate::context::Context;
+
+const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// Why a `Localhost` profile cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("AppArmor profile {0:?} is not loaded on this node")]
+    NotLoaded(String),
+    #[error("cannot enter AppArmor profile {name:?}")]
+    Enter { name: String, source: io::Error },
+}
+
+/// The profile that a container asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Request<'a> {
+    Unset,
+    RuntimeDefault,
+    Unconfined,
+    Localhost(&'a str),
+}
+
+impl<'a> Request<'a> {
+    /// Reads the container's field, then its annotation, then the pod's field, as the kubelet does. As in containerd, a privileged
+    /// container gets only a `Localhost` profile.
+    pub fn of(pod: &'a Pod, container: &'a Container) -> Self {
+        let security = container.security_context.as_ref();
+        let own = security.and_then(|security| security.app_armor_profile.as_ref());
+        let annotation = pod.annotations().get(&format!("{ANNOTATION}{}", container.name));
+        let inherited = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
+        let request = own
+            .map(Self::from_field)
+            .or_else(|| Self::from_annotation(annotation?.as_str()))
+            .or_else(|| inherited.map(Self::from_field))
+            .unwrap_or(Self::Unset);
+        let is_privileged = security.is_some_and(|security| security.privileged == Some(true));
+        match request {
+            Self::Unset | Self::RuntimeDefault if is_privileged => Self::Unconfined,
+            _ => request,
+        }
+    }
+
+    fn from_field(profile: &'a AppArmorProfile) -> Self {
+        match profile.type_.as_str() {
+            "Unconfined" => Self::Unconfined,
+            "Localhost" => Self::Localhost(profile.localhost_profile.as_deref().unwrap_or_default()),
+            _ => Self::RuntimeDefault,
+        }
+    }
+
+    fn from_annotation(value: &'a str) -> Option<Self> {
+        match value {
+            "unconfined" => Some(Self::Unconfined),
+            "runtime/default" => Some(Self::RuntimeDefault),
+            _ => value.strip_prefix("localhost/").map(Self::Localhost),
+        }
+    }
+}
+
+/// Returns the name of the profile to apply. Blocks.
+pub(super) fn profile<'a>(
+    context: &Context,
+    pod: &'a Pod,
+    container: &'a Container,
+) -> Result<Option<&'a str>, Error> {
+    match Request::of(pod, container) {
+        Request::Localhost(name) => localhost(name).map(Some),
+        Request::Unset | Request::RuntimeDefault if has_default(context.config.rootless) => {
+            Ok(Some(DEFAULT_NAME))
+        }
+        // The kubelet refuses such a pod, but released versions of skiff run it.
+        Request::RuntimeDefault => {
+            let message = format!(
+                "Container {} runs without an AppArmor profile: {DEFAULT_NAME} is not loaded on this node",
+                container.name
+            );
+            context
+                .node
+                .events
+                .pod(pod, None, true, "AppArmorNotEnforced", message);
+            Ok(None)
+        }
+        Request::Unset | Request::Unconfined => Ok(None),
+    }
+}
+
+fn localhost(name: &str) -> Result<&str, Error> {
+    // containerd also takes the annotation's form in the field.
+    let name = name.strip_prefix("localhost/").unwrap_or(name);
+    match apparmor::check(name) {
+        Ok(()) => Ok(name),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::NotLoaded(name.to_owned())),
+        Err(source) => Err(Error::Enter {
+            name: name.to_owned(),
+            source,
+        }),
+    }
+}
+
+/// Returns whether the default profile is loaded. Root loads it for its first container, which replaces an older version's, and
+/// whenever it is missing.
+fn has_default(rootless: bool) -> bool {
+    // Held during a load, so that containers that start together run one parser.
+    static IS_FIRST: Mutex<bool> = Mutex::new(true);
+
+    if !apparmor::is_enabled() {
+        return false;
+    }
+    let is_loaded = || apparmor::check(DEFAULT_NAME).is_ok();
+    if rootless {
+        return is_loaded();
+    }
+    let mut guard = IS_FIRST.lock();
+    let is_first = std::mem::take(&mut *guard);
+    if !is_first && is_loaded() {
+        return true;
+    }
+    if let Err(error) = apparmor::load_default()
+        && is_first
+    {
+        tracing::warn!(%error, "cannot load the default AppArmor profile of containers");
+    }
+    is_loaded()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[track_caller]
+    fn assert_request(own: &Value, annotation: &str, inherited: &Value, expected: Request<'_>) {
+        let pod = json!({"metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/a": annotation}},
+            "spec": {"securityContext": inherited, "containers": [{"name": "a", "securityContext": own}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let container = &pod.spec.as_ref().unwrap().containers[0];
+        assert_eq!(Request::of(&pod, container), expected);
+    }
+
+    #[test]
+    fn the_container_overrides_the_annotation_which_overrides_the_pod() {
+        let none = json!({});
+        let local = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "x"}});
+        let default = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
+        assert_request(&none, "", &none, Request::Unset);
+        assert_request(&none, "", &local, Request::Localhost("x"));
+        assert_request(&none, "unconfined", &local, Request::Unconfined);
+        assert_request(&default, "unconfined", &local, Request::RuntimeDefault);
+    }
+
+    #[test]
+    fn a_privileged_container_gets_only_a_localhost_profile() {
+        let (privileged, none) = (json!({"privileged": true}), json!({}));
+        assert_request(&privileged, "", &none, Request::Unconfined);
+        assert_request(&privileged, "runtime/default", &none, Request::Unconfined);
+        assert_request(&privileged, "localhost/x", &none, Request::Localhost("x"));
+    }
+
+    #[test]
+    fn a_missing_localhost_profile_is_an_error() {
+        for name in ["skiff-test-missing", "localhost/unconfined", ""] {
+            assert!(localhost(name).is_err(), "{name:?}");
+        }
+    }
+}
