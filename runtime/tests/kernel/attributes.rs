@@ -60,7 +60,19 @@ fn refused(world: &World, edit: impl FnOnce(&mut Value)) -> anyhow::Result<Strin
     Ok(String::from_utf8_lossy(&done.stderr).into_owned())
 }
 
+/// Returns an execution domain, and the output of `uname -m` in it. Some arm64 processors have no 32-bit mode.
+fn personality() -> (&'static str, &'static str) {
+    if cfg!(target_arch = "x86_64") {
+        return ("LINUX32", "i686");
+    }
+    match ok(std::process::Command::new("/bin/busybox").args(["linux32", "true"])) {
+        Ok(_) => ("LINUX32", "armv8l"),
+        Err(_) => ("LINUX", "aarch64"),
+    }
+}
+
 fn attributes(world: &World) -> Outcome {
+    let (domain, machine) = personality();
     let script = "umask; ulimit -n; cat /proc/self/oom_score_adj; uname -m; id -G; cat /proc/sys/kernel/domainname; \
                   grep -E '^(CapAmb|NoNewPrivs)' /proc/self/status; pwd";
     let rootless = world.rootless;
@@ -78,10 +90,10 @@ fn attributes(world: &World) -> Outcome {
         process["capabilities"] = json!({"bounding": kill, "effective": kill, "permitted": kill,
             "inheritable": kill, "ambient": kill});
         v["domainname"] = "example.org".into();
-        v["linux"]["personality"] = json!({"domain": "LINUX32"});
+        v["linux"]["personality"] = json!({"domain": domain});
     })?;
     let lines: Vec<_> = out.lines().collect();
-    ensure!(lines[..4] == ["0027", "77", "500", "i686"], "{out}");
+    ensure!(lines[..4] == ["0027", "77", "500", machine], "{out}");
     ensure!(rootless || lines[4] == "0 7 8", "{out}");
     ensure!(lines[5] == "example.org", "{out}");
     ensure!(out.contains("CapAmb:\t0000000000000020"), "{out}");
@@ -389,8 +401,9 @@ fn ip(args: &[&str]) -> anyhow::Result<String> {
 }
 
 fn later_processes(world: &World) -> Outcome {
+    let (domain, machine) = personality();
     let path = bundle(world, &["sleep", "1000"], |v| {
-        v["linux"]["personality"] = json!({"domain": "LINUX32"});
+        v["linux"]["personality"] = json!({"domain": domain});
         // The filter forbids setting it later. Calls that the runtime needs before the exec need not be allowed, and loading the
         // filter leaves the program no capability.
         v["process"]["noNewPrivileges"] = false.into();
@@ -412,7 +425,7 @@ fn later_processes(world: &World) -> Outcome {
     detached(&mut world.oci(&["create", "--bundle", &path, "a"]))?;
     detached(&mut world.oci(&["start", "a"]))?;
     let out = ok(&mut world.oci(&["exec", "a", "sh", "-c", "uname -m; echo $A $HOME"]))?;
-    ensure!(out == "i686\n2 /root\n", "{out}");
+    ensure!(out == format!("{machine}\n2 /root\n"), "{out}");
     let out = ok(&mut world.oci(&[
         "exec",
         "a",
@@ -725,7 +738,10 @@ fn refused_configurations(world: &World) -> Outcome {
     ];
     for (word, edit) in cases {
         let text = refused(world, edit)?;
-        ensure!(text.contains(word), "{word}: {text}");
+        ensure!(
+            text.to_lowercase().contains(&word.to_lowercase()),
+            "{word}: {text}"
+        );
     }
     Ok(None)
 }

@@ -142,6 +142,10 @@ fn exchanged_program(world: &World) -> Outcome {
     let program = ["/busybox", "sh", "-c", "read x </go; echo harmless >/said"];
     let libraries = |v: &mut Value| {
         for directory in ["/lib", "/lib64", "/usr"] {
+            // arm64 has no /lib64.
+            if fs::metadata(directory).is_err() {
+                continue;
+            }
             let options = ["rbind", "ro"];
             mount(
                 v,

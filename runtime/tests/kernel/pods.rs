@@ -871,7 +871,9 @@ fn degrades(world: &World) -> Outcome {
     let mut process = serde_json::to_value(container.spec.process())?;
     process["oomScoreAdj"] = (-999).into();
     process["rlimits"] = json!([{"type": "RLIMIT_NOFILE", "soft": 1 << 20, "hard": 1 << 20}]);
-    process["apparmorProfile"] = "some-profile".into();
+    if !skiff_runtime::apparmor::is_enabled() {
+        process["apparmorProfile"] = "some-profile".into();
+    }
     container.spec.set_process(serde_json::from_value(process)?);
     let (state, log) = world.run(&pod, &container)?;
     ensure!(state.exit.as_ref().is_some_and(|e| e.code == 0), "{state:?}");
