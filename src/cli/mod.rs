@@ -197,6 +197,9 @@ pub struct CheckArgs {
     /// Only print the AppArmor profile that lets this binary create user namespaces on Ubuntu 24.04 and later
     #[arg(long)]
     pub apparmor_profile: bool,
+    /// Only print skiff-default, the default AppArmor profile of containers
+    #[arg(long, conflicts_with = "apparmor_profile")]
+    pub container_apparmor_profile: bool,
 }
 
 #[derive(Args, Clone)]

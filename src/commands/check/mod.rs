@@ -1,7 +1,10 @@
 //! `skiff check`: checks this machine's requirements, and prints the commands that add missing ones.
 
+mod apparmor;
 mod distribution;
 mod namespaces;
+mod selinux;
+mod stop_timeout;
 
 use std::{net::TcpListener, path::Path};
 
@@ -72,11 +75,18 @@ pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
         crate::output::write(format_args!("{profile}"));
         return Ok(());
     }
+    if args.container_apparmor_profile {
+        crate::output::write(format_args!("{}", skiff_runtime::apparmor::DEFAULT_TEXT));
+        return Ok(());
+    }
     let namespaces = namespaces::check();
     let has_namespaces = namespaces.level == Level::Ok;
     let mut findings = vec![kernel(), namespaces, id_ranges(), overlay(paths)];
     findings.extend(has_namespaces.then(nftables));
     findings.extend([cgroups(), ca_roots(), tun()]);
+    findings.extend(stop_timeout::check());
+    findings.extend(apparmor::check());
+    findings.extend(selinux::check());
     findings.push(port(args.port));
     findings.push(address_ranges(paths)?);
     findings.push(disk(paths));
@@ -207,10 +217,18 @@ fn ca_roots() -> Finding {
 
 /// Warns of the findings that limit pods, for `skiff install`.
 pub fn warn_about_limits() {
-    for finding in [id_ranges(), cgroups()]
-        .into_iter()
-        .filter(|finding| finding.level != Level::Ok)
-    {
+    warn([id_ranges(), cgroups()]);
+    warn(stop_timeout::check());
+    warn(apparmor::check());
+}
+
+/// Warns if SELinux is likely to keep systemd from executing this binary, for `skiff install`.
+pub fn warn_about_label() {
+    warn(selinux::check());
+}
+
+fn warn(findings: impl IntoIterator<Item = Finding>) {
+    for finding in findings.into_iter().filter(|finding| finding.level != Level::Ok) {
         eprintln!(
             "skiff: warning: {}: {} (`skiff check` prints the remedy)",
             finding.what, finding.text

@@ -69,6 +69,7 @@ pub fn install(paths: &Paths, command: &InstallCommand, invocation: &Invocation)
         .node
         .map(|node| cluster::node_name(node.node_name.as_deref(), paths))
         .transpose()?;
+    check::warn_about_label();
     if plan.args.dry_run {
         return describe(&plan, &units);
     }

@@ -83,6 +83,15 @@ pub fn state(unit: &str) -> Result<String> {
     systemctl(&["show", "--value", "--property=ActiveState", unit])
 }
 
+/// Returns how long the system waits for this user's service manager to stop, such as `1min 30s`.
+pub fn user_manager_stop_timeout() -> Result<String> {
+    let unit = format!("user@{}.service", getuid());
+    output(
+        "systemctl",
+        &["--system", "show", "--value", "--property=TimeoutStopUSec", &unit],
+    )
+}
+
 /// Fails unless systemd runs this machine.
 pub fn require() -> Result<()> {
     ensure!(

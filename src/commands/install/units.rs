@@ -10,6 +10,8 @@ pub const SERVER: &str = "skiff-server.service";
 pub const AGENT: &str = "skiff-agent.service";
 /// Stopping it terminates the pods. The agent's own unit cannot do that: pods outlive its restarts.
 pub const PODS: &str = "skiff-pods.service";
+/// How long pods have to terminate when the host shuts down.
+pub const PODS_STOP_SECONDS: u32 = 100;
 /// In the order in which they start.
 pub const ALL: [&str; 3] = [SERVER, AGENT, PODS];
 
@@ -46,7 +48,7 @@ impl UnitSettings {
         // Less than the 120 s that user@.service has to stop.
         format!(
             "{HEADER}\n[Unit]\nDescription=skiff pods (graceful node shutdown)\nAfter={AGENT}\n\n[Service]\nType=oneshot\n\
-             RemainAfterExit=yes\nExecStop={}\nTimeoutStopSec=100\n",
+             RemainAfterExit=yes\nExecStop={}\nTimeoutStopSec={PODS_STOP_SECONDS}\n",
             self.command("stop-pods", &[])
         )
     }

@@ -1,0 +1,63 @@
+//! Checks that systemd gives rootless pods time to terminate when the host shuts down.
+
+use super::Finding;
+use crate::commands::install::{systemd, units::PODS_STOP_SECONDS};
+
+/// Drop-ins apply in the order of their names, and this one must follow Ubuntu's `timeout.conf`. It appends, because the file may
+/// hold other settings.
+const REMEDY: &str = "mkdir -p /etc/systemd/system/user@.service.d && printf '\\n[Service]\\nTimeoutStopSec=120\\n' \
+                      >>/etc/systemd/system/user@.service.d/zz-skiff.conf && systemctl daemon-reload";
+
+/// Returns `None` for root, and where systemd cannot be asked.
+pub(super) fn check() -> Option<Finding> {
+    if !systemd::is_user() || systemd::require().is_err() {
+        return None;
+    }
+    finding(&systemd::user_manager_stop_timeout().ok()?)
+}
+
+fn finding(timeout: &str) -> Option<Finding> {
+    let what = "stop timeout";
+    if timeout == "infinity" || seconds(timeout)? >= f64::from(PODS_STOP_SECONDS) {
+        return Some(Finding::ok(what, format!("{timeout} for user@.service")));
+    }
+    let text = format!(
+        "at shutdown, user@.service kills pods after {timeout}; they need up to {PODS_STOP_SECONDS}s"
+    );
+    Some(Finding::limited(what, text, REMEDY))
+}
+
+/// Parses a time span as systemctl prints it, such as `1min 30s`. Source: systemd.time(7).
+fn seconds(span: &str) -> Option<f64> {
+    let mut total = 0.0;
+    for part in span.split(' ') {
+        let (number, unit) = part.split_at(part.find(char::is_alphabetic)?);
+        let factor = match unit {
+            "us" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "min" => 60.0,
+            "h" => 3600.0,
+            "d" => 86400.0,
+            _ => return None,
+        };
+        total += number.parse::<f64>().ok()? * factor;
+    }
+    Some(total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_below_that_of_the_pods_gets_a_remedy() {
+        for short in ["500ms", "5s", "1.500000s", "1min 39s"] {
+            assert_eq!(finding(short).unwrap().remedy.as_deref(), Some(REMEDY), "{short}");
+        }
+        for enough in ["1min 40s", "2min", "1h", "infinity"] {
+            assert_eq!(finding(enough).unwrap().remedy, None, "{enough}");
+        }
+        assert!(finding("").is_none());
+    }
+}
