@@ -44,7 +44,7 @@ apparmor_is_missing() {
 
 apparmor_check_node() {
     local n=$1 default='skiff-default (enforce)'
-    local at_path='mkdir /skiff-test && cp /bin/sh /skiff-test/sh && /skiff-test/sh -c "cat /proc/self/attr/current"'
+    local at_path='busybox mkdir /skiff-test && busybox cp /bin/sh /skiff-test/sh && /skiff-test/sh -c "cat /proc/self/attr/current"'
     local write='if (: >/dev/shm/denied) 2>/dev/null; then echo written; else echo denied; fi'
     apparmor_test_profile "$n" --replace skiff-test-path /skiff-test/sh
     apparmor_pod "$n"
