@@ -31,7 +31,7 @@ use std::path::PathBuf;
 pub use skiff_netns_proxy::{Handover, dns::name_servers};
 pub use skiff_node_client::tls;
 pub use skiff_pod::is_namespaced;
-pub use skiff_pod_network::{DualRange, EgressMode, HostNetwork, HostRoutes, NftablesFeature};
+pub use skiff_pod_network::{DualRange, EgressMode, HostNetwork, HostRoutes, NftablesFeature, virtual_ip};
 pub use skiff_traffic::IngressConfig;
 use tracing::error;
 

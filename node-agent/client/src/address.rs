@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Context as _;
+use skiff_pod_network::virtual_ip;
 
 use crate::Config;
 
@@ -60,5 +61,5 @@ fn source_address(to: SocketAddr) -> io::Result<IpAddr> {
     };
     let socket = std::net::UdpSocket::bind(any)?;
     socket.connect(to)?;
-    Ok(socket.local_addr()?.ip())
+    virtual_ip::own_address(socket.local_addr()?.ip()).ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
 }

@@ -24,13 +24,23 @@ use crate::{
 const ETHERNET_BYTES: usize = 14;
 const ARP_BYTES: usize = 28;
 
+/// The metric that marks an address as the API's virtual IP. A /32 has no prefix route, so the metric has no other effect.
+const API_METRIC: u32 = 6443;
+
+/// The user of a floating address. Neither touches the addresses of the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Owner {
+    Pool,
+    Api,
+}
+
 impl PodNetwork {
     /// Whether an interface of the host is in the network that an address belongs to.
     ///
     /// # Errors
     /// `AddrInUse` when the host has the address as one of its own; the kernel's errors.
     pub async fn is_beside(&self, address: Ipv4Addr) -> Result<bool, Error> {
-        let found = self.host.run(move || interface_for(address)).await;
+        let found = self.host.run(move || interface_for(address, Owner::Pool)).await;
         let found = found.map_err(|source| Error::new("enter the host namespace", source))?;
         Ok(found.map_err(at(address))?.is_some())
     }
@@ -41,15 +51,10 @@ impl PodNetwork {
     /// # Errors
     /// As [`Self::is_beside`], and `NetworkUnreachable` where that returns false.
     pub async fn answer_for(&self, address: Ipv4Addr, lifetime: Duration) -> Result<(), Error> {
-        let answering = move || -> Result<(), Error> {
-            let interface = interface_for(address)
-                .and_then(|found| found.ok_or_else(|| io::ErrorKind::NetworkUnreachable.into()))
-                .map_err(at(address))?;
-            link::ensure(&[add(interface.index, address, lifetime)])?;
-            tell_neighbours(&interface, address)
-                .map_err(|source| Error::new(format!("announce {address} on {}", interface.name), source))
-        };
-        let answering = self.host.run(answering).await;
+        let answering = self
+            .host
+            .run(move || answer(address, Owner::Pool, lifetime))
+            .await;
         answering.map_err(|source| Error::new("enter the host namespace", source))?
     }
 
@@ -58,25 +63,37 @@ impl PodNetwork {
     /// # Errors
     /// The kernel refused the request.
     pub async fn stop_answering_for(&self, address: Ipv4Addr) -> Result<(), Error> {
-        let removing = move || -> Result<(), Error> {
-            let own = addresses().map_err(at(address))?;
-            let own = own.into_iter().filter(|own| own.is_lent(address));
-            for known in own {
-                let request = Request::route(
-                    format!("remove address {address}"),
-                    0,
-                    &RouteNetlinkMessage::DelAddress(message(known.interface, address)),
-                );
-                let gone = |error: &io::Error| error.raw_os_error() == Some(libc::EADDRNOTAVAIL);
-                link::open()
-                    .map_err(Refused::of("open netlink"))?
-                    .execute(&[request], gone)?;
-            }
-            Ok(())
-        };
-        let removed = self.host.run(removing).await;
+        let removed = self.host.run(move || withdraw(address, Owner::Pool)).await;
         removed.map_err(|source| Error::new("enter the host namespace", source))?
     }
+}
+
+/// Adds or renews an address in the calling thread's namespace, and announces it.
+pub(crate) fn answer(address: Ipv4Addr, owner: Owner, lifetime: Duration) -> Result<(), Error> {
+    let interface = interface_for(address, owner)
+        .and_then(|found| found.ok_or_else(|| io::ErrorKind::NetworkUnreachable.into()))
+        .map_err(at(address))?;
+    link::ensure(&[add(interface.index, address, owner, lifetime)])?;
+    tell_neighbours(&interface, address)
+        .map_err(|source| Error::new(format!("announce {address} on {}", interface.name), source))
+}
+
+/// Removes an address if [`answer`] added it for this owner.
+pub(crate) fn withdraw(address: Ipv4Addr, owner: Owner) -> Result<(), Error> {
+    let own = addresses().map_err(at(address))?;
+    let own = own.into_iter().filter(|own| own.is_lent(address, owner));
+    for known in own {
+        let request = Request::route(
+            format!("remove address {address}"),
+            0,
+            &RouteNetlinkMessage::DelAddress(message(known.interface, address)),
+        );
+        let gone = |error: &io::Error| error.raw_os_error() == Some(libc::EADDRNOTAVAIL);
+        link::open()
+            .map_err(Refused::of("open netlink"))?
+            .execute(&[request], gone)?;
+    }
+    Ok(())
 }
 
 fn at(address: Ipv4Addr) -> impl Fn(io::Error) -> Error {
@@ -85,31 +102,43 @@ fn at(address: Ipv4Addr) -> impl Fn(io::Error) -> Error {
 
 /// An address of an interface.
 #[derive(Debug)]
-struct InterfaceAddress {
-    interface: u32,
-    net: Ipv4Net,
-    is_permanent: bool,
+pub(crate) struct InterfaceAddress {
+    pub interface: u32,
+    pub net: Ipv4Net,
+    /// `None` for one of the host's own.
+    pub owner: Option<Owner>,
 }
 
 impl InterfaceAddress {
     /// Whether it is an address we answer for, not one of the host's own.
-    fn is_lent(&self, address: Ipv4Addr) -> bool {
-        self.net.addr() == address && self.net.prefix_len() == 32 && !self.is_permanent
+    pub fn is_lent(&self, address: Ipv4Addr, owner: Owner) -> bool {
+        self.net.addr() == address && self.owner == Some(owner)
     }
 }
 
-/// The interface that has an address in the smallest network with `address`.
-fn interface_for(address: Ipv4Addr) -> io::Result<Option<Interface>> {
-    let all = addresses()?;
-    let is_own = |known: &&InterfaceAddress| known.net.addr() == address && !known.is_lent(address);
-    if all.iter().any(|known| is_own(&known)) {
-        let text = "the host has this address itself";
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
-    }
+/// Whether the host has `address` for another purpose than that of `owner`.
+pub(crate) fn is_taken(all: &[InterfaceAddress], address: Ipv4Addr, owner: Owner) -> bool {
+    all.iter()
+        .any(|known| known.net.addr() == address && known.owner != Some(owner))
+}
+
+/// Returns the host's address in the smallest network that contains `address`.
+pub(crate) fn nearest(all: &[InterfaceAddress], address: Ipv4Addr) -> Option<&InterfaceAddress> {
     let beside = all.iter().filter(|known| {
         known.interface != LOOPBACK && known.net.prefix_len() < 31 && known.net.contains(&address)
     });
-    let Some(nearest) = beside.max_by_key(|known| known.net.prefix_len()) else {
+    // The first of equals, which is the primary address.
+    beside.min_by_key(|known| 32 - known.net.prefix_len())
+}
+
+/// The interface that has an address in the smallest network with `address`.
+fn interface_for(address: Ipv4Addr, owner: Owner) -> io::Result<Option<Interface>> {
+    let all = addresses()?;
+    if is_taken(&all, address, owner) {
+        let text = "the host has this address itself";
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
+    }
+    let Some(nearest) = nearest(&all, address) else {
         return Ok(None);
     };
     let mut interfaces = link::list()?.into_iter();
@@ -117,10 +146,11 @@ fn interface_for(address: Ipv4Addr) -> io::Result<Option<Interface>> {
 }
 
 /// All IPv4 addresses of the calling thread's namespace.
-fn addresses() -> io::Result<Vec<InterfaceAddress>> {
+pub(crate) fn addresses() -> io::Result<Vec<InterfaceAddress>> {
     // struct ifaddrmsg, then IFA_ADDRESS (the other end of a point-to-point link) and IFA_LOCAL.
     const HEADER_BYTES: usize = 8;
     const IFA_LOCAL: u16 = 2;
+    const IFA_RT_PRIORITY: u16 = 9;
     const IFA_F_PERMANENT: u8 = 0x80;
     const NLM_F_DUMP: u16 = 0x300;
     let mut asked = AddressMessage::default();
@@ -131,10 +161,12 @@ fn addresses() -> io::Result<Vec<InterfaceAddress>> {
     let known = replies.iter().filter_map(|reply| {
         let (header, attributes) = reply.body.split_first_chunk::<HEADER_BYTES>()?;
         let local: [u8; 4] = attribute(attributes, IFA_LOCAL)?.try_into().ok()?;
+        let is_floating = header[1] == 32 && header[2] & IFA_F_PERMANENT == 0;
+        let is_api = attribute(attributes, IFA_RT_PRIORITY) == Some(&API_METRIC.to_ne_bytes()[..]);
         Some(InterfaceAddress {
             interface: u32::from_ne_bytes([header[4], header[5], header[6], header[7]]),
             net: Ipv4Net::new(local.into(), header[1]).ok()?,
-            is_permanent: header[2] & IFA_F_PERMANENT != 0,
+            owner: is_floating.then_some(if is_api { Owner::Api } else { Owner::Pool }),
         })
     });
     Ok(known.collect())
@@ -145,12 +177,17 @@ fn message(interface: u32, address: Ipv4Addr) -> AddressMessage {
     builder.index(interface).address(address, 32).build()
 }
 
-fn add(interface: u32, address: Ipv4Addr, lifetime: Duration) -> Request {
+fn add(interface: u32, address: Ipv4Addr, owner: Owner, lifetime: Duration) -> Request {
     let seconds = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
     let mut life = CacheInfo::default();
     (life.ifa_valid, life.ifa_preferred) = (seconds, seconds);
     let mut message = message(interface, address);
     message.attributes.push(AddressAttribute::CacheInfo(life));
+    if owner == Owner::Api {
+        message
+            .attributes
+            .push(AddressAttribute::RoutePriority(API_METRIC));
+    }
     Request::route(
         format!("add address {address}"),
         NLM_F_CREATE | NLM_F_REPLACE,

@@ -29,6 +29,7 @@ mod syn;
 mod translate;
 mod tunnel;
 pub mod versioned;
+pub mod virtual_ip;
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use skiff_atomic_file::AtomicFile;
 use skiff_names::pki::AUTHORITIES;
+use skiff_pod_network::virtual_ip;
 use skiff_tasks::Tasks;
 use tokio::{
     net::TcpListener,
@@ -240,11 +241,12 @@ impl Servers {
     }
 }
 
-/// Whether a server (`host:port`) is on this machine.
+/// Whether a server (`host:port`) is on this machine. A virtual IP does not count, because it moves.
 fn is_on_this_host(server: &str) -> bool {
     let addresses = server.to_socket_addrs().into_iter().flatten();
     addresses
         .map(|address| address.ip())
+        .filter(|ip| virtual_ip::own_address(*ip) == Some(*ip))
         .any(|ip: IpAddr| ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok())
 }
 
