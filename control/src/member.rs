@@ -1,7 +1,7 @@
 //! One member of the control plane: keys → replicated store → API server → membership → controllers while this member leads.
 
 use std::{
-    net::{IpAddr, SocketAddr, TcpListener},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener},
     path::PathBuf,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     controllers::ControllerApi,
     join::Signer,
-    members::{Membership, identity::Identity, record, version::Version},
+    members::{Membership, identity::Identity, record, version::Version, virtual_ip},
     peers::Peers,
     pki::{self, MinTls, Pki, Serving, Tls},
 };
@@ -139,7 +139,7 @@ pub async fn start(config: Config) -> Result<Member> {
         "cluster_cidr": cluster_cidr, "service_cidr": service_cidr, "cluster_domain": cluster_domain,
     });
     let membership = Membership::new(store.clone(), peers.clone(), pki.clone(), fixed);
-    let first_service = std::net::Ipv4Addr::from_bits(service_cidr.v4.network().to_bits() + 1);
+    let first_service = Ipv4Addr::from_bits(service_cidr.v4.network().to_bits() + 1);
     let domain = cluster_domain.clone();
     let names_at = move |address: IpAddr| {
         let mut all = pki::server_names(&[address, first_service.into()], &names, &domain);
@@ -261,6 +261,24 @@ impl Member {
     /// Subscribes to the list of control plane members.
     pub fn members(&self) -> watch::Receiver<Vec<record::Record>> {
         self.membership.known()
+    }
+
+    /// Competes for the API's virtual IP, if this server has one, until [`Self::stop`], and deletes abandoned leases of others. The
+    /// address must be among [`Config::names`]. The caller removes it from the interface after the stop.
+    pub async fn serve_virtual_ip<E: std::error::Error + Send + 'static>(
+        &self,
+        address: Option<Ipv4Addr>,
+        announce: virtual_ip::Announce<E>,
+    ) {
+        let mut tasks = self.tasks.lock().await;
+        let (store, stop) = (self.store(), self.stop.clone());
+        if let Some(address) = address {
+            let candidate = virtual_ip::Candidate::new(store.clone(), self.peers.me(), address);
+            tasks.spawn(candidate.run(announce, stop.clone()));
+        }
+        tasks.spawn(async move {
+            stop.run_until_cancelled(virtual_ip::sweep(&store, address)).await;
+        });
     }
 
     /// Resolves when the other members have removed this one. A closed store does not resolve it: the member keeps serving

@@ -76,6 +76,9 @@ pub const JOIN_PATH: &str = "/skiff/v1/members/join";
 /// The prefix of all other paths about members.
 pub const MEMBERS_PATH: &str = "/skiff/v1/members";
 
+/// The prefix of the store keys that hold the leases of the API's virtual IPs; the address follows.
+pub const VIRTUAL_IP_PREFIX: &str = "/skiff-virtual-ips/";
+
 /// The sender of a request about members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requester {

@@ -10,6 +10,7 @@ mod requests;
 mod tasks;
 mod tokens;
 pub mod version;
+pub mod virtual_ip;
 
 pub use requests::{JoinAnswer, JoinRequest};
 

@@ -178,7 +178,7 @@ impl Membership {
             .collect();
         Ok(json!({
             "members": list, "term": leader.term, "leader": leader.leader, "asked": self.me(),
-            "logFormat": self.store.log_format(),
+            "logFormat": self.store.log_format(), "virtualIPs": super::virtual_ip::describe(&self.store),
         }))
     }
 

@@ -98,6 +98,7 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
     certificate::check(attributes, object)?;
     policy::check_access(attributes, object)?;
     node::check_pod_certificate(attributes, object)?;
+    super::virtual_ip::check(attributes, object)?;
     super::signer::check(attributes, object)?;
     super::device::check_admin_access(attributes, object)?;
     if matches!(

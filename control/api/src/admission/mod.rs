@@ -25,6 +25,7 @@ mod runtime_class;
 mod security;
 mod service_account;
 mod signer;
+mod virtual_ip;
 mod volumes;
 mod webhook;
 
