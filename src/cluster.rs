@@ -13,7 +13,7 @@ use skiff_control::{
     pod_ranges::PodRange,
     versioned::{Format, FormatError},
 };
-use skiff_node_agent::HostRoutes;
+use skiff_node_agent::{HostRoutes, virtual_ip};
 
 use crate::{
     cli::{AgentArgs, NodeArgs, ServerArgs},
@@ -62,6 +62,14 @@ impl FixedSettings {
                 "--load-balancer-pool has {}-{}, which is inside the cluster (--cluster-cidr {}, --service-cidr {})",
                 range.0,
                 range.1,
+                now.cluster_cidr,
+                now.service_cidr
+            );
+        }
+        if let Some(address) = args.virtual_ip {
+            ensure!(
+                !now.cluster_cidr.v4.contains(&address) && !now.service_cidr.v4.contains(&address),
+                "--virtual-ip {address} is inside the cluster (--cluster-cidr {}, --service-cidr {})",
                 now.cluster_cidr,
                 now.service_cidr
             );
@@ -213,8 +221,17 @@ pub fn dns_address(service_cidr: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from_bits(service_cidr.network().to_bits() + 10)
 }
 
-/// Returns the source address of the route to `to`, at which peers reach this machine. Sends nothing.
+/// Returns the source address of the route to `to`, at which peers reach this machine: never a virtual IP. Sends nothing.
 pub fn address_towards(to: IpAddr) -> Option<IpAddr> {
+    route_source(to).and_then(virtual_ip::own_address)
+}
+
+/// Whether an interface of this machine has `address`.
+pub fn is_assigned(address: IpAddr) -> bool {
+    route_source(address) == Some(address)
+}
+
+fn route_source(to: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {

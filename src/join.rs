@@ -304,7 +304,10 @@ async fn ask(
     let tcp = tokio::net::TcpStream::connect(address)
         .await
         .with_context(|| format!("connect to {address}"))?;
-    let body = body(tcp.local_addr()?.ip()).to_string();
+    let source = tcp.local_addr()?.ip();
+    let own = skiff_node_agent::virtual_ip::own_address(source)
+        .context("this machine has no address of its own")?;
+    let body = body(own).to_string();
     let name = ServerName::try_from("kubernetes").context("server name")?;
     let tls = tokio_rustls::TlsConnector::from(Arc::new(config))
         .connect(name, tcp)

@@ -22,6 +22,9 @@ pub struct LocalServer {
     pub advertise: SocketAddr,
     /// The address of a node beside it; `None` if that is the default route's, which the agent follows by itself.
     pub node_ip: Option<IpAddr>,
+    /// The virtual IP, with the API's port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_address: Option<SocketAddr>,
 }
 
 impl LocalServer {
@@ -31,6 +34,9 @@ impl LocalServer {
             url: kubeconfig::local_url(listening),
             advertise,
             node_ip: Some(advertise.ip()).filter(|ip| is_chosen && !ip.is_loopback()),
+            virtual_address: args
+                .virtual_ip
+                .map(|ip| SocketAddr::new(ip.into(), listening.port())),
         }
     }
 

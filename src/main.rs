@@ -16,6 +16,7 @@ mod ranges;
 mod server_address;
 mod store_origin;
 mod text_file;
+mod virtual_ip;
 
 use std::process::ExitCode;
 

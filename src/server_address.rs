@@ -31,12 +31,11 @@ pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewA
     }
     let former = Mutex::default();
     Box::new(move |old, member| {
-        let is_assigned = |address| cluster::address_towards(address) == Some(address);
         let routed = || match member {
             Some(member) => cluster::address_towards(member),
             None => Some(cluster::default_address()),
         };
-        let new = successor(&mut *former.lock().ok()?, old, is_assigned, routed)?;
+        let new = successor(&mut *former.lock().ok()?, old, cluster::is_assigned, routed)?;
         record(&paths, &args, listening, new);
         Some(new)
     })

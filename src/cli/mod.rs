@@ -10,7 +10,11 @@ mod oidc;
 mod pod_range;
 mod token;
 
-use std::{ffi::OsString, net::IpAddr, path::PathBuf};
+use std::{
+    ffi::OsString,
+    net::{IpAddr, Ipv4Addr},
+    path::PathBuf,
+};
 
 use clap::{Args, FromArgMatches as _, Parser, Subcommand};
 use skiff_control::{Component, DualRange, Pool};
@@ -357,6 +361,9 @@ pub struct ServerArgs {
     /// Address other machines and pods reach the API server at [default: that of --listen, or of the default route]
     #[arg(long, value_name = "ADDRESS")]
     pub advertise: Option<IpAddr>,
+    /// Unused IPv4 address in the servers' subnet at which one healthy server answers; needs root; the same on every server
+    #[arg(long, value_name = "ADDRESS")]
+    pub virtual_ip: Option<Ipv4Addr>,
     /// Additional DNS name or IP address for the server's certificate; may be repeated
     #[arg(long, value_name = "NAME")]
     pub tls_san: Vec<String>,
@@ -506,7 +513,7 @@ pub struct KubeconfigArgs {
     /// Print the file's path instead of its content
     #[arg(long)]
     pub path: bool,
-    /// For this server, https://host:port [default: the forwarder of the agent on this machine, else a context per server]
+    /// For this server, https://host:port [default: the virtual IP, else the forwarder of the agent on this machine, else a context per server]
     #[arg(long, value_name = "URL", conflicts_with = "path")]
     pub server: Option<String>,
     /// Add this cluster to $KUBECONFIG or ~/.kube/config instead of printing it; repeat within 90 days to renew the certificate

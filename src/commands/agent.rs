@@ -30,6 +30,12 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
         .node
         .node_ip
         .or(local.as_ref().and_then(|server| server.node_ip));
+    if let Some(shared) = local.as_ref().and_then(|server| server.virtual_address) {
+        anyhow::ensure!(
+            node_ip != Some(shared.ip()),
+            "--node-ip is the API's virtual IP; give an address that stays on this machine"
+        );
+    }
     let last_port = local.as_ref().map(|server| server.advertise.port());
     if args.local_server && super::reset::is_waiting(paths) && paths.node_kubeconfig().exists() {
         eprintln!("skiff agent: the local server was reset; continuing with the other servers");

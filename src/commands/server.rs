@@ -14,6 +14,7 @@ use skiff_control::{
     members::identity::Identity,
     pki::{MinTls, Pki},
 };
+use skiff_node_agent::virtual_ip;
 
 use crate::{
     cli::{ServerArgs, ServerCommand, TlsVersion},
@@ -34,6 +35,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
     let backups = super::backup::Schedule::new(paths, &command.server.backups)?;
+    crate::virtual_ip::check(&command.server, None)?;
     paths.create()?;
     let args = &command.server;
     let listener = listen(args)?;
@@ -86,12 +88,14 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         let NodeCredentials { node, key, .. } = NodeCredentials::load(&own).ok()??;
         Some(skiff_control::LocalNode { name: node, key })
     };
+    let mut names = args.tls_san.clone();
+    names.extend(args.virtual_ip.map(|ip| ip.to_string()));
     let config = member::Config {
         data_dir: paths.data.clone(),
         listener,
         advertise,
         new_address: server_address::follow(paths.clone(), args.clone(), address),
-        names: args.tls_san.clone(),
+        names,
         min_tls: match args.tls_min_version {
             TlsVersion::V1_2 => MinTls::V1_2,
             TlsVersion::V1_3 => MinTls::V1_3,
@@ -125,6 +129,9 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         skiff_sys::process::trim_heap();
         tokio::spawn(super::heap::trim_after_bursts());
         backups.start(&member, pki)?;
+        member
+            .serve_virtual_ip(args.virtual_ip, virtual_ip::announce)
+            .await;
         notify::ready().context("send the readiness notification")?;
         tokio::spawn(kubeconfig.run(member.members()));
         let ended = tokio::select! {
@@ -136,6 +143,10 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
             .is_err()
         {
             tracing::warn!("connections were still open after 10 s");
+        }
+        // Last, because the server needs the address to tell its clients that their connections are closed.
+        if let Some(Err(error)) = args.virtual_ip.map(virtual_ip::withdraw) {
+            tracing::warn!(?error, "cannot remove the virtual IP; it expires by itself");
         }
         ended
     })

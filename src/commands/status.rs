@@ -22,6 +22,7 @@ use crate::{
     cli::FormatArgs,
     commands::{backup::BackupStatus, install, members, server},
     kubeconfig::client,
+    local_server::LocalServer,
     monitor::process::{self, ROLES},
     output::say,
     paths::Paths,
@@ -51,6 +52,9 @@ struct Cluster {
     version: String,
     kubeconfig: PathBuf,
     members: Value,
+    /// Each with its `address`, and the ID of the `member` that holds it.
+    #[serde(rename = "virtualIPs", skip_serializing_if = "Vec::is_empty")]
+    virtual_ips: Vec<Value>,
     nodes: Vec<NodeState>,
     pods: PodCount,
 }
@@ -212,10 +216,16 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         .await?;
     let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?.items;
     let is_ready = |pod: &&Pod| is_true(pod.status.as_ref().and_then(|s| s.conditions.as_deref()), "Ready");
+    let mut virtual_ips = members["virtualIPs"].as_array().cloned().unwrap_or_default();
+    if virtual_ips.is_empty() {
+        let configured = LocalServer::load(paths).and_then(|server| server.virtual_address);
+        virtual_ips.extend(configured.map(|address| json!({"address": address.ip(), "member": null})));
+    }
     Ok(Cluster {
         version: version.git_version,
         kubeconfig: paths.admin_kubeconfig(),
         members: members["members"].clone(),
+        virtual_ips,
         nodes: nodes.items.into_iter().map(NodeState::of).collect(),
         pods: PodCount {
             all: pods.len(),
@@ -289,6 +299,13 @@ fn print_cluster(cluster: &Cluster) {
         cluster.version,
         cluster.kubeconfig.display()
     );
+    for lease in &cluster.virtual_ips {
+        let address = lease["address"].as_str().unwrap_or_default();
+        match lease["member"].as_u64() {
+            Some(id) => say!("         virtual IP {address}, held by server {id}"),
+            None => say!("         virtual IP {address}, no known holder"),
+        }
+    }
     if cluster.members.as_array().is_some_and(|all| all.len() > 1) {
         members::print(&cluster.members);
     }

@@ -36,6 +36,7 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     check::essentials().context("this machine can't run skiff yet (`skiff check` explains)")?;
     // All checks precede the first write: a refused first start must not fix the cluster's settings.
     super::reset::check_finished(paths)?;
+    crate::virtual_ip::check(&args.server, args.node.node_ip)?;
     match super::backup::Schedule::new(paths, &args.server.backups)?.check() {
         // A missing backup disk must not keep an existing cluster down.
         Err(error) if paths.ca_key().exists() => {

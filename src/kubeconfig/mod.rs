@@ -26,7 +26,7 @@ use skiff_control::{
 };
 use tokio::sync::watch;
 
-use crate::{cli::KubeconfigArgs, cluster, commands::server, join, paths::Paths};
+use crate::{cli::KubeconfigArgs, cluster, commands::server, join, local_server::LocalServer, paths::Paths};
 
 const USER: &str = "kubernetes-admin";
 /// Age at which the administrator's certificate, valid for 90 days, is renewed.
@@ -43,7 +43,10 @@ pub fn run(paths: &Paths, args: &KubeconfigArgs) -> Result<()> {
         crate::output::say!("{}", current_path(paths)?.display());
         return Ok(());
     }
-    let text = current(paths, &read(paths)?, args.server.as_deref())?;
+    // The stored file never names the virtual IP: local commands must also work without a quorum.
+    let shared = LocalServer::load(paths).and_then(|server| server.virtual_address);
+    let shared = shared.map(|address| format!("https://{address}"));
+    let text = current(paths, &read(paths)?, args.server.as_deref().or(shared.as_deref()))?;
     if args.merge {
         return merge::run(paths, &text, &args.context);
     }

@@ -419,6 +419,7 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
     out.extend(args.oidc.arguments());
     out.extend(args.backups.arguments());
     out.extend(args.advertise.map(|a| format!("--advertise={a}")));
+    out.extend(args.virtual_ip.map(|a| format!("--virtual-ip={a}")));
     out.extend(args.tls_san.iter().map(|n| format!("--tls-san={n}")));
     out
 }

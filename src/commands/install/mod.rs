@@ -61,6 +61,7 @@ pub fn install(paths: &Paths, command: &InstallCommand, invocation: &Invocation)
     };
     plan.args.token.mask();
     if let Some(server) = plan.server {
+        crate::virtual_ip::check(server, plan.node.and_then(|node| node.node_ip))?;
         super::backup::Schedule::new(paths, &server.backups)?.check()?;
     }
     let units = unit_files(paths, &plan, invocation)?;

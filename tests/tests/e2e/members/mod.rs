@@ -11,4 +11,5 @@ mod forwarder;
 mod keys;
 mod membership;
 mod quorum;
+mod virtual_ip;
 pub mod writers;

@@ -1,0 +1,128 @@
+//! The API's virtual IP.
+
+use anyhow::{Result, ensure};
+use rustix::process::Signal;
+use serde_json::json;
+use skiff_tests::{API_PORT, Host, Lan, User, eventually};
+
+use crate::{has, same};
+
+skiff_tests::cases! {
+    root:
+        the_virtual_ip_moves_when_its_holder_is_killed_cut_off_or_stopped,
+        the_virtual_ip_belongs_to_no_node_and_no_service;
+    ordinary:
+        a_rootless_server_refuses_a_virtual_ip;
+}
+
+const ADDRESS: &str = "192.168.50.210";
+
+fn url() -> String {
+    format!("https://{ADDRESS}:{API_PORT}")
+}
+
+fn holds(host: &Host) -> Result<bool> {
+    let list = host.link().netns().ip("-4 -o address show dev eth0")?;
+    Ok(list.contains(&format!(" {ADDRESS}/32 ")))
+}
+
+/// Waits until `holder` has the address and `client` is served there. `former` must have lost it first.
+fn moves(former: &Host, holder: &Host, client: &Host) -> Result<()> {
+    eventually("the new holder", || same(holds(holder)?, true))?;
+    ensure!(!holds(former)?, "{} still has the address", former.name());
+    let get = format!("--server {} --request-timeout 2s get namespace default", url());
+    eventually("an answer", || client.kubectl(get.as_str()).ok().map(drop))
+}
+
+fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_or_stopped(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let (leader, one, two) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
+    // The leader lacks the flag.
+    leader.serve("")?;
+    let token = leader.skiff("token --server").ok()?;
+    one.serve([
+        "--virtual-ip",
+        ADDRESS,
+        "--join",
+        &leader.url(),
+        "--token",
+        token.trim(),
+    ])?;
+    moves(&leader, &one, &leader)?;
+    two.serve(["--virtual-ip", ADDRESS, "--join", &url(), "--token", token.trim()])?;
+
+    one.end("server", Signal::KILL)?;
+    moves(&one, &two, &leader)?;
+    one.serve(["--virtual-ip", ADDRESS])?;
+
+    two.link().part_from(leader.link())?;
+    two.link().part_from(one.link())?;
+    moves(&two, &one, &leader)?;
+    two.link().rejoin()?;
+    eventually("the server's return", || {
+        two.kubectl("get namespace default").ok()
+    })?;
+
+    one.end("server", Signal::TERM)?;
+    ensure!(!holds(&one)?, "a stopped server left the address behind");
+    moves(&one, &two, &leader)?;
+    has(&leader.skiff("status").ok()?, &[ADDRESS, "held by server 3"])
+}
+
+fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let (server, worker) = (lan.host(user)?, lan.host(user)?);
+    let refusal = |address: &str| server.skiff(["server", "--virtual-ip", address]).fails(1);
+    has(&refusal(&server.address().to_string())?, &["already has"])?;
+    has(&refusal("192.168.77.1")?, &["no interface"])?;
+    // Another program's floating address.
+    server
+        .link()
+        .netns()
+        .ip("address add 192.168.50.211/32 dev eth0 valid_lft 600 preferred_lft 600")?;
+    has(&refusal("192.168.50.211")?, &["already has"])?;
+
+    server.serve(["--virtual-ip", ADDRESS])?;
+    moves(&worker, &server, &server)?;
+    has(&server.skiff("kubeconfig").ok()?, &[&url()])?;
+    has(
+        &server.skiff("token create --print-join-command").ok()?,
+        &[&url()],
+    )?;
+
+    // On the holder, the route to the virtual IP has that address as its source.
+    let token = server.skiff("token").ok()?;
+    for host in [&server, &worker] {
+        let options = host.node_options().join(" ");
+        host.start(format!(
+            "agent --join {} --token {} {options}",
+            url(),
+            token.trim()
+        ))?;
+    }
+    server.wait_nodes_ready(&[&server, &worker])?;
+    let addresses = server
+        .kubectl("get nodes -o jsonpath={.items[*].status.addresses}")
+        .ok()?;
+    has(&addresses, &[&server.address().to_string()])?;
+    ensure!(!addresses.contains(ADDRESS), "{addresses}");
+
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": {"name": "claim"},
+        "spec": {"externalIPs": [ADDRESS], "ports": [{"port": 80}]},
+    });
+    let created = server.kubectl_with_input("-n default create -f -", service.to_string());
+    has(&created.fails(1)?, &["is the virtual IP"])
+}
+
+fn a_rootless_server_refuses_a_virtual_ip(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    for command in ["server", "up", "install server --dry-run"] {
+        has(
+            &host.skiff(format!("{command} --virtual-ip {ADDRESS}")).fails(1)?,
+            &["only root"],
+        )?;
+    }
+    Ok(())
+}
