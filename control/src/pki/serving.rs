@@ -172,11 +172,11 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        // An agent's expired certificate is verified as of its last second, so that the handshake proves possession of the key.
-        // The API server checks the date again, and allows such a connection only to renew.
-        let expired = agent_expiry(certificate).filter(|end| end.as_secs() < now.as_secs());
+        // An agent's certificate is verified as of its nearest valid second, so that the handshake proves possession of the key.
+        // The API server checks the dates again, and allows one that is expired or postdated only to renew.
+        let time = nearest_valid_time(certificate, now).unwrap_or(now);
         self.verifier()
-            .verify_client_cert(certificate, intermediates, expired.unwrap_or(now))
+            .verify_client_cert(certificate, intermediates, time)
     }
 
     fn verify_tls12_signature(
@@ -222,11 +222,16 @@ impl StoresServerSessions for ClientVerifier {
     }
 }
 
-/// Returns the expiry of a certificate that claims to be an agent's; `None` for any other.
-fn agent_expiry(der: &[u8]) -> Option<UnixTime> {
+/// Clamps `now` to the validity of a certificate that claims to be an agent's; `None` for any other.
+fn nearest_valid_time(der: &[u8], now: UnixTime) -> Option<UnixTime> {
     let node = NodeCertificate::parse(&authn::from_certificate(der).ok()?, der)?;
-    let end = Duration::from_secs(authn::not_after(der)?.try_into().ok()?);
-    (node.origin != Origin::External).then_some(UnixTime::since_unix_epoch(end))
+    let seconds = now
+        .as_secs()
+        .cast_signed()
+        .max(authn::not_before(der)?)
+        .min(authn::not_after(der)?);
+    let time = Duration::from_secs(seconds.try_into().ok()?);
+    (node.origin != Origin::External).then_some(UnixTime::since_unix_epoch(time))
 }
 
 /// Returns the trusted CAs as a rustls root store.
@@ -313,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn only_our_agents_pass_the_handshake_with_an_expired_certificate() {
+    fn only_our_agents_pass_the_handshake_with_an_expired_or_postdated_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let [ours, theirs] = ["ours", "theirs"].map(|name| Pki::open(&dir.path().join(name)).unwrap());
         let verifier = ClientVerifier::new(&ours).unwrap();
@@ -325,7 +330,9 @@ mod tests {
             verifier.verify_client_cert(&der, &[], then).is_ok()
         };
         assert!(passes(&ours, "system:node:n", "system:nodes", 1000));
-        assert!(!passes(&ours, "system:node:n", "system:nodes", -2));
+        assert!(passes(&ours, "system:node:n", "system:nodes", -2));
+        assert!(!passes(&theirs, "system:node:n", "system:nodes", -2));
+        assert!(!passes(&ours, "admin", "system:masters", -2));
         assert!(!passes(&theirs, "system:node:n", "system:nodes", 1000));
         assert!(passes(&ours, "admin", "system:masters", 0));
         assert!(!passes(&ours, "admin", "system:masters", 100));

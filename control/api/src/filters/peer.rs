@@ -32,6 +32,9 @@ pub(crate) struct Peer {
     user: Result<Option<Arc<User>>, Status>,
     /// The key and issuer of its certificate.
     pub(super) certificate: Certificate,
+    /// The start of the certificate's validity, if that was still to come at the handshake. Until then it serves only to renew
+    /// itself. Each request checks it, because the wrong clock may be ours.
+    postdated_to: Option<i64>,
     /// The count of revocations at which a node's key was last found to hold its name.
     admitted_at: AtomicU64,
     /// Set by the first request that passes [`Self::check`].
@@ -45,7 +48,8 @@ impl Peer {
     /// Returns the user that the certificate authenticates for this request, if any.
     pub(super) async fn user_for(&self, app: &App, info: &RequestInfo) -> Result<Option<Arc<User>>, Status> {
         let user = self.user.clone()?;
-        if !self.certificate.is_expired {
+        let is_postdated = self.postdated_to.is_some_and(|start| start > meta::now());
+        if !self.certificate.is_expired && !is_postdated {
             self.check(app).await?;
             return Ok(user);
         }
@@ -57,7 +61,12 @@ impl Peer {
         let members = app.members.as_ref().ok_or_else(Status::unauthorized)?;
         members.may_renew(&self.certificate).await?;
         if !join::is_renewal(info) {
-            return Err(Status::new(401, "Unauthorized", "the certificate has expired"));
+            let why = if is_postdated {
+                "the certificate is not valid yet"
+            } else {
+                "the certificate has expired"
+            };
+            return Err(Status::new(401, "Unauthorized", why));
         }
         Ok(user)
     }
@@ -106,6 +115,7 @@ impl Peer {
                 relay_as: None,
                 user: Ok(None),
                 certificate: Certificate::default(),
+                postdated_to: None,
                 admitted_at: AtomicU64::new(NEVER),
                 is_admitted: SetOnce::new(),
             };
@@ -128,6 +138,7 @@ impl Peer {
                 node: node.map(Arc::new),
                 is_expired: skiff_auth::authn::not_after(leaf).is_none_or(|end| end < meta::now()),
             },
+            postdated_to: skiff_auth::authn::not_before(leaf).filter(|start| *start > meta::now()),
             admitted_at: AtomicU64::new(NEVER),
             is_admitted: SetOnce::new(),
         }

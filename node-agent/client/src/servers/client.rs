@@ -153,8 +153,11 @@ impl NodeIdentity {
         let mut held = skiff_tasks::offload::in_place(|| std::fs::read_to_string(&self.kubeconfig))
             .context("read the kubeconfig")?;
         let is_new = announced.is_some_and(|announced| pins(&held).is_ok_and(|held| held != announced));
-        if is_new || is_due(&decode(field(&held, CERTIFICATE)?)?, now)? {
-            held = self.renew(connector, &held).await?;
+        let certificate = decode(field(&held, CERTIFICATE)?)?;
+        if is_new || is_due(&certificate, now)? {
+            held = self.renew(connector, &held, None).await?;
+        } else if is_postdated(&certificate, now)? {
+            held = self.renew(connector, &held, Some(now)).await?;
         }
         let known = pins(&held)?;
         if let Some(announced) = announced.filter(|announced| *announced != known) {
@@ -185,7 +188,14 @@ impl NodeIdentity {
     }
 
     /// Requests a certificate and starts to use it. Returns the new kubeconfig.
-    async fn renew(&self, connector: &Connector, held: &str) -> anyhow::Result<String> {
+    ///
+    /// One that starts after `valid_at` is discarded: using it would close connections that a wrong clock cannot open again.
+    async fn renew(
+        &self,
+        connector: &Connector,
+        held: &str,
+        valid_at: Option<SystemTime>,
+    ) -> anyhow::Result<String> {
         // The key is kept, because the cluster identifies this node by it.
         let key = rcgen::KeyPair::from_pem(&decode(field(held, KEY)?)?).context("key")?;
         let csr = rcgen::CertificateParams::default()
@@ -198,6 +208,11 @@ impl NodeIdentity {
         let certificate = answer["certificate"]
             .as_str()
             .context("the response has no certificate")?;
+        if let Some(now) = valid_at
+            && is_postdated(certificate, now)?
+        {
+            anyhow::bail!("this node is more than a day behind the server; synchronize the two clocks");
+        }
         let mut text = held.replace(field(held, CERTIFICATE)?, &BASE64_STANDARD.encode(certificate));
         if let Some(authorities) = answer["authorities"].as_str() {
             text = text.replace(field(held, CA)?, &BASE64_STANDARD.encode(authorities));
@@ -252,13 +267,24 @@ fn pins(kubeconfig: &str) -> anyhow::Result<String> {
 
 /// Whether a certificate (PEM) is in the last third of its lifetime, or has expired.
 fn is_due(pem: &str, now: SystemTime) -> anyhow::Result<bool> {
+    let (age, lifetime) = age_and_lifetime(pem, now)?;
+    Ok(age > lifetime - lifetime / 3)
+}
+
+/// Whether a certificate (PEM) is not valid yet, as when its issuer's clock was ahead.
+fn is_postdated(pem: &str, now: SystemTime) -> anyhow::Result<bool> {
+    Ok(age_and_lifetime(pem, now)?.0 < 0)
+}
+
+/// Returns the seconds from the start of a certificate (PEM) to `now`, and to its end.
+fn age_and_lifetime(pem: &str, now: SystemTime) -> anyhow::Result<(i64, i64)> {
     let der =
         CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| anyhow::anyhow!("certificate: {e}"))?;
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).context("certificate")?;
     let validity = certificate.validity();
     let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
     let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
-    Ok(now > to - (to - from) / 3)
+    Ok((now - from, to - from))
 }
 
 fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
@@ -285,6 +311,8 @@ mod tests {
         for (days, due) in [(0, false), (59, false), (61, true), (100, true), (730, true)] {
             assert_eq!(is_due(&pem, now + days * DAY).unwrap(), due, "after {days} days");
         }
+        assert!(!is_postdated(&pem, now).unwrap());
+        assert!(is_postdated(&pem, now - DAY).unwrap());
     }
 
     #[tokio::test]
