@@ -10,7 +10,7 @@
 //! On disk, `ca.key` selects the signer: the certificate in `ca.crt` with that key. It is written last, so that
 //! [`Keys::install`](super::Keys::install) leaves either the old state or the new one at every moment.
 
-use std::{io::ErrorKind, path::Path};
+use std::{io::ErrorKind, path::Path, time::SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use serde::{Deserialize, Serialize};
@@ -154,16 +154,21 @@ pub(super) fn make_ca(
         KeyUsagePurpose::DigitalSignature,
     ];
     params.use_authority_key_identifier_extension = signed_by.is_some();
-    let now = std::time::SystemTime::now();
-    validity(&mut params, CA_LIFETIME, now);
-    // The clock may be ahead at a machine's first start, and later be set back by any amount.
-    params.not_before = (now - CA_LIFETIME).into();
+    ca_validity(&mut params, SystemTime::now());
     let made = match signed_by {
         Some(issuer) => params.signed_by(key, issuer),
         None => params.self_signed(key),
     };
     let made = made.map_err(|source| PkiError::Certificate { subject, source })?;
     Ok(made.pem())
+}
+
+/// Sets a CA's dates so that it stays valid when the clock of a machine's first start is corrected, in either direction.
+fn ca_validity(params: &mut CertificateParams, now: SystemTime) {
+    // A clock that shows less has not been set.
+    let earliest = SystemTime::from(rcgen::date_time_ymd(2026, 1, 1));
+    validity(params, CA_LIFETIME, now.max(earliest));
+    params.not_before = (now - CA_LIFETIME).clamp(SystemTime::UNIX_EPOCH, earliest).into();
 }
 
 fn parse(text: &str) -> Result<Vec<Ca>, String> {
@@ -217,5 +222,28 @@ fn unusable(path: &Path, reason: impl ToString) -> PkiError {
     PkiError::Unusable {
         path: path.into(),
         reason: reason.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ca_from_a_wrong_clock_is_valid_before_and_after_the_correction() {
+        let year = |year| rcgen::date_time_ymd(year, 1, 1);
+        for wrong in [year(1970), year(2000), year(2099)] {
+            let mut params = CertificateParams::default();
+            ca_validity(&mut params, wrong.into());
+            let valid = params.not_before..params.not_after;
+            assert!(valid.contains(&wrong) && valid.contains(&year(2030)), "{valid:?}");
+        }
+    }
+
+    #[test]
+    fn no_certificate_starts_before_1970() {
+        let mut params = CertificateParams::default();
+        validity(&mut params, CA_LIFETIME, SystemTime::UNIX_EPOCH);
+        assert_eq!(params.not_before.unix_timestamp(), 0);
     }
 }

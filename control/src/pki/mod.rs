@@ -426,6 +426,8 @@ fn name(common_name: &str, organizations: &[&str]) -> DistinguishedName {
 }
 
 fn validity(params: &mut CertificateParams, lifetime: Duration, now: SystemTime) {
+    // A machine without a hardware clock boots in 1970, and rustls cannot parse an earlier date.
+    let now = now.max(SystemTime::UNIX_EPOCH + BACKDATE);
     params.not_before = (now - BACKDATE).into();
     params.not_after = (now + lifetime).into();
 }
