@@ -2,7 +2,6 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use jiff::Timestamp;
 use parking_lot::Mutex;
 use skiff_image_pull::Puller;
 use skiff_node_client::NodeContext;
@@ -12,6 +11,7 @@ use crate::{
     certificate::Certificates,
     local::{Store, stats::Stats},
     objects::Objects,
+    token::Token,
 };
 
 /// Settings of a node's volumes.
@@ -23,14 +23,6 @@ pub struct Config {
     pub rootless: bool,
     /// The machine's resources: the default of the downward API, and the limit of memory volumes.
     pub capacity: Capacity,
-}
-
-/// A cached ServiceAccount token.
-pub(crate) struct Token {
-    pub text: String,
-    pub renew_at: Timestamp,
-    /// [`NodeContext::renewals`] when it was requested. After a renewal, its signing key may be about to be retired.
-    pub renewals: u64,
 }
 
 pub(crate) struct Context {

@@ -32,6 +32,7 @@ mod record;
 mod remove;
 mod setup;
 mod subpath;
+mod token;
 mod trust_bundle;
 pub mod usage;
 mod walk;

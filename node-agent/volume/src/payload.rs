@@ -18,11 +18,12 @@ use skiff_pod_spec::{
 use crate::{
     atomic::{File, Files},
     certificate::Requester,
-    context::{Context, Token},
+    context::Context,
     error::Error,
     fsgroup::FsGroup,
     ids::IdRanges,
     objects::{Data, Freshness, Objects, Source},
+    token::Token,
 };
 
 /// Returns whether a volume's files come from API objects.
@@ -333,13 +334,15 @@ async fn token(
     let audience = wanted.audience.clone().unwrap_or_default();
     let key = format!("{account}/{audience}/{}", wanted.expiration_seconds.unwrap_or(0));
     let now = jiff::Timestamp::now();
+    let requested_at = std::time::Instant::now();
+    let seconds = wanted.expiration_seconds.unwrap_or(3600);
     let renewals = *context.node.renewals.borrow();
     if let Some(token) = context
         .tokens
         .lock()
         .get(uid(pod))
         .and_then(|tokens| tokens.get(&key))
-        && token.renew_at > now
+        && token.is_fresh(now, requested_at)
         && token.renewals == renewals
     {
         return Ok(token.text.clone());
@@ -347,7 +350,7 @@ async fn token(
     let request = TokenRequest {
         spec: Some(TokenRequestSpec {
             audiences: (!audience.is_empty()).then(|| vec![audience]),
-            expiration_seconds: Some(wanted.expiration_seconds.unwrap_or(3600)),
+            expiration_seconds: Some(seconds),
             bound_object_ref: Some(BoundObjectReference {
                 api_version: Some("v1".into()),
                 kind: Some("Pod".into()),
@@ -365,17 +368,16 @@ async fn token(
         .map_err(|error| Error::Token(Some(Box::new(error))))?;
     let status = answer.status.unwrap_or_default();
     let token = status.token.ok_or(Error::Token(None))?;
-    let life = status
-        .expiration_timestamp
-        .map_or(jiff::SignedDuration::ZERO, |at| at.0.duration_since(now));
-    let renew_at = now.checked_add(life * 4 / 5).unwrap_or(now);
+    let granted = answer.spec.and_then(|spec| spec.expiration_seconds);
     let mut tokens = context.tokens.lock();
     let tokens = tokens.entry(uid(pod).to_owned()).or_default();
     tokens.insert(
         key,
         Token {
             text: token.clone(),
-            renew_at,
+            lifetime: jiff::SignedDuration::from_secs(granted.unwrap_or(seconds)),
+            expires_at: status.expiration_timestamp.map_or(now, |at| at.0),
+            requested_at,
             renewals,
         },
     );
