@@ -12,6 +12,9 @@ use crate::{
     resize::{Change, is_pod_changing},
 };
 
+/// The longest wait before a restart or a retry.
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+
 /// The action of a restart rule that restarts the whole pod in place.
 pub(crate) const RESTART_ALL: &str = "RestartAllContainers";
 
@@ -84,13 +87,13 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
     }
     match &view.sandbox {
         Sandbox::Absent => plan.actions.push(Action::Sandbox),
-        Sandbox::Failed(hold) if hold.until <= now => plan.actions.push(Action::Sandbox),
+        Sandbox::Failed(hold) if !is_pending(hold.until, now) => plan.actions.push(Action::Sandbox),
         Sandbox::Failed(hold) => plan.wake_at(hold.until),
         _ => {}
     }
     match &view.volumes {
         Step::Absent => plan.actions.push(Action::Volumes),
-        Step::Failed(hold) if hold.until <= now => plan.actions.push(Action::Volumes),
+        Step::Failed(hold) if !is_pending(hold.until, now) => plan.actions.push(Action::Volumes),
         Step::Failed(hold) => plan.wake_at(hold.until),
         _ => {}
     }
@@ -194,7 +197,7 @@ fn resize(
             name,
         }),
         Step::Doing => {}
-        Step::Failed(hold) if hold.until > now => plan.wake_at(hold.until),
+        Step::Failed(hold) if is_pending(hold.until, now) => plan.wake_at(hold.until),
         Step::Absent | Step::Ready | Step::Failed(_) => plan.actions.push(Action::Resize(name)),
     }
 }
@@ -218,7 +221,7 @@ fn resize_pod(pod: &Pod, view: &View, containers: &[(Kind, Container)], now: Tim
     }
     match &view.resize {
         Step::Doing => {}
-        Step::Failed(hold) if hold.until > now => plan.wake_at(hold.until),
+        Step::Failed(hold) if is_pending(hold.until, now) => plan.wake_at(hold.until),
         Step::Absent | Step::Ready | Step::Failed(_) => plan.actions.push(Action::ResizePod),
     }
 }
@@ -288,7 +291,7 @@ fn advance(pod: &Pod, view: &View, container: &Container, now: Timestamp, plan: 
                 return;
             }
             let until = backoff_end(instance, ended);
-            if until > now {
+            if is_pending(until, now) {
                 plan.wake_at(until);
                 let shown = shown_until(ended);
                 if shown > now {
@@ -303,18 +306,23 @@ fn advance(pod: &Pod, view: &View, container: &Container, now: Timestamp, plan: 
     match &instance.image {
         Image::Unknown => plan.actions.push(Action::Pull(container.name.clone())),
         Image::Pulling { .. } => {}
-        Image::Failed { hold, .. } if hold.until <= now => {
+        Image::Failed { hold, .. } if !is_pending(hold.until, now) => {
             plan.actions.push(Action::Pull(container.name.clone()));
         }
         Image::Failed { hold, .. } => plan.wake_at(hold.until),
         Image::Present => {
-            if let Some(hold) = instance.hold.as_ref().filter(|hold| hold.until > now) {
+            if let Some(hold) = instance.hold.as_ref().filter(|hold| is_pending(hold.until, now)) {
                 plan.wake_at(hold.until);
             } else if matches!(view.sandbox, Sandbox::Ready(_)) && view.volumes == Step::Ready {
                 plan.actions.push(Action::Start(container.name.clone()));
             }
         }
     }
+}
+
+/// Whether a backoff that ends at `until` still lasts. An end beyond the longest backoff shows that the clock was set back.
+pub(crate) fn is_pending(until: Timestamp, now: Timestamp) -> bool {
+    until > now && until.duration_since(now).unsigned_abs() <= MAX_BACKOFF
 }
 
 /// Returns when the next instance may start.
@@ -349,10 +357,9 @@ pub(crate) fn next_backoff(current_s: u32, ended: &Ended) -> u32 {
 /// Returns the delay in seconds that follows `previous_s` (0: none) for restarts and image pulls: 10 s, doubling up to 5 min.
 pub(crate) fn next_delay_s(previous_s: u32) -> u32 {
     const FIRST_S: u32 = 10;
-    const MAX: Duration = Duration::from_secs(300);
     match previous_s {
         0 => FIRST_S,
-        _ => skiff_backoff::doubled(Duration::from_secs(previous_s.into()), MAX).as_secs() as u32,
+        _ => skiff_backoff::doubled(Duration::from_secs(previous_s.into()), MAX_BACKOFF).as_secs() as u32,
     }
 }
 
@@ -459,7 +466,7 @@ fn terminate(
     if !to_stop.is_empty() {
         let spent = view
             .terminating_since
-            .map_or(0, |since| now.duration_since(since).as_secs());
+            .map_or(0, |since| now.duration_since(since).as_secs().max(0));
         // An evicted pod is killed at once, and so is one whose object is gone: it was force-deleted.
         let grace = if view.is_evicted() || view.gone {
             1

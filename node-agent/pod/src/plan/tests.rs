@@ -532,3 +532,19 @@ fn a_pod_level_resize_changes_the_containers_that_inherit_and_then_the_pod() {
         "after a reverted resize"
     );
 }
+
+#[test]
+fn a_clock_that_is_set_back_prolongs_no_backoff_or_grace_period() {
+    let mut view = view(&[("a", exited(1, 0)), ("b", running())]);
+    view.containers.get_mut("a").expect("a").backoff_s = 300;
+    let restarts_at = |now| plan(&pod(two()), &view, at(now)).actions.contains(&start("a"));
+    assert!(!restarts_at(0));
+    assert!(restarts_at(-3600));
+
+    view.terminating_since = Some(at(0));
+    let actions = plan(&deleted(two(), 30), &view, at(-3600)).actions;
+    assert!(
+        matches!(actions[..], [Action::Stop { grace_s: 30, .. }]),
+        "{actions:?}"
+    );
+}

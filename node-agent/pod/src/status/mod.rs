@@ -166,10 +166,10 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
             let until = plan::backoff_end(instance, ended);
             let text = if restarting && let Some(hold) = hold {
                 Some(waiting(&hold.reason, Some(hold.message.clone())))
-            } else if restarting && until > now && plan::shown_until(ended) > now {
+            } else if restarting && plan::is_pending(until, now) && plan::shown_until(ended) > now {
                 let failed = (ended.reason == START_ERROR).then(|| ended.message.clone());
                 failed.map(|message| waiting("RunContainerError", message))
-            } else if restarting && until > now {
+            } else if restarting && plan::is_pending(until, now) {
                 Some(crash_loop(instance.backoff_s))
             } else {
                 None

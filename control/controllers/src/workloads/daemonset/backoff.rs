@@ -21,7 +21,8 @@ impl Backoff {
     pub fn remaining(&self, node: &str, now: Timestamp) -> Option<Duration> {
         let (last, delay) = self.nodes.get(node)?;
         let left = SignedDuration::try_from(*delay).ok()? - now.duration_since(*last);
-        left.is_positive().then(|| left.unsigned_abs())
+        // A replacement in the future shows that the clock was set back.
+        (left.is_positive() && *last <= now).then(|| left.unsigned_abs())
     }
 
     /// Records a replacement, which doubles the node's delay. Nodes without one for `RESET_AFTER` start over.
@@ -33,5 +34,18 @@ impl Backoff {
             .get(node)
             .map_or(INITIAL, |(_, delay)| skiff_backoff::doubled(*delay, MAX));
         self.nodes.insert(node.to_owned(), (now, delay));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_set_back_ends_the_delay() {
+        let (mut backoff, now) = (Backoff::default(), Timestamp::UNIX_EPOCH);
+        backoff.record("n", now);
+        assert_eq!(backoff.remaining("n", now), Some(INITIAL));
+        assert_eq!(backoff.remaining("n", now - RESET_AFTER), None);
     }
 }
