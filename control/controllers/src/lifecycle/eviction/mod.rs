@@ -4,14 +4,17 @@
 
 mod taints;
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Error, EventType, Key, Object, Outcome, Queue, Worker, pods},
 };
+use taints::Timer;
 pub use taints::tolerates;
 
 /// The controller.
@@ -19,12 +22,17 @@ pub struct Controller {
     client: Client,
     /// Pods.
     queue: Arc<Queue<Arc<Key>>>,
+    /// The pending evictions, by pod.
+    timers: Mutex<HashMap<Arc<Key>, Timer>>,
 }
 
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         let caches = &self.client.caches;
         let all = || {
+            self.timers
+                .lock()
+                .retain(|key, _| caches.pods.get_key(key).is_some());
             let nodes = caches.nodes.all();
             nodes.iter().flat_map(|node| of_node(caches, node)).collect()
         };
@@ -68,11 +76,16 @@ impl Controller {
                 q.add(Arc::new(pod.key()));
             }
         });
-        Self { client, queue }
+        Self {
+            client,
+            queue,
+            timers: Mutex::default(),
+        }
     }
 
     async fn reconcile(&self, key: Arc<Key>) -> Outcome {
         let caches = &self.client.caches;
+        let running = self.timers.lock().remove(&key);
         let pod = caches.pods.get_key(&key);
         let Some(pod) = pod.filter(|pod| !caches.pods.is_deleting(pod)) else {
             return Ok(None);
@@ -80,12 +93,17 @@ impl Controller {
         let Some(node) = caches.nodes.get("", pods::node_name(&pod)) else {
             return Ok(None);
         };
-        let left = taints::time_until_eviction(&node, &pod, self.client.now());
-        if left.is_some_and(|left| left.is_zero()) {
+        let Some(timer) = Timer::update(running, &node, &pod, self.client.now()) else {
+            return Ok(None);
+        };
+        let left = timer.due.saturating_duration_since(Instant::now());
+        // Also when it is due, because the eviction may fail.
+        self.timers.lock().insert(key, timer);
+        if left.is_zero() {
             self.evict(&pod).await?;
             return Ok(None);
         }
-        Ok(left)
+        Ok(Some(left))
     }
 
     async fn evict(&self, pod: &Pod) -> Result<(), Error> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
+use tokio::time::Instant;
 
 use crate::machinery::pods;
 
@@ -30,16 +31,45 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     })
 }
 
-/// Returns the time until a pod is evicted: zero if it is due, `None` if no taint evicts it. Each toleration period starts when its taint was
-/// added, or when the pod came to the node if that is later.
-pub fn time_until_eviction(node: &Node, pod: &Pod, now: Timestamp) -> Option<Duration> {
+/// The time of a pod's eviction on the monotonic clock, so that a step of the wall clock does not move it.
+pub struct Timer {
+    /// The periods that it was computed from.
+    periods: Vec<Period>,
+    pub due: Instant,
+}
+
+/// The start and the length of a toleration period.
+type Period = (Option<Timestamp>, SignedDuration);
+
+impl Timer {
+    /// Returns `running` if its periods still apply, or else a new timer; `None` if no taint evicts the pod.
+    pub fn update(running: Option<Self>, node: &Node, pod: &Pod, now: Timestamp) -> Option<Self> {
+        let periods = periods(node, pod);
+        let due = match running {
+            Some(timer) if timer.periods == periods => timer.due,
+            _ => Instant::now() + time_until_eviction(node, pod, now)?,
+        };
+        Some(Self { periods, due })
+    }
+}
+
+/// Returns the period of each taint that evicts a pod. It starts when the taint was added, or when the pod came to the node if that is later.
+fn periods(node: &Node, pod: &Pod) -> Vec<Period> {
     let made = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
     let bound = pods::condition(pod, "PodScheduled").and_then(|c| Some(c.last_transition_time.as_ref()?.0));
-    let left = taints(node).filter_map(|taint| {
+    let periods = taints(node).filter_map(|taint| {
         let added = taint.time_added.as_ref().map(|t| t.0);
-        let since = added.max(made).max(bound).unwrap_or(now);
-        Some((since + tolerated(pod, taint)?).duration_since(now))
+        Some((added.max(made).max(bound), tolerated(pod, taint)?))
     });
+    periods.collect()
+}
+
+/// Returns the time until a pod is evicted: zero if it is due, `None` if no taint evicts it.
+fn time_until_eviction(node: &Node, pod: &Pod, now: Timestamp) -> Option<Duration> {
+    // A start in the future is from a clock that was ahead.
+    let left = periods(node, pod)
+        .into_iter()
+        .map(|(since, length)| length - now.duration_since(since.unwrap_or(now).min(now)));
     // An overdue eviction is negative, which a `Duration` cannot hold.
     left.min()
         .map(|left| Duration::try_from(left).unwrap_or_default())
@@ -122,5 +152,24 @@ mod tests {
         assert_eq!(stay(&with_old, tolerations.clone(), 15), Some(15));
         tolerations[0]["tolerationSeconds"] = json!(14);
         assert_eq!(stay(&with_old, tolerations, 15), Some(4));
+    }
+
+    #[test]
+    fn a_step_of_the_clock_does_not_move_an_eviction() {
+        let hour = |hour: i64| Timestamp::from_second(hour * 3600).unwrap();
+        let taint = json!({"key": "k", "effect": "NoExecute", "timeAdded": hour(5).to_string()});
+        let node: Node = serde_json::from_value(json!({"spec": {"taints": [taint]}})).unwrap();
+        let pod = |seconds: i64| -> Pod {
+            let toleration = json!({"operator": "Exists", "tolerationSeconds": seconds});
+            serde_json::from_value(json!({"spec": {"containers": [], "tolerations": [toleration]}})).unwrap()
+        };
+        let mut timer = Timer::update(None, &node, &pod(300), hour(5)).unwrap();
+        let due = timer.due;
+        for now in [hour(9), hour(0)] {
+            timer = Timer::update(Some(timer), &node, &pod(300), now).unwrap();
+            assert_eq!(timer.due, due);
+        }
+        // A changed toleration counts, and its period does not start in the future.
+        assert!(Timer::update(Some(timer), &node, &pod(1), hour(0)).unwrap().due < due);
     }
 }
