@@ -22,6 +22,8 @@ use crate::{
 const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// More missed runs than this get a warning.
 const MANY_MISSED: usize = 100;
+/// A last run or a creation further in the future than this gets a warning.
+const MAX_SKEW_SECONDS: i64 = 60;
 /// The longest timer. Timers stand still while the host sleeps and ignore steps of the wall clock.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
@@ -170,6 +172,12 @@ impl Plan {
             return self.warn("InvalidSchedule", message, None);
         };
         self.again = remaining(next, 0, now).map(|wait| wait.min(MAX_WAIT));
+        // Either clock may be the wrong one, and starting over could repeat runs.
+        if since.duration_since(now).as_secs() > MAX_SKEW_SECONDS {
+            let message =
+                format!("No job starts until after {since}: correct the clock, or recreate the CronJob");
+            return self.warn("ClockSkew", message, None);
+        }
         let Some(run) = schedule.latest(now) else {
             return;
         };

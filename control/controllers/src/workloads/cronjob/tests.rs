@@ -166,3 +166,13 @@ async fn a_job_that_a_user_started_is_reported() {
     minutes(1).await;
     assert_eq!(events(&cluster, "UnexpectedJob"), 1);
 }
+
+#[test]
+fn a_clock_that_is_set_back_repeats_no_run_and_is_reported() {
+    let spec = json!({"schedule": "* * * * *", "jobTemplate": {}});
+    let status = json!({"lastScheduleTime": "2030-01-01T00:00:00Z"});
+    let cron: CronJob = serde_json::from_value(json!({"spec": spec, "status": status})).unwrap();
+    let plan = super::plan::plan(&cron, &[], jiff::Timestamp::UNIX_EPOCH);
+    assert!(plan.create.is_none() && plan.again.is_some());
+    assert_eq!(plan.notice.map(|notice| notice.reason), Some("ClockSkew"));
+}
