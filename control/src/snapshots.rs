@@ -13,21 +13,27 @@ use skiff_store::{Store, snapshot};
 const INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// The number of snapshots to keep.
 const RETAINED_SNAPSHOTS: usize = 4;
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 const NAME_PREFIX: &str = "auto-";
 /// The disk space that the store may use beyond three times its data: see `docs/internals/store.md`, Checkpoints.
 const LOG_ALLOWANCE_BYTES: u64 = 64 << 20;
 
 /// Saves a snapshot into `dir` at each interval, counted from the newest existing one. Never returns.
 pub(crate) async fn take(store: Store, dir: PathBuf) {
+    // Read only once: a file dated in the future would make every snapshot due at once, and those would displace the older ones.
+    let mut wait = pause(newest(&dir), SystemTime::now());
     loop {
-        tokio::time::sleep(pause(newest(&dir), SystemTime::now())).await;
+        tokio::time::sleep(wait).await;
         let (store, dir) = (store.clone(), dir.clone());
         let saved = tokio::task::spawn_blocking(move || save(&store, &dir)).await;
+        wait = if matches!(saved, Ok(Ok(()))) {
+            INTERVAL
+        } else {
+            RETRY_DELAY
+        };
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "failed to save a snapshot");
         }
-        // Avoid a tight loop, whatever the clock says.
-        tokio::time::sleep(Duration::from_secs(60)).await;
     }
 }
 

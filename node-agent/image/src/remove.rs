@@ -40,6 +40,14 @@ impl ImageStore {
     pub fn note_used(&self, images: &[Image]) -> Result<(), Error> {
         let now = SystemTime::now();
         Index::update(&self.inner.config.dir, |index| {
+            // A time from before the clock was set back would exempt its image from collection.
+            for used in index
+                .images
+                .values_mut()
+                .filter_map(|record| record.used.as_mut())
+            {
+                *used = now.min(*used);
+            }
             for image in images {
                 let record = index.images.get_mut(&image.id);
                 if let Some(used) = record.and_then(|record| record.used.as_mut()) {

@@ -124,19 +124,24 @@ impl RotatingFile {
         })
     }
 
-    fn rotate(&mut self) -> io::Result<()> {
-        let now = jiff::Timestamp::try_from(SystemTime::now()).unwrap_or_default();
-        let stamp = now.strftime(STAMP).to_string();
+    /// Returns the path of a file that is rotated at `time`.
+    fn rotated_path(&self, time: SystemTime) -> PathBuf {
+        let time = jiff::Timestamp::try_from(time).unwrap_or_default();
+        let stamp = time.strftime(STAMP).to_string();
         let (stem, extension) = self.parts();
-        let old = self.path.with_file_name(format!("{stem}-{stamp}{extension}"));
-        match fs::rename(&self.path, old) {
+        self.path.with_file_name(format!("{stem}-{stamp}{extension}"))
+    }
+
+    fn rotate(&mut self) -> io::Result<()> {
+        let now = SystemTime::now();
+        match fs::rename(&self.path, self.rotated_path(now)) {
             // The previous rotation stopped after this step.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
         self.file = append(&self.path)?;
         self.size = 0;
-        self.clean(SystemTime::now())
+        self.clean(now)
     }
 
     /// Truncates a partial line after a failed write, or the next event would be appended to it.
@@ -177,6 +182,9 @@ impl RotatingFile {
         }
         // Newest first; the timestamps sort chronologically.
         old.sort_by(|a, b| b.0.cmp(&a.0));
+        // Files dated in the future are from before the clock was set back.
+        let latest = self.rotated_path(now);
+        old.sort_by_key(|(path, _)| path.file_name() > latest.file_name());
         let longest = Duration::from_secs(self.rotation.max_age * 24 * 3600);
         for (index, (path, modified)) in old.into_iter().enumerate() {
             let too_many = self.rotation.max_backups > 0 && index >= self.rotation.max_backups;
@@ -282,5 +290,23 @@ mod tests {
         let mut left = names();
         left.sort();
         assert_eq!(left, ["audit-2020-01-01.log", "audit.log"]);
+    }
+
+    #[test]
+    fn the_latest_file_is_kept_after_the_clock_is_set_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let rotation = Rotation {
+            max_size: 1,
+            max_backups: 1,
+            max_age: 0,
+        };
+        let log = RotatingFile::open(&dir.path().join("audit.log"), rotation).unwrap();
+        let now = SystemTime::now();
+        let files = [now + Duration::from_secs(3600), now].map(|time| log.rotated_path(time));
+        for file in &files {
+            fs::write(file, "").unwrap();
+        }
+        log.clean(now).unwrap();
+        assert_eq!(files.map(|file| file.exists()), [false, true]);
     }
 }
