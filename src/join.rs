@@ -124,7 +124,10 @@ pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<I
         return Err(displaced.into());
     }
     let (key, csr) = request(paths, node)?;
-    let body = |local: IpAddr| json!({"token": token, "node": node, "csr": csr, "address": node_ip.unwrap_or(local)});
+    let body = |local: IpAddr| {
+        let address = node_ip.unwrap_or(local);
+        json!({"token": token, "node": node, "csr": csr, "address": address, "source": local})
+    };
     let (ca_pem, answer) = server::runtime()?
         .block_on(post(&authority, pin, "/skiff/v1/join", body))
         .with_context(|| format!("join {url}"))?;

@@ -229,6 +229,7 @@ async fn admit(
         budget: app.budgets.of(&user),
         user,
         certificate,
+        source: peer.address.ip(),
         request,
         warnings: Warnings::default(),
         annotations: trail.map(Trail::annotations).unwrap_or_default(),

@@ -1,10 +1,10 @@
 //! Node joins (`POST /skiff/v1/join`, with a token) and certificate renewals (`POST /skiff/v1/renew`, with the node's
 //! certificate).
 //!
-//! The JSON requests are `{"token", "node", "csr", "address"}` and `{"csr"}`. The response is
+//! The JSON requests are `{"token", "node", "csr", "address", "source"}` and `{"csr"}`. The response is
 //! `{"certificate", "authorities", "cluster"}`: the node's certificate and the CAs to trust in PEM, and the cluster's settings.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use http::{Method, Response};
 use serde::Deserialize;
@@ -32,6 +32,16 @@ struct JoinRequest {
     /// The address that the node would register.
     #[serde(default)]
     address: String,
+    /// The local address of the node's connection. 0.1.0 and 0.2.0 send none.
+    source: Option<IpAddr>,
+}
+
+impl JoinRequest {
+    /// Whether the node connected from the address that it would register, and a router translated it.
+    fn is_behind_nat(&self, seen_as: IpAddr) -> bool {
+        self.source
+            .is_some_and(|source| self.address.parse() == Ok(source) && source != seen_as.to_canonical())
+    }
 }
 
 #[derive(Deserialize)]
@@ -90,7 +100,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
         {
             let nodes = app.registry.list_values(nodes, "").await?;
             let key = join.key(&request.csr).map_err(refused)?;
-            if let Some(why) = clash(&nodes, &request, &key) {
+            if let Some(why) = clash(&nodes, &request, &key, call.source) {
                 return Err(Status::bad_request(why));
             }
             if let Some(members) = &app.members {
@@ -108,12 +118,16 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
 }
 
 /// Returns the conflict between a joining node and the existing ones.
-fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str) -> Option<String> {
+fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str, seen_as: IpAddr) -> Option<String> {
     let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     let own = nodes.iter().find(|node| name(node) == request.node);
     let known_key = own.and_then(|node| node["metadata"]["annotations"][NODE_KEY].as_str());
     if known_key.is_some_and(|known| known != key) {
         return Some(name_is_taken(&request.node).message);
+    }
+    // Private addresses repeat from site to site, and peers identify a node by its key.
+    if request.is_behind_nat(seen_as) {
+        return None;
     }
     let has_address = |node: &&Arc<Value>| {
         let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
@@ -143,12 +157,15 @@ mod tests {
 
     use super::*;
 
+    const PUBLIC: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+
     fn request(node: &str, address: &str) -> JoinRequest {
         JoinRequest {
             token: String::new(),
             node: node.into(),
             csr: String::new(),
             address: address.into(),
+            source: None,
         }
     }
 
@@ -165,24 +182,38 @@ mod tests {
     #[test]
     fn a_name_belongs_to_the_key_that_came_first() {
         let nodes = [node("a", "10.0.0.1", "True")];
-        let why = clash(&nodes, &request("a", "10.0.0.1"), "another").expect("a reason");
+        let why = clash(&nodes, &request("a", "10.0.0.1"), "another", PUBLIC).expect("a reason");
         assert!(
             why.contains("name a is taken") && why.contains("kubectl delete node a"),
             "{why}"
         );
-        assert_eq!(clash(&nodes, &request("a", "10.0.0.1"), "key of a"), None);
-        assert_eq!(clash(&nodes, &request("b", "10.0.0.2"), "another"), None);
+        assert_eq!(clash(&nodes, &request("a", "10.0.0.1"), "key of a", PUBLIC), None);
+        assert_eq!(clash(&nodes, &request("b", "10.0.0.2"), "another", PUBLIC), None);
     }
 
     #[test]
     fn an_address_belongs_to_one_node_that_is_alive() {
         let alive = [node("a", "10.0.0.1", "True")];
-        let why = clash(&alive, &request("b", "10.0.0.1"), "k").expect("a reason");
+        let why = clash(&alive, &request("b", "10.0.0.1"), "k", PUBLIC).expect("a reason");
         assert!(
             why.contains("10.0.0.1 is already used by node a") && why.contains("--node-ip"),
             "{why}"
         );
         let lost = [node("a", "10.0.0.1", "Unknown")];
-        assert_eq!(clash(&lost, &request("b", "10.0.0.1"), "k"), None);
+        assert_eq!(clash(&lost, &request("b", "10.0.0.1"), "k", PUBLIC), None);
+    }
+
+    #[test]
+    fn only_a_node_behind_nat_may_repeat_an_address() {
+        let nodes = [node("a", "10.0.0.1", "True")];
+        let joins = |name: &str, source: &str, seen_as: &str| {
+            let mut request = request(name, "10.0.0.1");
+            request.source = source.parse().ok();
+            clash(&nodes, &request, "k", seen_as.parse().unwrap()).is_none()
+        };
+        assert!(joins("b", "10.0.0.1", "192.0.2.1"));
+        assert!(!joins("a", "10.0.0.1", "192.0.2.1"));
+        assert!(!joins("b", "10.0.0.1", "::ffff:10.0.0.1"));
+        assert!(!joins("b", "10.0.0.2", "192.0.2.1"));
     }
 }

@@ -19,6 +19,8 @@ pub(crate) struct Call {
     pub(crate) budget: Budget,
     /// The key and issuer of the user's certificate.
     pub(crate) certificate: Certificate,
+    /// The remote address of the connection.
+    pub(crate) source: std::net::IpAddr,
     pub(crate) request: Request<RequestBody>,
     pub(crate) warnings: Warnings,
     pub(crate) annotations: super::AuditAnnotations,
