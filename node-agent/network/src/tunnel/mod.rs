@@ -247,7 +247,13 @@ impl Tunnel {
             merger.finish(&mut emit);
         });
         tokio::select! {
-            ended = moving => ended,
+            ended = moving => {
+                // If our router lost the mapping, the peer's end still looks open, so we must ask for the next stream.
+                if link.carriers.present().is_some() {
+                    link.expect_udp();
+                }
+                ended
+            }
             ended = over => ended,
         }
     }

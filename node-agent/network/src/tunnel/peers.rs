@@ -128,8 +128,13 @@ impl Link {
     /// Records a packet that is sent to it by UDP.
     pub fn sends(&self, packet: &[u8]) {
         if packet.first() == Some(&HANDSHAKE) {
-            self.asked.lock().get_or_insert_with(Instant::now);
+            self.expect_udp();
         }
+    }
+
+    /// Makes it count as unreached unless a UDP packet arrives within [`HANDSHAKE_TIMEOUT`].
+    pub fn expect_udp(&self) {
+        self.asked.lock().get_or_insert_with(Instant::now);
     }
 
     /// Whether UDP seems not to get through.
