@@ -118,6 +118,27 @@ impl Link {
         self.configure()
     }
 
+    /// Makes its router forget all mappings. Packets of old connections get no reset, and new mappings get other ports.
+    ///
+    /// # Errors
+    /// Those of `nft` and `ip`, and if it is not behind a router.
+    pub fn lose_nat_mappings(&self) -> Result<()> {
+        anyhow::ensure!(self.gateway == ROUTER, "it is not behind a router");
+        let table = "table ip forgetful {
+            chain in { type filter hook input priority 0; iifname eth0 drop; }
+            chain through { type filter hook forward priority 0; ct state invalid drop; }
+            chain out { type nat hook postrouting priority 99; oifname eth0 masquerade random; }
+        }";
+        let router = &self.switch;
+        crate::run_with_input(router.command("nft").args(["-f", "-"]), table.as_bytes())?.ok()?;
+        router.inside(|| fs::write("/proc/sys/net/netfilter/nf_conntrack_tcp_loose", "0"))?;
+        // The kernel drops the masqueraded flows of an interface that goes down.
+        router.ip("link set eth0 down")?;
+        router.ip("link set eth0 up")?;
+        router.ip(&format!("route replace default via {}", Lan::GATEWAY))?;
+        Ok(())
+    }
+
     /// Limits the bandwidth of incoming traffic.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 mod across;
 mod dual;
 mod host;
+mod nat;
 mod pool;
 mod refusal;
 
