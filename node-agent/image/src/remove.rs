@@ -390,4 +390,16 @@ mod tests {
         store.remove("r.test/a:1").unwrap();
         assert!(names(&store).is_empty());
     }
+
+    #[test]
+    fn an_image_last_used_in_the_future_is_collected() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = store(dir.path(), &[("a", &["test-l0"], Some(0))]);
+        let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+        let mut index = Index::read(dir.path()).unwrap();
+        index.images.get_mut("sha256:a").unwrap().used = Some(now + 2 * day);
+        index.write(dir.path()).unwrap();
+        store.note_used(&[]).unwrap();
+        assert_eq!(store.free(u64::MAX, now + day).unwrap(), 100);
+    }
 }

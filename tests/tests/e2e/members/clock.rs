@@ -101,5 +101,13 @@ fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Res
             .as_slice(),
     )?;
     says("node registered", 2)?;
-    answers()
+    answers()?;
+    // The clock was wrong all along. After its correction, the node's certificate is not valid yet, and a restart leaves no
+    // connection from before.
+    node.end("agent", Signal::TERM)?;
+    clock.set(0)?;
+    eventually("an answer", answers)?;
+    node.start([vec!["agent".to_owned()], node.node_options()].concat())?;
+    says("this node's certificate is renewed", 3)?;
+    says("node registered", 3)
 }
