@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Prints the licences of everything that is linked into skiff and skiff-oci. Run it in the repository's root."""
+"""Prints the licences of everything that is linked into skiff and skiff-oci. Run it in the repository's root.
+
+    packaging/licences.py TARGET_TRIPLE
+"""
 
 import json
 import re
@@ -9,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 LICENCE_FILE = re.compile(r"(licen[cs]e|copying|copyright|notice|unlicense)([-_.].*)?", re.IGNORECASE)
-# Where Debian and Fedora keep the notices of the statically linked C libraries.
+# Where Debian and Fedora keep the notices of the statically linked C libraries. They are the same for every architecture.
 C_LIBRARIES = {
     "GNU C Library": ["/usr/share/doc/libc6-dev/copyright", "/usr/share/licenses/glibc/LICENSES"],
     "libseccomp": ["/usr/share/doc/libseccomp-dev/copyright", "/usr/share/licenses/libseccomp/LICENSE"],
@@ -28,8 +31,9 @@ def run(*command: str) -> str:
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def linked_crates() -> set[tuple[str, str]]:
-    tree = run("cargo", "tree", "--locked", "-p", "skiff", "-p", "skiff-runtime", "--edges", "normal,no-proc-macro", "--prefix", "none")
+def linked_crates(target: str) -> set[tuple[str, str]]:
+    packages = ["-p", "skiff", "-p", "skiff-runtime"]
+    tree = run("cargo", "tree", "--locked", *packages, "--target", target, "--edges", "normal,no-proc-macro", "--prefix", "none")
     return {(words[0], words[1].removeprefix("v")) for words in map(str.split, tree.splitlines()) if words}
 
 
@@ -46,9 +50,11 @@ def section(title: str, text: str) -> None:
 
 
 def main() -> None:
-    host = run("rustc", "--print", "host-tuple").strip()
-    metadata = json.loads(run("cargo", "metadata", "--locked", "--format-version=1", "--filter-platform", host))
-    linked = linked_crates()
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    target = sys.argv[1]
+    metadata = json.loads(run("cargo", "metadata", "--locked", "--format-version=1", "--filter-platform", target))
+    linked = linked_crates(target)
     users: dict[str, list[str]] = {}
     print(PREAMBLE)
     for crate in metadata["packages"]:
