@@ -16,6 +16,7 @@ pub(super) struct Directive<'a> {
 pub(super) fn parse(text: &str) -> Result<Vec<Directive<'_>>, (usize, Fault)> {
     let mut lexer = Lexer {
         rest: text,
+        line_end: if text.contains('\n') { '\n' } else { '\r' },
         line: 1,
         words: 0,
     };
@@ -24,6 +25,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Directive<'_>>, (usize, Fault)> {
 
 struct Lexer<'a> {
     rest: &'a str,
+    /// A carriage return ends lines only in a text without line feeds. Elsewhere it is white space.
+    line_end: char,
     line: usize,
     words: usize,
 }
@@ -66,14 +69,14 @@ impl<'a> Lexer<'a> {
     fn token(&mut self) -> Result<Option<&'a str>, Fault> {
         let mut rest = self
             .rest
-            .trim_start_matches(|c: char| c == '\u{feff}' || (c.is_whitespace() && c != '\n'));
+            .trim_start_matches(|c: char| c == '\u{feff}' || (c.is_whitespace() && c != self.line_end));
         if rest.starts_with('#') {
-            rest = rest.trim_start_matches(|c: char| c != '\n');
+            rest = rest.trim_start_matches(|c: char| c != self.line_end);
         }
         let (token, after) = if rest.is_empty() {
             return Ok(None);
-        } else if rest.starts_with('\n') {
-            rest.split_at(1)
+        } else if rest.starts_with(self.line_end) {
+            ("\n", &rest[1..])
         } else if let Some(quoted) = rest.strip_prefix('"') {
             let mut is_escaped = false;
             let closes = |c: char| {

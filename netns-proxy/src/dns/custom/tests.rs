@@ -70,6 +70,7 @@ fn hosts_are_read_however_the_text_was_saved() {
     for text in [
         plain.to_owned(),
         format!("\u{feff}{}", plain.replace('\n', "\r\n\r\n")),
+        plain.replace('\n', " # comment\r"),
         plain.replace(' ', "\t\u{a0}"),
         plain.replace('\n', "# a \"comment {\n"),
         plain.replace("nas.home.test", "\"NAS.home.test.\""),
