@@ -89,9 +89,12 @@ impl Remote {
             .map_err(unreadable)?;
         let [key, secret, token] =
             ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"].map(|wanted| {
-                let settings = text.lines().filter_map(|line| line.split_once('='));
+                let settings = text.split(['\r', '\n']).filter_map(|line| line.split_once('='));
                 let found = settings.filter(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
-                found.map(|(_, value)| value.trim()).collect::<Vec<_>>()
+                found
+                    .map(|(_, value)| ini_value(value))
+                    .filter(|value| !value.is_empty())
+                    .collect::<Vec<_>>()
             });
         match (&key[..], &secret[..], &token[..]) {
             ([key], [secret], []) => Ok(Credentials::new(*key, *secret)),
@@ -168,6 +171,21 @@ impl Remote {
     }
 }
 
+/// Removes the quotes around a value, and a comment that follows it after white space.
+fn ini_value(text: &str) -> &str {
+    let text = text.trim();
+    let is_comment = |rest: &str| rest.trim_start().starts_with(['#', ';']);
+    for quote in ['"', '\''] {
+        let quoted = text.strip_prefix(quote).and_then(|rest| rest.split_once(quote));
+        if let Some((value, _)) = quoted.filter(|&(_, rest)| rest.is_empty() || is_comment(rest)) {
+            return value;
+        }
+    }
+    text.match_indices(char::is_whitespace)
+        .find(|&(at, _)| is_comment(&text[at..]))
+        .map_or(text, |(at, _)| &text[..at])
+}
+
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
@@ -227,6 +245,23 @@ mod tests {
             remote.credentials(),
             Err(S3Error::ExposedCredentials(_))
         ));
+    }
+
+    #[test]
+    fn credentials_are_read_without_quotes_and_comments() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let remote = Remote::new("https://s3.test/b", "here", file.path().into()).unwrap();
+        for (written, expected) in [
+            ("a#b;c=  # new", Some("a#b;c=")),
+            ("\"a #b\" ; new", Some("a #b")),
+            ("'a'\raws_session_token =", Some("a")),
+            ("'a'b", Some("'a'b")),
+            ("", None),
+        ] {
+            fs::write(&file, PROFILE.replace("hunter2", written)).unwrap();
+            let found = remote.credentials().ok();
+            assert_eq!(found.as_ref().map(Credentials::secret), expected, "{written}");
+        }
     }
 
     #[test]
