@@ -267,7 +267,7 @@ mod tests {
             let whole = whole(&profile).unwrap();
             let short = compact(&whole).expect("a filter of a known kind");
             assert!(
-                short.len() * 2 < whole.len() || whole.len() < 300,
+                short.len() * 2 < whole.len() || whole.len() < 200,
                 "{} of {}",
                 short.len(),
                 whole.len()
