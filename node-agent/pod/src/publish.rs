@@ -45,7 +45,24 @@ pub(crate) fn is_overruled(observed: &Pod, status: &PodStatus) -> bool {
 /// How long the status of a starting pod is held back in case a newer one follows.
 const STARTUP_DEBOUNCE: Duration = Duration::from_millis(150);
 
+/// How long the status is held back after a container's image has changed. The kubelet replaces a container within one sync and sees
+/// the result at its next relist, a second later, so a pod without a readiness probe stays ready through a quick replacement.
+const REPLACEMENT_DEBOUNCE: Duration = Duration::from_secs(1);
+
 impl DesiredStatus {
+    /// Returns the images that the pod's spec names.
+    fn images(&self) -> Vec<String> {
+        let spec = self.status.as_ref().and_then(|(pod, _)| pod.spec.as_ref());
+        spec.into_iter()
+            .flat_map(|spec| {
+                spec.containers
+                    .iter()
+                    .chain(spec.init_containers.iter().flatten())
+            })
+            .filter_map(|container| container.image.clone())
+            .collect()
+    }
+
     /// Returns whether the pod is starting without any error.
     fn is_starting(&self) -> bool {
         let Some((_, status)) = self.status.as_ref().filter(|_| !self.finalize) else {
@@ -75,6 +92,7 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
         // As JSON text, which takes a tenth of the memory of its tree.
         let mut sent: Option<Box<str>> = None;
         let mut overruled = None;
+        let mut images = Vec::new();
         let mut backoff = retry::backoff(Duration::from_secs(10));
         while receiver.changed().await.is_ok() {
             loop {
@@ -85,6 +103,10 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                         }
                     })
                     .await;
+                }
+                let before = std::mem::replace(&mut images, receiver.borrow().images());
+                if !before.is_empty() && before != images {
+                    tokio::time::sleep(REPLACEMENT_DEBOUNCE).await;
                 }
                 let wanted = receiver.borrow_and_update().clone();
                 let Some((pod, status)) = wanted.status else { break };
