@@ -1,14 +1,17 @@
 //! Scaling and rolling updates.
 
-use anyhow::Result;
-use k8s_openapi::api::apps::v1::Deployment;
-use skiff_tests::{Cluster, eventually, web_deployment, web_service};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
+use skiff_tests::{Cluster, container_status, eventually, is_ready, shell_pod, web_deployment, web_service};
 
 use crate::{has, same};
 
 skiff_tests::cases! {
     shared:
         scale_changes_the_number_of_pods,
+        a_pod_keeps_its_status_for_a_second_after_its_image_changes,
         a_new_image_rolls_out_and_can_be_undone;
 }
 
@@ -100,4 +103,25 @@ fn a_new_image_rolls_out_and_can_be_undone(cluster: &Cluster) -> Result<()> {
         ns.kubectl("rollout resume deployment/web").ok()?.trim(),
         "deployment.apps/web resumed",
     )
+}
+
+fn a_pod_keeps_its_status_for_a_second_after_its_image_changes(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    ns.apply(&[shell_pod(
+        "p",
+        &cluster.image("v1")?,
+        "trap exit TERM; sleep 999 & wait",
+    )])?;
+    ns.wait_ready("p")?;
+    let change = format!("set image pod/p main={}", cluster.image("v2")?);
+    let is_restarted =
+        |pod: &Pod| container_status(pod, "main").is_some_and(|status| status.restart_count == 1);
+    let start = Instant::now();
+    ns.kubectl(change).ok()?;
+    ns.wait_pod("p", "to show the change", |pod| {
+        !is_ready(pod) || is_restarted(pod)
+    })?;
+    ensure!(start.elapsed() >= Duration::from_secs(1));
+    ns.wait_pod("p", "to run again", |pod| is_ready(pod) && is_restarted(pod))?;
+    Ok(())
 }
