@@ -53,8 +53,9 @@ impl Peer {
             self.check(app).await?;
             return Ok(user);
         }
-        // An agent must find a healthy server before it can renew, and does that as an anonymous client.
-        if health::is_health(&info.path) {
+        // An agent must find a healthy server before it can renew, and does that as an anonymous client. A postdated certificate
+        // fails the probe, because an agent with the right time would never renew it, and must use another server.
+        if health::is_health(&info.path) && !is_postdated {
             return Ok(None);
         }
         // For every path, so that a displaced machine learns to stop its pods.

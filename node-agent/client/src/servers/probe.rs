@@ -62,19 +62,23 @@ pub(super) async fn run(servers: Arc<Servers>) {
                 let settings = &servers.probe;
                 async move {
                     let mut connection = connect(&server, settings).await?;
-                    is_ready(&mut connection).await.then_some(server)
+                    Some((readiness(&mut connection).await?, server))
                 }
             })
             .collect();
+        let mut refusing = Vec::new();
         let first = async {
             while let Some(answer) = race.next().await {
-                if answer.is_some() {
-                    return answer;
+                match answer {
+                    Some((StatusCode::OK, server)) => return Some(server),
+                    Some((StatusCode::UNAUTHORIZED, server)) => refusing.push(server),
+                    _ => {}
                 }
             }
             None
         };
-        if let Ok(Some(server)) = tokio::time::timeout(FAILOVER_TIMEOUT, first).await
+        let ready = tokio::time::timeout(FAILOVER_TIMEOUT, first).await.ok().flatten();
+        if let Some(server) = ready.or_else(|| last_resort(refusing, &current))
             && server != current
         {
             servers.disconnect(&current);
@@ -83,6 +87,11 @@ pub(super) async fn run(servers: Arc<Servers>) {
         drop(race);
         tokio::time::sleep(PROBE_TIMEOUT / 4).await;
     }
+}
+
+/// Picks one of the servers that refuse this node's certificate, preferring `current`. They still renew one that is not valid yet.
+fn last_resort(refusing: Vec<String>, current: &str) -> Option<String> {
+    refusing.into_iter().min_by_key(|server| server != current)
 }
 
 /// Probes a server other than the current one while it has connections, and closes them when it does not respond.
@@ -152,22 +161,32 @@ async fn connect(server: &str, settings: &TlsSettings) -> Option<ProbeConnection
 }
 
 async fn is_ready(connection: &mut ProbeConnection) -> bool {
+    readiness(connection).await == Some(StatusCode::OK)
+}
+
+async fn readiness(connection: &mut ProbeConnection) -> Option<StatusCode> {
     let request = Request::get("/readyz")
         .header(header::HOST, super::SERVER_NAME)
-        .body(Empty::new());
-    let Ok(request) = request else { return false };
-    if connection.ready().await.is_err() {
-        return false;
-    }
-    match connection.send_request(request).await {
-        Ok(response) => {
-            let status = response.status();
-            // Drains the body, so that the connection can be reused.
-            http_body_util::BodyExt::collect(response.into_body())
-                .await
-                .is_ok()
-                && status == StatusCode::OK
-        }
-        Err(_) => false,
+        .body(Empty::new())
+        .ok()?;
+    connection.ready().await.ok()?;
+    let response = connection.send_request(request).await.ok()?;
+    let status = response.status();
+    // Drains the body, so that the connection can be reused.
+    http_body_util::BodyExt::collect(response.into_body())
+        .await
+        .ok()?;
+    Some(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_all_servers_refuse_leaves_only_a_failed_one() {
+        let pick = |current| last_resort(vec!["a".into(), "b".into()], current);
+        assert_eq!(pick("b").as_deref(), Some("b"));
+        assert_eq!(pick("failed").as_deref(), Some("a"));
     }
 }

@@ -107,6 +107,18 @@ fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Res
     node.end("agent", Signal::TERM)?;
     clock.set(0)?;
     eventually("an answer", answers)?;
+    let kubeconfig = node.data_dir().join("node.kubeconfig");
+    for path in ["/readyz", "/metrics", "/api/v1/nodes", "/skiff/v1/members"] {
+        let words = format!(
+            "--kubeconfig {} --server {} get --raw {path}",
+            kubeconfig.display(),
+            server.url()
+        );
+        has(
+            &node.kubectl(words).fails(1)?,
+            &["the certificate is not valid yet"],
+        )?;
+    }
     node.start([vec!["agent".to_owned()], node.node_options()].concat())?;
     says("this node's certificate is renewed", 3)?;
     says("node registered", 3)
