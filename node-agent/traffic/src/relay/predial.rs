@@ -50,7 +50,12 @@ impl ClusterDialer {
             backend: to,
             client: SocketAddr::new(client, 0),
         };
-        if let Some(node) = self.dialers(|_, address| address == to.ip()).pop() {
+        let mut at_address = self.dialers(|_, address| address == to.ip());
+        // Nodes behind NAT may share an address, and one must not refuse a connection to another.
+        if at_address.len() > 1 {
+            return Predial::Proceed(None);
+        }
+        if let Some(node) = at_address.pop() {
             return ask(&node, request).await.unwrap_or(Predial::Proceed(None));
         }
         let known = self.predials.owners.lock().get(&to.ip()).cloned();
