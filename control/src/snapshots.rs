@@ -88,6 +88,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_snapshot_dated_in_the_future_does_not_shorten_the_interval() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = skiff_store::Config::new(dir.path().join("store"));
+        let store = Store::open(config).await.unwrap();
+        store.close().await.unwrap();
+        let postdated = std::fs::File::create(dir.path().join("auto-0")).unwrap();
+        postdated
+            .set_modified(SystemTime::now() + 100 * INTERVAL)
+            .unwrap();
+        let next = dir.path().join(format!("{NAME_PREFIX}{:020}", store.revision()));
+        // Paused time stands still while a snapshot is being saved.
+        tokio::time::pause();
+        tokio::spawn(take(store, dir.path().to_owned()));
+        for is_due in [true, false, true] {
+            tokio::time::sleep(INTERVAL * 2 / 5).await;
+            assert_eq!(std::fs::remove_file(&next).is_ok(), is_due);
+        }
+    }
+
+    #[tokio::test]
     async fn no_snapshot_is_begun_in_the_space_that_the_store_needs() {
         let dir = tempfile::tempdir().unwrap();
         let config = skiff_store::Config::new(dir.path().join("store"));
