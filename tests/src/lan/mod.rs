@@ -191,6 +191,15 @@ impl Host {
         Ok(())
     }
 
+    /// Signals the program that was started with this command.
+    pub fn signal(&self, role: &str, signal: Signal) -> Result<()> {
+        let pid = locked(&self.programs).get(role).map(Pid::from_child);
+        Ok(kill_process(
+            pid.with_context(|| format!("{role} does not run"))?,
+            signal,
+        )?)
+    }
+
     /// Signals the program that was started with this command, and waits for it to exit.
     pub fn end(&self, role: &str, signal: Signal) -> Result<()> {
         let child = locked(&self.programs).remove(role);

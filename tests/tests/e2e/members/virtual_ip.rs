@@ -9,7 +9,7 @@ use crate::{has, same};
 
 skiff_tests::cases! {
     root:
-        the_virtual_ip_moves_when_its_holder_is_killed_cut_off_or_stopped,
+        the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped,
         the_virtual_ip_belongs_to_no_node_and_no_service;
     ordinary:
         a_rootless_server_refuses_a_virtual_ip;
@@ -34,7 +34,7 @@ fn moves(former: &Host, holder: &Host, client: &Host) -> Result<()> {
     eventually("an answer", || client.kubectl(get.as_str()).ok().map(drop))
 }
 
-fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_or_stopped(user: User) -> Result<()> {
+fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (leader, one, two) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
     // The leader lacks the flag.
@@ -63,10 +63,19 @@ fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_or_stopped(user: User)
         two.kubectl("get namespace default").ok()
     })?;
 
-    one.end("server", Signal::TERM)?;
-    ensure!(!holds(&one)?, "a stopped server left the address behind");
-    moves(&one, &two, &leader)?;
-    has(&leader.skiff("status").ok()?, &[ADDRESS, "held by server 3"])
+    one.signal("server", Signal::STOP)?;
+    let moved = moves(&one, &two, &leader);
+    one.signal("server", Signal::CONT)?;
+    moved?;
+    eventually("the server's return", || {
+        one.kubectl("get namespace default").ok()
+    })?;
+    ensure!(!holds(&one)?, "a resumed server took the address back");
+
+    two.end("server", Signal::TERM)?;
+    ensure!(!holds(&two)?, "a stopped server left the address behind");
+    moves(&two, &one, &leader)?;
+    has(&leader.skiff("status").ok()?, &[ADDRESS, "held by server 2"])
 }
 
 fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
@@ -82,7 +91,16 @@ fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
         .ip("address add 192.168.50.211/32 dev eth0 valid_lft 600 preferred_lft 600")?;
     has(&refusal("192.168.50.211")?, &["already has"])?;
 
-    server.serve(["--virtual-ip", ADDRESS])?;
+    let flag = format!("--virtual-ip={ADDRESS}");
+    has(
+        &server.skiff(["install", "server", "--dry-run", &flag]).ok()?,
+        &[&flag],
+    )?;
+    ensure!(!holds(&server)?, "a dry run added the address");
+
+    let config = server.home().join("config.yaml");
+    std::fs::write(&config, format!("virtual-ip: {ADDRESS}\n"))?;
+    server.serve(format!("--config {}", config.display()))?;
     moves(&worker, &server, &server)?;
     has(&server.skiff("kubeconfig").ok()?, &[&url()])?;
     has(
