@@ -107,11 +107,9 @@ fn a_new_image_rolls_out_and_can_be_undone(cluster: &Cluster) -> Result<()> {
 
 fn a_pod_keeps_its_status_for_a_second_after_its_image_changes(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    ns.apply(&[shell_pod(
-        "p",
-        &cluster.image("v1")?,
-        "trap exit TERM; sleep 999 & wait",
-    )])?;
+    let mut pod = shell_pod("p", &cluster.image("v1")?, "trap exit TERM; sleep 999 & wait");
+    pod["spec"]["restartPolicy"] = "Always".into();
+    ns.apply(&[pod])?;
     ns.wait_ready("p")?;
     let change = format!("set image pod/p main={}", cluster.image("v2")?);
     let is_restarted =
