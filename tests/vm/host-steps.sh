@@ -44,6 +44,7 @@ documented_rules() {
 }
 
 # has_egress N: a pod reaches the server on this host, and its Service by name.
+# shellcheck disable=SC2016 # The pod expands its own script.
 has_egress() {
     kubectl exec "$(replicas | awk -v node="n$1" '$2 == node {print $1}')" -- \
         sh -c 'for url in 10.77.0.1:8000 hello; do busybox timeout 20 wget -qO- "http://$url/" | busybox grep Hello || exit; done'

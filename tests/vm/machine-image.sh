@@ -15,15 +15,15 @@ trap 'rm -rf --one-file-system "$work"' EXIT
 root=$work/root image=$work/debian-$1
 [ -e "$cache/key" ] || ssh-keygen -q -t ed25519 -N '' -C skiff-test -f "$cache/key"
 
-packages=linux-image-cloud-$architecture,tiny-initramfs isolated=(unshare --mount)
+contents=linux-image-cloud-$architecture,tiny-initramfs isolated=(unshare --mount)
 if [ "$architecture" = amd64 ]; then
-    packages+=,ufw,firewalld,rpm
+    contents+=,ufw,firewalld,rpm
 else
     need_packages qemu-user-static arch-test
     # systemd registers the emulator. Without it, use a binfmt_misc of our own, which needs Linux 6.7.
     arch-test "$architecture" >/dev/null || isolated=("$here/with-binfmt.sh")
 fi
-BOX_KEY=$(<"$cache/key.pub") "${isolated[@]}" "$here/../../vagrant/box/root.sh" "$release" "$architecture" "$packages" "$root"
+BOX_KEY=$(<"$cache/key.pub") "${isolated[@]}" "$here/../../vagrant/box/root.sh" "$release" "$architecture" "$contents" "$root"
 rm -f "$root"/etc/systemd/system/{multi-user.target.wants/firewalld.service,dbus-org.fedoraproject.FirewallD1.service}
 # These only slow an emulated boot down.
 for unit in {apt-daily,apt-daily-upgrade,dpkg-db-backup,e2scrub_all,fstrim}.timer \
