@@ -22,7 +22,7 @@ PREAMBLE = """\
 Third-party software in skiff
 
 The binaries are statically linked with the GNU C Library and libseccomp, both under the LGPL 2.1. Their source is that of the
-distribution on which the package was built. To link skiff with other versions of them, run ./build in skiff's source.
+distribution on which the binaries were built. To link skiff with other versions of them, run ./build in skiff's source.
 They also contain the Rust standard library (MIT OR Apache-2.0) and these crates:
 """
 

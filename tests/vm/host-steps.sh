@@ -34,8 +34,8 @@ profile restricted flags=(attach_disconnected) {
   /** pix,
 }
 PROFILE
-    on 2 'cp /usr/bin/skiff /var/tmp/skiff && ! aa-exec -p restricted -- env /var/tmp/skiff check' | grep '^MISSING *user namespaces'
-    on 2 'aa-exec -p restricted -- env /usr/bin/skiff check' | grep '^ok *user namespaces'
+    on 2 'cp /usr/bin/skiff /var/tmp/skiff && ! aa-exec -p restricted -- env /var/tmp/skiff check' | grep '^MISSING *namespaces'
+    on 2 'aa-exec -p restricted -- env /usr/bin/skiff check' | grep '^ok *namespaces'
 }
 
 # documented_rules ufw|firewall-cmd: prints the commands of docs/requirements.md, for the guests' network.
@@ -54,6 +54,8 @@ has_egress() {
 check_firewall() {
     ! curl -s --noproxy '*' --max-time 5 "http://10.77.0.1$1:30080/" || fail "$2 on n$1 blocks nothing"
     documented_rules "$2" | on "$1" bash -e
+    # Established connections and the relay would hide a wrong rule.
+    timeout 20 bash -ec ": </dev/tcp/10.77.0.1$1/51820; : </dev/tcp/10.77.0.11/6443"
     await "$2 on n$1: every node port reaches every pod" serves_everywhere 1 2 3
     await "$2 on n$1: pods have egress and DNS" has_egress "$1"
 }
@@ -92,5 +94,5 @@ step_rpm() {
     on 3 test -e /etc/apparmor.d/skiff-default
     skiff 3 uninstall --purge
     on 3 sudo rpm --erase skiff
-    expect "files left" "" "$(on 3 'sudo find /usr /etc/apparmor.d -name "*skiff*"')"
+    expect "files left" "" "$(on 3 'sudo find /usr /etc/apparmor.d -name "*skiff*"' || echo failed)"
 }

@@ -37,9 +37,11 @@ rm -f /etc/resolv.conf /etc/dpkg/dpkg.cfg.d/99mmdebstrap
 # The guests of tests/vm boot without a boot loader.
 [ -d /usr/lib/grub/i386-pc ] || exit 0
 echo 'LABEL=root / ext4 defaults 0 1' >/etc/fstab
-echo MODULES=list >/etc/initramfs-tools/conf.d/box
+printf '%s\n' MODULES=list FSTYPE=ext4 COMPRESS=gzip >/etc/initramfs-tools/conf.d/box
 printf '%s\n' ext4 crc32c_generic virtio_pci virtio_blk virtio_scsi ahci ata_piix sd_mod >>/etc/initramfs-tools/modules
-update-initramfs -c -k "$(ls /lib/modules)"
+kernel=$(ls /lib/modules)
+update-initramfs -c -k "$kernel"
+ln -s "boot/initrd.img-$kernel" /initrd.img
 mkdir -p /boot/grub
 # Kernel upgrades move these two links.
 cat >/boot/grub/grub.cfg <<'GRUB'

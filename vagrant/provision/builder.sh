@@ -5,10 +5,12 @@ set -euo pipefail
 # shellcheck source=vagrant/provision/lib.sh
 . "$(dirname "$0")/lib.sh"
 
-need_packages rustup gcc libc6-dev libseccomp-dev pkg-config python3 xz-utils uidmap busybox-static iproute2 ca-certificates
-rm -rf ~/source
-mkdir ~/source
-tar -C ~/source -xf "$2"
+need_packages rustup rsync gcc libc6-dev libseccomp-dev pkg-config python3 xz-utils uidmap busybox-static iproute2 ca-certificates
+rm -rf ~/upload
+mkdir ~/upload
+tar -C ~/upload -xf "$2"
+# Cargo goes by modification times. Exactly the files whose content has changed get a new one.
+rsync --recursive --links --perms --checksum --delete ~/upload/ ~/source
 cd ~/source
 channel=$(sed -n 's/^channel = "\(.*\)".*/\1/p' rust-toolchain.toml)
 # Installing contacts the network even if the toolchain is there.
