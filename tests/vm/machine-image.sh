@@ -1,15 +1,14 @@
 #!/bin/bash
-# machine-image.sh RELEASE-ARCHITECTURE: builds $VMCACHE/debian-13-amd64 or the like, once. It is the system of the Vagrant box with a
+# machine-image.sh RELEASE-ARCHITECTURE: builds debian-13-amd64 or the like, once. It is the system of the Vagrant box with a
 # kernel that QEMU boots directly. What the tests use is preinstalled, because the guests cannot reach a mirror. Needs root.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
-cache=${VMCACHE:-/var/cache/skiff-vm}
+cache=$("$here/box-cache.sh")
 release=${1%-*} architecture=${1#*-}
 [ ! -e "$cache/debian-$1" ] || exit 0
 # shellcheck source=tests/lib/packages.sh
 . "$here/../lib/packages.sh"
 need_packages mmdebstrap openssh-client e2fsprogs busybox-static kmod xz-utils
-mkdir -p "$cache"
 work=$(mktemp -d -p "$cache")
 trap 'rm -rf --one-file-system "$work"' EXIT
 root=$work/root image=$work/debian-$1
