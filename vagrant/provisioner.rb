@@ -1,6 +1,7 @@
 # Runs the scripts in provision/. Vagrant's shell provisioner cannot carry a token between guests, or a file to the host.
 
 require "fileutils"
+require "open3"
 require "shellwords"
 require "tmpdir"
 
@@ -114,7 +115,7 @@ module Skiff
     end
 
     def package(guest)
-      guest.run("builder.sh", "package", upload_source(guest))
+      guest.run("builder.sh", "package", upload_source(guest), *build_variables)
       partial = "#{Cluster::BUILT_PACKAGE}.partial"
       FileUtils.mkdir_p(File.dirname(partial))
       machine.communicate.download("skiff.deb", partial)
@@ -124,6 +125,21 @@ module Skiff
     end
 
     def runtime_tests(guest) = guest.run("builder.sh", "runtime-tests", upload_source(guest))
+
+    # Returns NAME=VALUE for what a build takes from git, which the uploaded source lacks.
+    def build_variables
+      { "SKIFF_COMMIT" => %w[rev-parse HEAD], "DEBFULLNAME" => %w[config user.name], "DEBEMAIL" => %w[config user.email] }.filter_map do |name, query|
+        value = ENV.fetch(name) { git(query) }
+        "#{name}=#{value}" unless value.empty?
+      end
+    end
+
+    def git(arguments)
+      output, _, status = Open3.capture3("git", "-C", __dir__, *arguments)
+      status.success? ? output.chomp : ""
+    rescue Errno::ENOENT
+      ""
+    end
 
     def upload_source(guest)
       Dir.mktmpdir do |dir|

@@ -1,6 +1,8 @@
 #!/bin/bash
-# builder.sh package|runtime-tests SOURCE.tar [CARGO TEST ARGUMENT...]: builds ~/skiff.deb, or runs the runtime's integration tests
-# as root. The guest's distribution must package rustup, as Debian 13 does.
+# The builder's tasks. Its distribution must package rustup, as Debian 13 does.
+#
+#   builder.sh package SOURCE.tar [NAME=VALUE...]             builds ~/skiff.deb
+#   builder.sh runtime-tests SOURCE.tar [CARGO ARGUMENT...]   runs the runtime's integration tests as root
 set -euo pipefail
 # shellcheck source=vagrant/provision/lib.sh
 . "$(dirname "$0")/lib.sh"
@@ -21,7 +23,7 @@ export CARGO_TARGET_DIR=~/target
 case $1 in
     package)
         rm -rf ~/target/package
-        ./package deb
+        env "${@:3}" ./package deb
         mv ~/target/package/*.deb ~/skiff.deb
         ;;
     runtime-tests)
