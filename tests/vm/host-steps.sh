@@ -56,6 +56,8 @@ check_firewall() {
     documented_rules "$2" | on "$1" bash -e
     # Established connections and the relay would hide a wrong rule.
     timeout 20 bash -ec ": </dev/tcp/10.77.0.1$1/51820; : </dev/tcp/10.77.0.11/6443"
+    # Pods may have left the nodes that were cut off.
+    is_spread || spread_example
     await "$2 on n$1: every node port reaches every pod" serves_everywhere 1 2 3
     await "$2 on n$1: pods have egress and DNS" has_egress "$1"
 }
@@ -71,6 +73,7 @@ step_firewalls() {
         on "$n" 'sudo ufw allow 22/tcp && sudo ufw --force enable'
         check_firewall "$n" ufw
         on "$n" 'sudo ufw disable && sudo systemctl start firewalld'
+        await "firewalld on n$n has loaded its rules" on "$n" sudo firewall-cmd --state
         check_firewall "$n" firewall-cmd
         on "$n" sudo systemctl stop firewalld
     done
