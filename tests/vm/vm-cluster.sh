@@ -45,5 +45,6 @@ need_qemu qemu-system-x86
 for system in $VMSYSTEMS; do "$here/machine-image.sh" "$system"; done
 VMDIR=$(mktemp -d)
 trap 'rm -rf "$VMDIR"' EXIT
-export VMDIR PATH=$here:$PATH
+VMIMAGES=$("$here/box-cache.sh")
+export VMDIR VMIMAGES PATH=$here:$PATH
 timeout --foreground -s KILL "$limit" unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$@"
