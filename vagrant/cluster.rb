@@ -28,8 +28,8 @@ module Skiff
       network = text("SKIFF_NETWORK", "192.168.58", /\A\d{1,3}(\.\d{1,3}){2}\z/, "three octets, such as 192.168.58")
       @nodes = (1..number("SKIFF_SERVERS", 1, 1..7)).map { |n| Node.new("server-#{n}", "server", "#{network}.#{10 + n}") } +
                (1..number("SKIFF_WORKERS", 2, 0..200)).map { |n| Node.new("worker-#{n}", "agent", "#{network}.#{20 + n}") }
-      @box = Box.new(@env["SKIFF_BOX"], @env["SKIFF_BOX_URL"])
-      @builder_box = Box.new(@env["SKIFF_BUILDER_BOX"], @env["SKIFF_BUILDER_BOX_URL"])
+      @box = Box.new(@env["SKIFF_BOX"], @env["SKIFF_BOX_URL"], { libvirt: "debian/bookworm64", virtualbox: "bento/debian-12" })
+      @builder_box = Box.new(@env["SKIFF_BUILDER_BOX"], @env["SKIFF_BUILDER_BOX_URL"], { libvirt: "debian/trixie64", virtualbox: "bento/debian-13" })
       @memory = number("SKIFF_MEMORY", 1536, 512..1_048_576)
       @cpus = number("SKIFF_CPUS", 2, 1..256)
       @builder_memory = number("SKIFF_BUILDER_MEMORY", 8192, 2048..1_048_576)
