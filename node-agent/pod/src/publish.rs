@@ -51,7 +51,7 @@ const REPLACEMENT_DEBOUNCE: Duration = Duration::from_secs(1);
 
 impl DesiredStatus {
     /// Returns the images that the pod's spec names.
-    fn images(&self) -> Vec<String> {
+    fn images(&self) -> impl Iterator<Item = &String> {
         let spec = self.status.as_ref().and_then(|(pod, _)| pod.spec.as_ref());
         spec.into_iter()
             .flat_map(|spec| {
@@ -59,8 +59,7 @@ impl DesiredStatus {
                     .iter()
                     .chain(spec.init_containers.iter().flatten())
             })
-            .filter_map(|container| container.image.clone())
-            .collect()
+            .filter_map(|container| container.image.as_ref())
     }
 
     /// Returns whether the pod is starting without any error.
@@ -92,7 +91,7 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
         // As JSON text, which takes a tenth of the memory of its tree.
         let mut sent: Option<Box<str>> = None;
         let mut overruled = None;
-        let mut images = Vec::new();
+        let mut images: Vec<String> = Vec::new();
         let mut backoff = retry::backoff(Duration::from_secs(10));
         while receiver.changed().await.is_ok() {
             loop {
@@ -104,9 +103,12 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                     })
                     .await;
                 }
-                let before = std::mem::replace(&mut images, receiver.borrow().images());
-                if !before.is_empty() && before != images {
-                    tokio::time::sleep(REPLACEMENT_DEBOUNCE).await;
+                if receiver.borrow().images().ne(&images) {
+                    let before =
+                        std::mem::replace(&mut images, receiver.borrow().images().cloned().collect());
+                    if !before.is_empty() {
+                        tokio::time::sleep(REPLACEMENT_DEBOUNCE).await;
+                    }
                 }
                 let wanted = receiver.borrow_and_update().clone();
                 let Some((pod, status)) = wanted.status else { break };

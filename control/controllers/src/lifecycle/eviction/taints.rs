@@ -47,7 +47,7 @@ impl Timer {
         let periods = periods(node, pod);
         let due = match running {
             Some(timer) if timer.periods == periods => timer.due,
-            _ => Instant::now() + time_until_eviction(node, pod, now)?,
+            _ => Instant::now() + time_until_eviction(&periods, now)?,
         };
         Some(Self { periods, due })
     }
@@ -65,11 +65,11 @@ fn periods(node: &Node, pod: &Pod) -> Vec<Period> {
 }
 
 /// Returns the time until a pod is evicted: zero if it is due, `None` if no taint evicts it.
-fn time_until_eviction(node: &Node, pod: &Pod, now: Timestamp) -> Option<Duration> {
+fn time_until_eviction(periods: &[Period], now: Timestamp) -> Option<Duration> {
     // A start in the future is from a clock that was ahead.
-    let left = periods(node, pod)
-        .into_iter()
-        .map(|(since, length)| length - now.duration_since(since.unwrap_or(now).min(now)));
+    let left = periods
+        .iter()
+        .map(|&(since, length)| length - now.duration_since(since.unwrap_or(now).min(now)));
     // An overdue eviction is negative, which a `Duration` cannot hold.
     left.min()
         .map(|left| Duration::try_from(left).unwrap_or_default())
@@ -126,7 +126,8 @@ mod tests {
         let tolerated =
             |seconds: Value| json!({"key": "k", "operator": "Exists", "tolerationSeconds": seconds});
         let stay = |taints: &Value, tolerations: Value, now| {
-            time_until_eviction(&node(taints.clone()), &pod(tolerations), at(now)).map(|left| left.as_secs())
+            time_until_eviction(&periods(&node(taints.clone()), &pod(tolerations)), at(now))
+                .map(|left| left.as_secs())
         };
         assert_eq!(stay(&json!([]), json!([]), 10), None);
         assert_eq!(stay(&taint, json!([]), 10), Some(0));
@@ -139,7 +140,7 @@ mod tests {
             json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": at(99).to_string()});
         late.status = serde_json::from_value(json!({"conditions": [bound]})).unwrap();
         assert_eq!(
-            time_until_eviction(&node(taint.clone()), &late, at(99)),
+            time_until_eviction(&periods(&node(taint.clone()), &late), at(99)),
             Some(Duration::from_secs(30))
         );
         assert_eq!(stay(&taint, both.clone(), 99), Some(0));
