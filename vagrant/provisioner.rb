@@ -128,15 +128,18 @@ module Skiff
 
     # Returns NAME=VALUE for what a build takes from git, which the uploaded source lacks.
     def build_variables
-      { "SKIFF_COMMIT" => %w[rev-parse HEAD], "DEBFULLNAME" => %w[config user.name], "DEBEMAIL" => %w[config user.email] }.filter_map do |name, query|
-        value = ENV.fetch(name) { git(query) }
-        "#{name}=#{value}" unless value.empty?
-      end
+      from_git = {
+        "SKIFF_COMMIT" => git(%w[rev-parse HEAD]),
+        # ./package refuses a variable that is not valid, and git accepts any text.
+        "DEBFULLNAME" => git(%w[config user.name])[/\A[^[:cntrl:]<>]+\z/],
+        "DEBEMAIL" => git(%w[config user.email])[/\A[^[:cntrl:] <>]+@[^[:cntrl:] <>]+\z/],
+      }
+      from_git.merge(ENV.slice(*from_git.keys)).filter_map { |name, value| "#{name}=#{value}" unless value.to_s.empty? }
     end
 
     def git(arguments)
       output, _, status = Open3.capture3("git", "-C", __dir__, *arguments)
-      status.success? ? output.chomp : ""
+      status.success? ? output.force_encoding(Encoding::UTF_8).scrub.chomp : ""
     rescue Errno::ENOENT
       ""
     end
