@@ -39,11 +39,18 @@ const DEADLINE: &str = "40";
 
 fn all() -> Vec<Test> {
     [
-        pods::TESTS,
+        pods::lifecycle::TESTS,
+        pods::streams::TESTS,
+        pods::isolation::TESTS,
+        pods::resources::TESTS,
         spawner::TESTS,
         oci::TESTS,
         commands::TESTS,
-        attributes::TESTS,
+        attributes::process::TESTS,
+        attributes::namespaces::TESTS,
+        attributes::devices::TESTS,
+        attributes::hooks::TESTS,
+        attributes::refusals::TESTS,
         mounts::TESTS,
         crashes::TESTS,
         hostile::TESTS,
