@@ -10,12 +10,18 @@ use skiff_runtime::apparmor::{self, DEFAULT_NAME};
 use crate::context::Context;
 
 const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
+/// The package's profile for skiff itself. Naming it would get around Pod Security, which forbids only `Unconfined`.
+const OWN_PROFILE: &str = "skiff";
 
 /// Why a `Localhost` profile cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("AppArmor profile {0:?} is not loaded on this node")]
     NotLoaded(String),
+    #[error(
+        "AppArmor profile {OWN_PROFILE:?} is skiff's own and confines nothing; ask for type Unconfined instead"
+    )]
+    Own,
     #[error("cannot enter AppArmor profile {name:?}")]
     Enter { name: String, source: io::Error },
 }
@@ -99,6 +105,9 @@ pub(super) fn profile<'a>(
 fn localhost(name: &str) -> Result<&str, Error> {
     // containerd also takes the annotation's form in the field.
     let name = name.strip_prefix("localhost/").unwrap_or(name);
+    if name == OWN_PROFILE {
+        return Err(Error::Own);
+    }
     match apparmor::check(name) {
         Ok(()) => Ok(name),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::NotLoaded(name.to_owned())),
@@ -173,6 +182,13 @@ mod tests {
     fn a_missing_localhost_profile_is_an_error() {
         for name in ["skiff-test-missing", "localhost/unconfined", ""] {
             assert!(localhost(name).is_err(), "{name:?}");
+        }
+    }
+
+    #[test]
+    fn skiffs_own_profile_is_refused() {
+        for name in ["skiff", "localhost/skiff"] {
+            assert!(matches!(localhost(name), Err(Error::Own)));
         }
     }
 }
