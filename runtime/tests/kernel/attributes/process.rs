@@ -163,7 +163,10 @@ fn set_user_id(world: &World) -> Outcome {
         v["process"]["user"] = json!({"uid": 1000, "gid": 1000});
         v["process"]["noNewPrivileges"] = false.into();
         let mounts = v["mounts"].as_array_mut().expect("a list");
-        mounts.push(json!({"destination": "/tmp", "type": "bind", "source": directory, "options": ["bind"]}));
+        // Debian 13 mounts /tmp with nosuid.
+        mounts.push(
+            json!({"destination": "/tmp", "type": "bind", "source": directory, "options": ["bind", "suid"]}),
+        );
     })?;
     let done = output(&mut world.oci(&["run", "--bundle", &path, "a"]))?;
     let text = String::from_utf8_lossy(&done.stderr);
