@@ -20,9 +20,10 @@ use crate::{
 
 /// Matches skiff's log records, fatal errors and panics. Debug records, an audit log on standard output and the further lines of a
 /// record may hold secrets.
-const ALLOWED: &str = r"^(?:[0-9T:.-]+Z +(?:INFO|WARN|ERROR) (?:.*: )?(?:skiff|raft)[a-z0-9_:]*: |skiff: |thread '.* panicked at )";
-/// The agent logs the output of a lifecycle hook after these words.
-const HOOK_FAILED: &str = " hook failed";
+const ALLOWED: &str = r"^(?:[0-9T:.-]+Z +(?:INFO|WARN|ERROR) (?:.*: )?(?:skiff|raft)[a-z0-9_:]*: |skiff: |thread '.* (?:panicked at |has overflowed its stack$)|fatal runtime error: |memory allocation of [0-9]+ bytes failed$)";
+/// The rest of a line may quote an object or a program's output: after these words, and after the status of an API error.
+const LAST_WORDS: &str =
+    r" hook failed|webhook failed and is ignored|or decoded|can't be decoded| \([45][0-9]{2}\):|ApiError:";
 
 pub(super) fn collect(paths: &Paths, bundle: &mut Bundle) {
     for name in ROLES
@@ -85,11 +86,10 @@ fn read(input: impl Read) -> io::Result<String> {
 
 fn filter<'a>(lines: impl Iterator<Item = &'a str>) -> String {
     static COMPILED: LazyLock<Regex> = LazyLock::new(|| Regex::new(ALLOWED).expect("the pattern is valid"));
+    static END: LazyLock<Regex> = LazyLock::new(|| Regex::new(LAST_WORDS).expect("the pattern is valid"));
     let mut kept = String::new();
     for line in lines.filter(|line| COMPILED.is_match(line)) {
-        let end = line
-            .find(HOOK_FAILED)
-            .map_or(line.len(), |at| at + HOOK_FAILED.len());
+        let end = END.find(line).map_or(line.len(), |words| words.end());
         kept.push_str(&redact::text(&line[..end]));
         kept.push('\n');
     }
@@ -120,5 +120,18 @@ mod tests {
         let text = format!("skiff: first\n{}\nskiff: last\n", "x".repeat(MAX_FILE_BYTES));
         std::fs::write(file.path(), text).unwrap();
         assert_eq!(tail(file.path()).unwrap(), "skiff: last\n");
+    }
+
+    #[test]
+    fn an_api_error_keeps_its_status_and_loses_its_message() {
+        let start = r#"2026-01-01T00:00:00.1Z  WARN skiff_controllers::runner: reconcile failed error="create pods a/b: Invalid (422):"#;
+        let line = format!("{start} denied request: hunter2\" failures=1");
+        assert_eq!(filter(line.lines()), format!("{start}\n"));
+    }
+
+    #[test]
+    fn the_reasons_for_a_crash_are_kept() {
+        let log = "thread 'main' (7) has overflowed its stack\nfatal runtime error: stack overflow, aborting\nmemory allocation of 8 bytes failed\n";
+        assert_eq!(filter(log.lines()), log);
     }
 }

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json};
 
-use super::{server, status};
+use super::{install::systemd, server, status};
 use crate::{
     cluster::FixedSettings,
     output::{self, say},
@@ -86,7 +86,15 @@ fn host(paths: &Paths) -> Value {
         "cluster": FixedSettings::read(&paths.data).ok().flatten(),
         "processes": status::running(paths),
         "services": status::services(paths),
+        "serviceExits": service_exits(paths),
     })
+}
+
+/// Returns how each service last ended. An OOM kill leaves no line in skiff's own log.
+fn service_exits(paths: &Paths) -> Value {
+    let show = |unit| systemd::systemctl(&["show", "--property=Result,ExecMainStatus,NRestarts", unit]);
+    let units = systemd::installed(paths).into_iter();
+    units.map(|unit| (unit, show(unit).ok())).collect()
 }
 
 fn pack(out: impl std::io::Write, files: &[(String, String)]) -> std::io::Result<()> {

@@ -15,7 +15,8 @@ const PATTERNS: [&str; 7] = [
     r"(://)[^/ ]+@",
     r#"(://[^ ?"]+\?)[^ "]+"#,
     r"((?:Bearer|Basic) )[^ ]+",
-    r#"(?i)((?:password|token|secret|access_key)=)(?:"[^"]*"|[^ ]+)"#,
+    // Assignments, JSON and YAML. The log escapes the quotes in a field.
+    r#"(?i)((?:password|token|secret|access_key)(?:=|\\?": ?)|password: )(?:\\".*\\"|"(?:\\.|[^"\\])*"|[^ ]+)"#,
 ];
 
 /// Replaces everything that has the form of a credential.
@@ -40,6 +41,10 @@ mod tests {
             "http://me:%@proxy.test",
             "https://a.test/b?sig=%",
             "Bearer %",
+            r#"error="DB_PASSWORD=\"a %\"""#,
+            r#"{\"password\":\"a %\"}"#,
+            r#"{"token": "a\" %"}"#,
+            "password: %",
             "DB_PASSWORD=\"a %\"",
         ] {
             assert!(
