@@ -46,6 +46,7 @@ pub const IN_RUN: &[&str] = &[
     "monitor.json",
     "notify.sock",
     run_dir::OWNER,
+    backup::LEDGER_FILE,
     crate::local_server::FILE,
     "server.foreground.json",
     "server.json",

@@ -38,8 +38,10 @@ impl Destination {
                 .and_then(|()| AtomicFile::new(&dir.join(name)).private().write_with(fill))
                 .with_context(|| format!("write to {dir:?}")),
             Self::S3 { remote, staging } => {
-                let file = require_space(staging, bytes)
-                    .and_then(|()| tempfile::tempfile_in(staging))
+                let stage = |dir: &Path| require_space(dir, bytes).and_then(|()| tempfile::tempfile_in(dir));
+                // The backup is encrypted, so it may leave a full data disk.
+                let file = stage(staging)
+                    .or_else(|error| stage(&std::env::temp_dir()).map_err(|_| error))
                     .and_then(|mut file| fill(&mut file).map(|()| file))
                     .with_context(|| format!("write to {staging:?}"))?;
                 Ok(remote.put(name, file)?)

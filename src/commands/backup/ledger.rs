@@ -1,6 +1,11 @@
 //! The record of the scheduled backups that this server wrote. Only names in it are pruned, in its order and not by the clock.
 
-use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _};
+use std::{
+    fs::DirBuilder,
+    io::{self, ErrorKind},
+    os::unix::fs::DirBuilderExt as _,
+    path::Path,
+};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -12,7 +17,8 @@ use crate::{
     store_origin::{self, Origin},
 };
 
-const FILE: &str = "scheduled-backups.json";
+/// The record's name in `scheduled-backups`, and in the run directory while the data disk is full.
+pub const FILE: &str = "scheduled-backups.json";
 const FORMAT: Format = Format {
     version: 1,
     remedy: "delete it",
@@ -50,10 +56,8 @@ impl BackupStatus {
 impl Ledger {
     /// Returns an empty record in place of one that is unreadable or another store's.
     fn load(paths: &Paths) -> Self {
-        let found = FORMAT
-            .read::<Self>(&paths.scheduled_backups().join(FILE))
-            .ok()
-            .flatten();
+        let found = [&paths.run, &paths.scheduled_backups()]
+            .map(|dir| FORMAT.read::<Self>(&dir.join(FILE)).ok().flatten());
         let is_valid = |ledger: &Self| {
             ledger.origin == store_origin::current(paths)
                 && ledger
@@ -62,7 +66,7 @@ impl Ledger {
                     .chain(&ledger.obsolete)
                     .all(|name| is_name(name))
         };
-        found.filter(is_valid).unwrap_or_default()
+        found.into_iter().flatten().find(is_valid).unwrap_or_default()
     }
 
     /// Returns the record of this destination. The backups in an earlier one are forgotten, and so stay.
@@ -81,14 +85,27 @@ impl Ledger {
         }
     }
 
+    /// Saves the record in the data directory, or else in the run directory: a full disk must not stop backups to another one.
     pub fn save(&self, paths: &Paths) -> io::Result<()> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(paths.scheduled_backups())?;
-        AtomicFile::new(&paths.scheduled_backups().join(FILE))
-            .private()
-            .write(FORMAT.encode(self))
+        let write = |dir: &Path| {
+            AtomicFile::new(&dir.join(FILE))
+                .private()
+                .write(FORMAT.encode(self))
+        };
+        let dir = paths.scheduled_backups();
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        match made.and_then(|()| write(&dir)) {
+            Ok(()) => skiff_sys::tree::remove(paths.run.join(FILE)),
+            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                write(&paths.run)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Follows a `chown` or relabelling of the open store, which cannot be a copy. Returns whether there was one.
+    pub fn refresh_origin(&mut self, paths: &Paths) -> bool {
+        std::mem::replace(&mut self.origin, store_origin::current(paths)) != self.origin
     }
 
     /// Records an attempt, and returns the name for its backup. The name is unique, also in a destination that servers share.

@@ -24,7 +24,7 @@ use skiff_control::{
 };
 
 pub use self::{
-    ledger::{BackupStatus, is_scheduled_file},
+    ledger::{BackupStatus, FILE as LEDGER_FILE, is_scheduled_file},
     schedule::Schedule,
 };
 use super::{reset, server, snapshot as snapshots};

@@ -127,16 +127,17 @@ impl Schedule {
                 ledger.status.last_success,
                 Timestamp::now(),
             );
+            let has_changed = ledger.refresh_origin(&self.paths) || pause.is_zero();
             if pause.is_zero() {
                 if let Err(error) = self.take(store, pki, &mut ledger) {
                     let error = error_chain(&error);
                     tracing::warn!(%error, "scheduled backup failed");
                     ledger.status.error = Some(error);
                 }
-                if let Err(error) = ledger.save(&self.paths) {
-                    tracing::warn!(%error, "failed to record the outcome of a backup");
-                }
                 pause = self.interval;
+            }
+            if has_changed && let Err(error) = ledger.save(&self.paths) {
+                tracing::warn!(%error, "failed to record the outcome of a backup");
             }
             publish(&ledger);
             std::thread::sleep(pause.min(CHECK_INTERVAL));

@@ -17,7 +17,9 @@ use crate::{has, pods::wait_failed, same};
 
 skiff_tests::cases! {
     own: a_full_disk_refuses_writes_and_loses_nothing;
-    ordinary: a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted;
+    ordinary:
+        backups_to_another_disk_outlast_a_full_disk_and_a_chown,
+        a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted;
 }
 
 /// More writes than fit, but bounded: the test fails if the disk never fills up.
@@ -178,5 +180,42 @@ fn a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted(user: User) -> Result<
         is_ready(&ns.get("bystander")?),
         "a pod that uses no disk was evicted"
     );
+    Ok(())
+}
+
+fn backups_to_another_disk_outlast_a_full_disk_and_a_chown(user: User) -> Result<()> {
+    need_root()?;
+    let cluster = Cluster::new(user)?;
+    let small = SmallDisk::mount(&cluster, user)?;
+    let dir = tempfile::tempdir_in("/tmp")?;
+    user.own(dir.path())?;
+    cluster
+        .up(format!(
+            "--backup-interval 1s --backup-keep 1 --backup-dir {}",
+            dir.path().display()
+        ))
+        .ok()?;
+    let next_backup = || {
+        let since = jiff::Timestamp::now();
+        eventually("a backup that replaces the last", || {
+            let status: serde_json::Value = serde_json::from_str(&cluster.skiff("status -o json").ok()?)?;
+            let last: jiff::Timestamp = status["backup"]["lastSuccess"]
+                .as_str()
+                .context("no backup")?
+                .parse()?;
+            ensure!(last > since && dir.path().read_dir()?.count() == 1, "{status}");
+            Ok(())
+        })
+    };
+    next_backup()?;
+    small.disk.fill()?;
+    next_backup()?;
+    small.disk.clear()?;
+    run(Command::new("chown")
+        .args(["--reference=.", "FORMAT"])
+        .current_dir(cluster.data_dir().join("store")))?
+    .ok()?;
+    next_backup()?;
+    cluster.down().ok()?;
     Ok(())
 }
