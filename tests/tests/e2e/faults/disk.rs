@@ -29,6 +29,7 @@ const MAX_WRITES: usize = 2000;
 /// that start meanwhile have it in their mount namespaces too, and must not be taken for this one.
 struct SmallDisk<'a> {
     cluster: &'a Cluster,
+    run: Option<Disk>,
     disk: Disk,
     _dir: TempDir,
 }
@@ -38,6 +39,7 @@ impl<'a> SmallDisk<'a> {
         let dir = tempfile::Builder::new().prefix("disk-").tempdir_in("/tmp")?;
         let small = Self {
             cluster,
+            run: None,
             disk: Disk::mount(dir.path(), DiskKind::Memory, 96)?,
             _dir: dir,
         };
@@ -47,6 +49,15 @@ impl<'a> SmallDisk<'a> {
         std::fs::remove_dir(state)?;
         std::os::unix::fs::symlink(small.disk.path(), state)?;
         Ok(small)
+    }
+
+    /// Gives the run directory a file system of its own, as `/run` is.
+    fn without_run_dir(mut self, user: User) -> Result<Self> {
+        let dir = self.disk.path().join("run");
+        std::fs::create_dir(&dir)?;
+        self.run = Some(Disk::mount(&dir, DiskKind::Memory, 8)?);
+        user.own(&dir)?;
+        Ok(self)
     }
 }
 
@@ -186,7 +197,7 @@ fn a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted(user: User) -> Result<
 fn backups_to_another_disk_outlast_a_full_disk_and_a_chown(user: User) -> Result<()> {
     need_root()?;
     let cluster = Cluster::new(user)?;
-    let small = SmallDisk::mount(&cluster, user)?;
+    let small = SmallDisk::mount(&cluster, user)?.without_run_dir(user)?;
     let dir = tempfile::tempdir_in("/tmp")?;
     user.own(dir.path())?;
     cluster
