@@ -171,12 +171,23 @@ fn nested_cgroups(world: &World) -> Outcome {
         return Ok(Some(reason));
     }
     let group = format!("/skiff-test-{}", std::process::id());
-    for (id, group) in [("a", group.clone()), ("b", format!("{group}/b"))] {
+    let run = |id: &str, group: &str| {
         let path = bundle(world, &["sleep", "1000"], |v| {
             v["linux"]["cgroupsPath"] = group.into();
         })?;
-        detached(&mut world.oci(&["run", "--detach", "--bundle", &path, id]))?;
+        detached(&mut world.oci(&["run", "--detach", "--bundle", &path, id]))
+    };
+    run("a", &group)?;
+    if skiff_runtime::cgroups_available().version == skiff_runtime::Version::V2 {
+        // Only a cgroup without processes passes controllers on, so the first process moves to a leaf, as systemd does.
+        let leaf = format!("/sys/fs/cgroup{group}/init");
+        fs::create_dir(&leaf)?;
+        fs::write(
+            format!("{leaf}/cgroup.procs"),
+            state(world, "a")?["pid"].to_string(),
+        )?;
     }
+    run("b", &format!("{group}/b"))?;
     let done = output(&mut world.oci(&["delete", "--force", "a"]))?;
     let text = String::from_utf8_lossy(&done.stderr).into_owned();
     let other = state(world, "b")?["status"].clone();

@@ -18,34 +18,34 @@ pub const TESTS: &[Test] = &[
     ("pod_cgroups_work_in_the_unified_hierarchy", unified),
 ];
 
+/// Sums the private anonymous memory of all mappings. `Private_Dirty` alone counts the code of a program in a tmpfs too.
+fn private_kib(smaps: &str) -> u64 {
+    let values = |name: &'static str| {
+        smaps.lines().filter_map(move |line| {
+            line.strip_prefix(name)?
+                .split_whitespace()
+                .next()?
+                .parse::<u64>()
+                .ok()
+        })
+    };
+    values("Private_Dirty:")
+        .zip(values("Anonymous:"))
+        .map(|(dirty, anonymous)| dirty.min(anonymous))
+        .sum()
+}
+
 fn small(world: &World) -> Outcome {
     let (_spawner, pod) = start(world)?;
     pod.create(&world.shell("a", "exec sleep 1000"))?;
     pod.start("a")?;
-    let read = || fs::read_to_string(format!("/proc/{}/smaps_rollup", pod.pid())).unwrap_or_default();
-    let of = |rollup: &str, name: &str| -> u64 {
-        rollup
-            .lines()
-            .find_map(|l| l.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
-            .unwrap_or(0)
-    };
+    let smaps = || fs::read_to_string(format!("/proc/{}/smaps", pod.pid()));
     // Memory is released after an idle period. Code is shared with the agent and all other supervisors, so a pod costs
     // only its private memory.
-    let mut last = String::new();
-    let given_back = eventually("memory is given back", || {
-        last = read();
-        (of(&last, "Private_Dirty:") < 400).then_some(())
-    });
-    println!(
-        "supervisor: PSS {} kB, private {} kB, RSS {} kB",
-        of(&last, "Pss:"),
-        of(&last, "Private_Dirty:"),
-        of(&last, "Rss:")
-    );
-    if given_back.is_err() {
-        println!("{}", fs::read_to_string(format!("/proc/{}/smaps", pod.pid()))?);
-    }
-    given_back?;
+    eventually("memory is given back", || {
+        (1..400).contains(&private_kib(&smaps().ok()?)).then_some(())
+    })
+    .with_context(|| smaps().unwrap_or_default())?;
     // It still works.
     ensure!(pod.list()?.len() == 1);
     let open = fs::read_dir(format!("/proc/{}/fd", pod.pid()))?.count();
