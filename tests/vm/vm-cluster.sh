@@ -27,7 +27,7 @@ if [ -n "${VMDIR:-}" ]; then
 fi
 
 export VMSYSTEMS=${VMSYSTEMS:-12-amd64 13-amd64 13-amd64} VMMEMORY=1536
-limit=7200
+limit=14400
 while getopts g:m:t: option; do
     case $option in
         g) VMSYSTEMS=$OPTARG ;;

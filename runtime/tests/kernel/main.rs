@@ -34,7 +34,7 @@ use world::World;
 type Outcome = anyhow::Result<Option<String>>;
 type Test = (&'static str, fn(&World) -> Outcome);
 
-/// Seconds after which a test has failed.
+/// Seconds after which a test has failed. An emulated guest needs more, and sets `SKIFF_TEST_DEADLINE`.
 const DEADLINE: &str = "40";
 
 fn all() -> Vec<Test> {
@@ -109,6 +109,7 @@ fn run(args: &[OsString]) -> ExitCode {
     fs::set_permissions(shared.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("chmod");
     let mark = format!("skiff-test-{}", std::process::id());
     let before = leftovers(&mark);
+    let deadline = std::env::var("SKIFF_TEST_DEADLINE").unwrap_or_else(|_| DEADLINE.into());
     let (mut passed, mut skipped, mut failed) = (0, 0, Vec::new());
     for (mode, _) in runs {
         let as_other = mode == "rootless" && root;
@@ -132,13 +133,13 @@ fn run(args: &[OsString]) -> ExitCode {
             let mut command = if as_other {
                 let mut command = Command::new("timeout");
                 command
-                    .args(["--kill-after=1", DEADLINE, "setpriv"])
+                    .args(["--kill-after=1", &deadline, "setpriv"])
                     .args(["--reuid", &user, "--regid", &user, "--init-groups"])
                     .arg(&copy);
                 command
             } else {
                 let mut command = Command::new("timeout");
-                command.args(["--kill-after=1", DEADLINE]).arg(&copy);
+                command.args(["--kill-after=1", &deadline]).arg(&copy);
                 command
             };
             // Files, not pipes: a process that a failed test leaves behind would keep a pipe open.
