@@ -6,6 +6,7 @@
 //! `cargo test --workspace --test kernel -- [WORDS IN THE NAME] [--root-only|--rootless-only]`
 
 mod attributes;
+mod cgroups;
 mod commands;
 mod crashes;
 mod hostile;
@@ -56,6 +57,7 @@ fn all() -> Vec<Test> {
         hostile::TESTS,
         keyrings::TESTS,
         peers::TESTS,
+        cgroups::TESTS,
         propagation::TESTS,
     ]
     .concat()
@@ -130,18 +132,12 @@ fn run(args: &[OsString]) -> ExitCode {
             .filter(|(name, _)| words.iter().all(|w| name.contains(w)))
         {
             let started = Instant::now();
-            let mut command = if as_other {
-                let mut command = Command::new("timeout");
-                command
-                    .args(["--kill-after=1", &deadline, "setpriv"])
-                    .args(["--reuid", &user, "--regid", &user, "--init-groups"])
-                    .arg(&copy);
-                command
-            } else {
-                let mut command = Command::new("timeout");
-                command.args(["--kill-after=1", &deadline]).arg(&copy);
-                command
-            };
+            let mut command = Command::new("timeout");
+            command.args(["--kill-after=1", &deadline]);
+            if as_other {
+                command.args(["setpriv", "--reuid", &user, "--regid", &user, "--init-groups"]);
+            }
+            command.arg(&copy);
             // Files, not pipes: a process that a failed test leaves behind would keep a pipe open.
             let said = shared.path().join("said");
             let file = fs::File::create(&said).expect("a file for what the test says");
