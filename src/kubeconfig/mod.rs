@@ -335,14 +335,8 @@ impl Updater {
 /// Ignores the failure to renew the kubeconfig at `path` if the disk is full and an earlier one is there. The cluster must start
 /// then: only through it can the pod or volume that filled the disk be deleted.
 pub fn keep_old_on_full_disk(renewed: Result<()>, path: &std::path::Path) -> Result<()> {
-    use std::io::{
-        self,
-        ErrorKind::{QuotaExceeded, StorageFull},
-    };
-
     renewed.or_else(|error| {
-        let cause = error.root_cause().downcast_ref::<io::Error>();
-        if path.exists() && cause.is_some_and(|cause| matches!(cause.kind(), StorageFull | QuotaExceeded)) {
+        if path.exists() && skiff_error_chain::is_disk_full(&*error) {
             tracing::warn!(?path, "the disk is full; keeping the previous kubeconfig");
             return Ok(());
         }

@@ -1,11 +1,18 @@
-//! Prints an error with its causes. Our errors do not repeat their source, so the code that handles one calls [`chain`].
+//! Prints and inspects the causes of an error. Our errors do not repeat their source, so the code that handles one calls [`chain`].
 
-use std::error::Error;
+use std::{error::Error, io};
 
 /// Returns `error` and its causes in one line, outermost first, for a log line, an event or a condition.
 pub fn chain(error: &dyn Error) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+/// Returns whether `error` or one of its causes says that the disk or the user's quota is full.
+pub fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |&error| error.source())
+        .filter_map(|cause| cause.downcast_ref().map(io::Error::kind))
+        .any(|kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
 }
 
 #[cfg(test)]
@@ -15,7 +22,7 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Step(&'static str, Option<Box<Step>>);
+    struct Step(&'static str, Option<Box<dyn Error>>);
 
     impl fmt::Display for Step {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -25,7 +32,7 @@ mod tests {
 
     impl Error for Step {
         fn source(&self) -> Option<&(dyn Error + 'static)> {
-            self.1.as_deref().map(|source| source as _)
+            self.1.as_deref()
         }
     }
 
@@ -35,5 +42,13 @@ mod tests {
         assert_eq!(chain(&root), "disk full");
         let error = Step("save", Some(Box::new(Step("write", Some(Box::new(root))))));
         assert_eq!(chain(&error), "save: write: disk full");
+    }
+
+    #[test]
+    fn a_full_disk_is_found_among_the_causes() {
+        let caused_by = |kind: io::ErrorKind| Step("save", Some(Box::new(io::Error::from(kind))));
+        assert!(is_disk_full(&io::Error::from(io::ErrorKind::StorageFull)));
+        assert!(is_disk_full(&caused_by(io::ErrorKind::QuotaExceeded)));
+        assert!(!is_disk_full(&caused_by(io::ErrorKind::NotFound)));
     }
 }

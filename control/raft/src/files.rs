@@ -23,7 +23,7 @@ use rustix::{fs::FallocateFlags, io::Errno};
 use crate::{
     direct::Appender,
     freeing::{DeferredFreeFile, SpaceReclaimer},
-    reserve::{Reserve, is_full},
+    reserve::Reserve,
 };
 
 /// Opens a file for reading and writing, and creates it with mode 0600 if it is missing.
@@ -48,7 +48,8 @@ pub fn free_space(path: &Path) -> io::Result<u64> {
 
 /// Whether the error is a possibly temporary lack of space or file descriptors.
 pub(crate) fn is_shortage(error: &io::Error) -> bool {
-    is_full(error) || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+    skiff_error_chain::is_disk_full(error)
+        || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Counters and errors of the log's files. Tests also inject faults here.

@@ -14,6 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
+use skiff_error_chain::is_disk_full;
 use tokio::sync::watch;
 
 use crate::{files::open_private, roster::Members};
@@ -65,7 +66,7 @@ impl Reserve {
         }
         let file = self.file.lock();
         // Another process may take the released space first.
-        while is_full(&error) {
+        while is_disk_full(&error) {
             let left = file.metadata().map_or(0, |found| found.len());
             if left == 0 || file.set_len(left.saturating_sub(length + SLACK_BYTES)).is_err() {
                 break;
@@ -92,14 +93,6 @@ impl Reserve {
         }
         self.in_use.load(Ordering::Relaxed)
     }
-}
-
-/// Returns whether an error means that the disk or the user's quota is full.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    )
 }
 
 #[cfg(test)]

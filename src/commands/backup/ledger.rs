@@ -1,11 +1,6 @@
 //! The record of the scheduled backups that this server wrote. Only names in it are pruned, in its order and not by the clock.
 
-use std::{
-    fs::DirBuilder,
-    io::{self, ErrorKind},
-    os::unix::fs::DirBuilderExt as _,
-    path::Path,
-};
+use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -96,9 +91,7 @@ impl Ledger {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         match made.and_then(|()| write(&dir)) {
             Ok(()) => skiff_sys::tree::remove(paths.run.join(FILE)),
-            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                write(&paths.run)
-            }
+            Err(error) if skiff_error_chain::is_disk_full(&error) => write(&paths.run),
             Err(error) => Err(error),
         }
     }
