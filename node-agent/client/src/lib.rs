@@ -6,7 +6,6 @@ mod address;
 pub mod events;
 pub mod retry;
 mod servers;
-pub mod socket;
 pub mod tls;
 
 use std::{

@@ -4,7 +4,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -39,6 +39,8 @@ pub(crate) struct Peer {
     admitted_at: AtomicU64,
     /// Set by the first request that passes [`Self::check`].
     is_admitted: SetOnce<()>,
+    /// Set once the connection has switched protocols.
+    pub(crate) is_upgraded: AtomicBool,
 }
 
 /// No count of revocations is this high.
@@ -103,6 +105,11 @@ impl Peer {
         app.revoked(&self.certificate).await;
     }
 
+    /// Whether its certificate is a node's.
+    pub(crate) fn is_node(&self) -> bool {
+        self.certificate.node.is_some()
+    }
+
     /// Returns its member ID, if it is a member.
     pub(crate) fn member(&self, app: &App) -> Option<u64> {
         let user = self.user.as_ref().ok()?.as_ref()?;
@@ -119,6 +126,7 @@ impl Peer {
                 postdated_to: None,
                 admitted_at: AtomicU64::new(NEVER),
                 is_admitted: SetOnce::new(),
+                is_upgraded: AtomicBool::new(false),
             };
         };
         let user = skiff_auth::authn::from_certificate(leaf);
@@ -142,6 +150,7 @@ impl Peer {
             postdated_to: skiff_auth::authn::not_before(leaf).filter(|start| *start > meta::now()),
             admitted_at: AtomicU64::new(NEVER),
             is_admitted: SetOnce::new(),
+            is_upgraded: AtomicBool::new(false),
         }
     }
 }

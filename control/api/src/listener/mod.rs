@@ -1,6 +1,7 @@
 //! The listener: accepts connections, does the TLS handshake, and passes each HTTP request to the filters.
 
 mod anonymous;
+mod node_socket;
 pub(crate) mod shards;
 pub(crate) mod timeouts;
 
@@ -8,7 +9,7 @@ use std::{
     io,
     net::SocketAddr,
     os::fd::{AsFd as _, AsRawFd as _},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -23,6 +24,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::task::TaskTracker;
 
 use anonymous::{Anonymous, Slot};
+use node_socket::NodeSocket;
 use timeouts::{Activity, Hold};
 
 use crate::{
@@ -118,7 +120,12 @@ async fn connection(
     });
     let remote = Arc::new(remote);
     if remote.member(&app).is_none() {
-        return serve(tls, remote, Some(slot), app).await;
+        let stream: BoxStream = if remote.is_node() {
+            Box::new(NodeSocket::new(tls, remote.clone()))
+        } else {
+            tls
+        };
+        return serve(stream, remote, Some(slot), app).await;
     }
     // Tasks of the shared runtime read Raft's messages, which must not wait behind clients.
     let same = app.clone();
@@ -180,6 +187,9 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
         async move {
             // Boxed, or its memory would stay with the connection, which a watch keeps open for hours.
             let mut answer = Box::pin(filters::handle(app.clone(), request, &remote, &mut hold)).await;
+            if answer.status() == http::StatusCode::SWITCHING_PROTOCOLS {
+                remote.is_upgraded.store(true, Ordering::Relaxed);
+            }
             if let Some(relayed) = answer.extensions_mut().remove::<Relayed>() {
                 serve_relayed(relayed, remote, &app);
             }

@@ -23,7 +23,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tracing::warn;
 
 use super::Servers;
-use crate::socket;
 
 /// Tried in descending order when no port is requested, then any free port. Each cluster on a machine has its own port.
 const PORTS: std::ops::RangeInclusive<u16> = 6421..=6440;
@@ -109,7 +108,7 @@ pub(super) async fn forward(servers: Arc<Servers>, mut near: impl Duplex) {
         return;
     };
     let mut lost = servers.subscribe_loss(&server);
-    let Ok(mut far) = socket::settle(far, DEAD_PEER_TIMEOUT) else {
+    let Ok(mut far) = skiff_socket::settle(far, DEAD_PEER_TIMEOUT) else {
         return;
     };
     tokio::select! {

@@ -20,7 +20,7 @@ use skiff_netns_proxy::{
     netns::Namespace,
     remote::{self, Opener},
 };
-use skiff_node_client::socket::settle;
+use skiff_socket::settle;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},

@@ -9,7 +9,7 @@ mod dial;
 pub(crate) mod keys;
 mod predial;
 #[cfg(test)]
-#[path = "../../../client/src/socket/testing.rs"]
+#[path = "../../../../control/socket/src/testing.rs"]
 mod testing;
 mod tls;
 mod version;
@@ -33,8 +33,8 @@ use skiff_netns_proxy::{
     relay::{ByteCounts, MAX_CONNECT_TIME, abort},
     remote::{self, Opener},
 };
-use skiff_node_client::socket::{BufferedSocket, settle};
 use skiff_pod_network::{DualRange, PodNetwork, policy::Flow};
+use skiff_socket::{BufferedSocket, settle};
 use tokio::{
     io::AsyncReadExt as _,
     net::{TcpListener, TcpStream},

@@ -49,20 +49,26 @@ fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) ->
         }
         Ok(())
     };
-    let tunnels = || -> Result<usize> {
+    let logged = |text: &str| -> Result<usize> {
         let log = std::fs::read_to_string(server.home().join("server.log"))?;
-        Ok(log.matches("node connected").count())
+        Ok(log.matches(text).count())
     };
     all_paths_work()?;
 
     // Only one router, so that the other worker's end of the relayed stream stays open.
-    let before = tunnels()?;
+    let (connected, disconnected) = (logged("node connected")?, logged("node disconnected")?);
     two.link().lose_nat_mappings()?;
+    // Leaves unacknowledged data in the dead tunnel, which stops keepalive. The request itself may fail.
+    let _ = ns.kubectl("logs two --request-timeout=5s").ok();
     eventually("the worker to reconnect", || {
-        ensure!(tunnels()? > before);
+        ensure!(logged("node connected")? > connected);
         Ok(())
     })?;
     all_paths_work()?;
+    eventually("the server to close the dead tunnel", || {
+        ensure!(logged("node disconnected")? > disconnected);
+        Ok(())
+    })?;
     let restarts = "jsonpath={.items[*].status.containerStatuses[*].restartCount}";
     same(ns.kubectl(["get", "pods", "-o", restarts]).ok()?.trim(), "0 0 0")
 }

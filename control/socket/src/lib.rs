@@ -9,8 +9,7 @@ use std::{io, time::Duration};
 
 use tokio::net::TcpStream;
 
-pub use self::ahead::BufferedSocket;
-use self::dead_peer::DeadPeerDetector;
+pub use self::{ahead::BufferedSocket, dead_peer::DeadPeerDetector};
 
 /// Configures a connection to a host that may vanish without closing it. Keepalive or missing ACKs detect that after `gone_after`, which
 /// must be at least four seconds.

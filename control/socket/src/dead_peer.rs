@@ -17,7 +17,7 @@ use tokio::{
 
 /// Polls a socket for activity of its peer.
 #[derive(Debug)]
-pub(super) struct DeadPeerDetector {
+pub struct DeadPeerDetector {
     limit: Duration,
     checks: Interval,
     /// The count of received segments and the time, at the last check that found new segments or no ACK due.

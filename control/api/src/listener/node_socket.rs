@@ -1,0 +1,82 @@
+//! Ends a node's upgraded connection when the node stops acknowledging, as after its router has lost the NAT mapping.
+//!
+//! Keepalive does not run while data is in flight, and the kernel retransmits for 15 minutes. Other nodes would keep sending their pods'
+//! packets into the streams that the connection relays. Watches are not checked, because a large cluster has too many for a timer each.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use skiff_socket::DeadPeerDetector;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+};
+use tokio_rustls::server::TlsStream;
+
+use crate::filters::Peer;
+
+/// The agent gives its end up sooner, so this closes no connection that could have recovered.
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// A connection from a node.
+pub(super) struct NodeSocket {
+    tls: Box<TlsStream<TcpStream>>,
+    peer: Arc<Peer>,
+    detector: DeadPeerDetector,
+}
+
+impl NodeSocket {
+    pub(super) fn new(tls: Box<TlsStream<TcpStream>>, peer: Arc<Peer>) -> Self {
+        let detector = DeadPeerDetector::new(DEAD_PEER_TIMEOUT);
+        Self { tls, peer, detector }
+    }
+}
+
+impl AsyncRead for NodeSocket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self { tls, peer, detector } = self.get_mut();
+        let read = Pin::new(&mut *tls).poll_read(cx, buffer);
+        if read.is_pending() && peer.is_upgraded.load(Ordering::Relaxed) {
+            ready!(detector.poll_gone(cx, tls.get_ref().0));
+            // Also fails the writes, which may be waiting for room.
+            let _ = socket2::SockRef::from(tls.get_ref().0).shutdown(std::net::Shutdown::Both);
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        read
+    }
+}
+
+impl AsyncWrite for NodeSocket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.tls).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.tls).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.tls.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_shutdown(cx)
+    }
+}
