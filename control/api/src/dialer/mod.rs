@@ -29,6 +29,7 @@ pub(crate) use answer::{AnswerError, Limit};
 use pool::Pool;
 pub(crate) use port_forward::Refusal;
 pub(crate) use resolve::Backend;
+pub(crate) use shares::Holder;
 use shares::Shares;
 pub(crate) use tls::Trust;
 
@@ -136,12 +137,12 @@ impl Dialer {
         }
     }
 
-    /// As [`Self::node`], for a pod of `namespace`.
+    /// As [`Self::node`], within `holder`'s share.
     ///
     /// # Errors
-    /// Also 429 when the namespace has used up its share of the node's tunnel.
-    pub(crate) async fn node_for(&self, node: &str, namespace: &str) -> Result<BoxStream, Status> {
-        let permit = self.shares.take(node, namespace)?;
+    /// Also 429 when the holder has used up its share of the node's tunnel.
+    pub(crate) async fn node_for(&self, node: &str, holder: &Holder) -> Result<BoxStream, Status> {
+        let permit = self.shares.take(node, holder)?;
         Ok(Box::new(holding(self.node(node).await?, permit)))
     }
 

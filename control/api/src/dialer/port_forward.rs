@@ -46,7 +46,9 @@ pub(super) async fn dial(
     prefers_ipv6: bool,
 ) -> Result<(DuplexStream, Refusal), Status> {
     let failed = |why: &dyn std::fmt::Display| super::unreachable(&format!("node \"{node}\""), why);
-    let stream = dialer.node_for(node, namespace).await?;
+    let stream = dialer
+        .node_for(node, &super::Holder::Namespace(namespace.to_owned()))
+        .await?;
     let address = if prefers_ipv6 { "IPv6" } else { "primary" };
     let url = format!("ws://node/portForward/{namespace}/{pod}?ports={port}&podIP={address}");
     let mut request = url.into_client_request().map_err(|e| failed(&e))?;

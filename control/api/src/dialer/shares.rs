@@ -1,4 +1,4 @@
-//! Limits the streams to the pods of one namespace on one node, so that they leave room in its tunnel for webhooks and other namespaces.
+//! Limits the streams that one namespace or one peer has in a node's tunnel, so that they leave room for webhooks and for each other.
 
 use std::{
     collections::HashMap,
@@ -10,26 +10,63 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::status::Status;
 
-const STREAMS_PER_SHARE: usize = 256;
+const STREAMS_PER_NAMESPACE: usize = 256;
+/// A peer needs one. The rest is for those that it has lost, and that are not closed yet.
+const STREAMS_PER_PEER: usize = 8;
 
-/// The shares in use, by node and namespace. Only its permits keep a share alive.
+/// The owner of a share.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Holder {
+    /// For streams to its pods.
+    Namespace(String),
+    /// Another node, for its packets.
+    Peer(String),
+}
+
+/// The shares in use, by node and holder. Only its permits keep a share alive.
 #[derive(Default)]
-pub(super) struct Shares(Mutex<HashMap<(String, String), Weak<Semaphore>>>);
+pub(super) struct Shares(Mutex<HashMap<(String, Holder), Weak<Semaphore>>>);
 
 impl Shares {
     /// Takes the place of one stream, or fails with 429.
-    pub(super) fn take(&self, node: &str, namespace: &str) -> Result<OwnedSemaphorePermit, Status> {
+    pub(super) fn take(&self, node: &str, holder: &Holder) -> Result<OwnedSemaphorePermit, Status> {
         let mut shares = self.0.lock();
-        let key = (node.to_owned(), namespace.to_owned());
+        let key = (node.to_owned(), holder.clone());
         let share = shares.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             shares.retain(|_, share| share.strong_count() > 0);
-            let share = Arc::new(Semaphore::new(STREAMS_PER_SHARE));
+            let share = Arc::new(Semaphore::new(match holder {
+                Holder::Namespace(_) => STREAMS_PER_NAMESPACE,
+                Holder::Peer(_) => STREAMS_PER_PEER,
+            }));
             shares.insert(key, Arc::downgrade(&share));
             share
         });
         share.try_acquire_owned().map_err(|_| {
-            let message = format!("too many streams to pods of namespace \"{namespace}\" on node \"{node}\"");
+            let message = match holder {
+                Holder::Namespace(namespace) => {
+                    format!("too many streams to pods of namespace \"{namespace}\" on node \"{node}\"")
+                }
+                Holder::Peer(peer) => format!("too many streams from node \"{peer}\" to node \"{node}\""),
+            };
             Status::new(429, "TooManyRequests", message).retry_after(1)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_uses_up_only_its_own_share_of_one_node() {
+        let (shares, peer) = (Shares::default(), Holder::Peer("a".into()));
+        let mut held: Vec<_> = std::iter::from_fn(|| shares.take("n1", &peer).ok()).collect();
+        assert_eq!(held.len(), STREAMS_PER_PEER);
+        assert!(shares.take("n2", &peer).is_ok());
+        for other in [Holder::Peer("b".into()), Holder::Namespace("a".into())] {
+            assert!(shares.take("n1", &other).is_ok());
+        }
+        held.pop();
+        assert!(shares.take("n1", &peer).is_ok());
     }
 }

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 use crate::{
     app::App,
-    dialer::unreachable,
+    dialer::{Holder, unreachable},
     members::Revocation,
     request::{Call, body::RequestBody},
     response::Body,
@@ -56,9 +56,14 @@ pub(super) async fn send(
     call: Call,
     path: &str,
 ) -> Result<Response<Body>, Status> {
-    let stream = match &*call.info.namespace {
-        "" => app.dialer.node(node).await?,
-        namespace => app.dialer.node_for(node, namespace).await?,
+    let stream = match (&*call.info.namespace, call.user.node()) {
+        ("", None) => app.dialer.node(node).await?,
+        ("", Some(peer)) => app.dialer.node_for(node, &Holder::Peer(peer.to_owned())).await?,
+        (namespace, _) => {
+            app.dialer
+                .node_for(node, &Holder::Namespace(namespace.to_owned()))
+                .await?
+        }
     };
     let peer = format!("node \"{node}\"");
     exchange(
