@@ -152,8 +152,8 @@ impl<'a> Parser<'a> {
                 "hosts" => block.hosts.push(self.hosts(zones, directive)?),
                 "forward" => block.forwards.extend(self.forward(zones, directive)?),
                 "rewrite" => block.rewrites.extend(self.rewrite(directive)?),
-                // Without them, the block would be open to every pod.
-                name @ ("acl" | "view") => return Err(Fault::Unsupported(name.to_owned())),
+                // Without them, the block would be open to every pod. A snippet may hold either.
+                name @ ("acl" | "view" | "import") => return Err(Fault::Unsupported(name.to_owned())),
                 // Nearly every example has these, and they change no answer.
                 "cache" | "errors" | "loadbalance" | "loop" | "reload" => {}
                 "kubernetes" if directive.words.contains(&self.cluster.domain.as_str()) => {}

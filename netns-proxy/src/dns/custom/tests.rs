@@ -207,8 +207,9 @@ fn what_is_ignored_is_reported_and_the_rest_applies() {
 
 #[test]
 fn malformed_or_oversized_text_is_refused_with_its_place() {
-    let cases: [(&str, &str); 11] = [
+    let cases: [(&str, &str); 12] = [
         ("a { acl { block } }", "acl"),
+        ("(guard) { acl { block } }\na { import guard }", "import"),
         ("\na {\nlog\n", "a.server, line 2: unmatched '{'"),
         ("a{\nlog\n}", "line 3: unmatched '}'"),
         ("a { log \" }", "unmatched"),
