@@ -34,10 +34,6 @@ const MAX_PAYLOAD: u16 = 1232;
 /// Longest chain of aliases inside the cluster.
 const MAX_ALIASES: usize = 8;
 
-/// Limits on concurrent upstream queries, in total and per client. Further ones get SERVFAIL at once.
-const MAX_UPSTREAM_QUERIES: usize = 1024;
-const MAX_UPSTREAM_QUERIES_PER_CLIENT: usize = 256;
-
 /// Limits on TCP connections, in total and per client, and their idle timeout. Further ones are closed at once.
 const MAX_CONNECTIONS: usize = 256;
 const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
@@ -48,7 +44,6 @@ pub(crate) struct Server {
     pub(super) custom: RwLock<Custom>,
     pub(super) nodes: RwLock<Hosts>,
     upstream: Upstream,
-    waiting: Arc<SlotLimiter>,
 }
 
 /// The result of a zone lookup.
@@ -75,12 +70,6 @@ impl Server {
             custom: RwLock::default(),
             nodes: RwLock::default(),
             upstream,
-            waiting: SlotLimiter::budgeted(
-                MAX_UPSTREAM_QUERIES,
-                MAX_UPSTREAM_QUERIES_PER_CLIENT,
-                Pool::Dns,
-                1,
-            ),
         }
     }
 
@@ -243,14 +232,10 @@ impl Server {
             name,
             stub,
         } = partial;
-        let found = match self.waiting.take(client) {
-            Some(_share) => {
-                self.upstream
-                    .resolve(&query, wants_proof(&answer), stub.as_deref())
-                    .await
-            }
-            None => None,
-        };
+        let found = self
+            .upstream
+            .resolve(client, &query, wants_proof(&answer), stub.as_deref())
+            .await;
         match found {
             Some(mut found) => {
                 restore_name(&mut found.answers, query.name(), &name);

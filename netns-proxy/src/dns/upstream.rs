@@ -28,13 +28,23 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::netns::Namespace;
+use crate::{budget::Pool, netns::Namespace, share::SlotLimiter};
+
+/// Limits on concurrent queries, in total and per client. Further ones get SERVFAIL at once.
+const MAX_QUERIES: usize = 1024;
+const MAX_QUERIES_PER_CLIENT: usize = 256;
 
 /// The timeouts for one server and for all of them: clients give up after five seconds.
 const SERVER_TIMEOUT: Duration = Duration::from_millis(1500);
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(4500);
 
-/// Cache entries; each is a few hundred bytes.
+/// How long a server that has timed out is asked after the others.
+const SILENT_PENALTY: Duration = Duration::from_secs(30);
+
+/// Larger answers are not cached. One over TCP can have 4,000 records, which take a megabyte once parsed.
+const MAX_CACHED_RECORDS: usize = 32;
+const MAX_CACHED_BYTES: usize = 2048;
+/// Cache entries; most are a few hundred bytes.
 const CACHE_ENTRIES: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
 /// Caps the time in the cache, whatever the answer's TTL.
 const MAX_CACHE_TTL: Duration = Duration::from_secs(30);
@@ -104,8 +114,13 @@ pub(crate) struct Upstream {
     /// The server that answered last is asked first.
     first: AtomicUsize,
     cache: Mutex<LruCache<Key, CacheEntry>>,
-    /// The queries that wait for stub domains. Each holds one of the server's slots.
+    /// The queries that wait for stub domains. Each holds a slot.
     pending: Mutex<HashMap<Key, Pending>>,
+    slots: Arc<SlotLimiter>,
+    /// Stub domains get only half of the slots, so that a silent one leaves room for other names.
+    stub_slots: Arc<SlotLimiter>,
+    /// The last timeout of each server that has not answered since.
+    timed_out: Mutex<HashMap<Target, Instant>>,
 }
 
 impl Upstream {
@@ -119,12 +134,21 @@ impl Upstream {
             first: AtomicUsize::new(0),
             cache: Mutex::new(LruCache::new(CACHE_ENTRIES)),
             pending: Mutex::default(),
+            slots: SlotLimiter::budgeted(MAX_QUERIES, MAX_QUERIES_PER_CLIENT, Pool::Dns, 1),
+            stub_slots: SlotLimiter::new(MAX_QUERIES / 2, MAX_QUERIES_PER_CLIENT / 2),
+            timed_out: Mutex::default(),
         }
     }
 
-    /// Resolves `query` from the cache or a server. Returns `None` if no server gave a usable answer in time. The answer's ID is
-    /// arbitrary.
-    pub async fn resolve(&self, query: &Query, dnssec: bool, stub: Option<&Stub>) -> Option<Message> {
+    /// Resolves `query` from the cache or a server. Returns `None` if no server gave a usable answer in time, or `client` has no
+    /// slot left. The answer's ID is arbitrary.
+    pub async fn resolve(
+        &self,
+        client: IpAddr,
+        query: &Query,
+        dnssec: bool,
+        stub: Option<&Stub>,
+    ) -> Option<Message> {
         let key = Key {
             stub: stub.map(|stub| Arc::clone(&stub.targets)),
             name: query.name().to_lowercase(),
@@ -134,7 +158,9 @@ impl Upstream {
         if let Some(message) = self.cached(&key, Instant::now()) {
             return Some(message);
         }
+        let _slot = self.slots.take(client)?;
         if let Some(stub) = stub {
+            let _stub_slot = self.stub_slots.take(client)?;
             return self.ask_stub(stub, &key, query).await;
         }
         let servers = self.servers();
@@ -235,6 +261,11 @@ impl Upstream {
         let mut left: Vec<usize> = (0..servers.len())
             .map(|turn| (first + turn) % servers.len())
             .collect();
+        {
+            let mut timed_out = self.timed_out.lock();
+            timed_out.retain(|_, at| at.elapsed() < SILENT_PENALTY);
+            left.sort_by_key(|&index| timed_out.get(&servers[index]).copied());
+        }
         while !left.is_empty() {
             let mut silent = Vec::new();
             let mut refusal = None;
@@ -243,6 +274,7 @@ impl Upstream {
                 match timeout(SERVER_TIMEOUT, self.ask(servers[index], query, dnssec)).await {
                     Ok(Ok(message)) => match message.metadata.response_code {
                         ResponseCode::NoError | ResponseCode::NXDomain => {
+                            self.timed_out.lock().remove(&servers[index]);
                             if let Some(latest) = latest {
                                 latest.store(index, Ordering::Relaxed);
                             }
@@ -253,6 +285,7 @@ impl Upstream {
                     Ok(Err(error)) => debug!(%server, %error, "name server failed"),
                     Err(_) => {
                         debug!(%server, "name server did not answer");
+                        self.timed_out.lock().insert(servers[index], Instant::now());
                         silent.push(index);
                     }
                 }
@@ -333,6 +366,10 @@ fn answers(answer: &Message, question: &Message) -> bool {
 
 /// Returns how long an answer may be cached: its shortest TTL, or the SOA's negative TTL (RFC 2308).
 fn keep_for(message: &Message) -> Option<Duration> {
+    let records = message.answers.len() + message.authorities.len() + message.additionals.len();
+    if records > MAX_CACHED_RECORDS || message.to_vec().ok()?.len() > MAX_CACHED_BYTES {
+        return None;
+    }
     let found = match message.metadata.response_code {
         ResponseCode::NoError => !message.answers.is_empty(),
         ResponseCode::NXDomain => false,
@@ -381,7 +418,10 @@ fn parse_servers(text: &str) -> Vec<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
-    use hickory_proto::rr::{Record, rdata::SOA};
+    use hickory_proto::rr::{
+        Record,
+        rdata::{SOA, TXT},
+    };
 
     use super::*;
 
@@ -425,19 +465,86 @@ mod tests {
         assert_eq!(keep_for(&failed), None);
     }
 
+    #[test]
+    fn large_answers_are_not_cached() {
+        let is_cached = |records: usize, bytes: usize| {
+            let mut message = Message::response(7, OpCode::Query);
+            let text = RData::TXT(TXT::new(vec!["a".repeat(bytes)]));
+            message.answers = vec![Record::from_rdata(Name::root(), 60, text); records];
+            keep_for(&message).is_some()
+        };
+        assert!(is_cached(MAX_CACHED_RECORDS, 4));
+        assert!(!is_cached(MAX_CACHED_RECORDS + 1, 4));
+        assert!(!is_cached(10, 255));
+    }
+
+    const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    fn upstream() -> Upstream {
+        let here = Namespace::current("test").unwrap();
+        Upstream::new(Arc::clone(&here), here, PathBuf::new(), (CLIENT, 53).into())
+    }
+
+    async fn name_server() -> (UdpSocket, Target) {
+        let socket = UdpSocket::bind((CLIENT, 0)).await.unwrap();
+        let (address, source) = (socket.local_addr().unwrap(), Some(CLIENT));
+        (socket, Target { address, source })
+    }
+
+    fn query(name: &str) -> Query {
+        Query::query(Name::from_ascii(name).unwrap(), RecordType::A)
+    }
+
+    async fn answer_once(socket: &UdpSocket) {
+        let mut buffer = [0_u8; 512];
+        let (length, client) = socket.recv_from(&mut buffer).await.unwrap();
+        let question = Message::from_vec(&buffer[..length]).unwrap();
+        let mut answer = Message::response(question.metadata.id, OpCode::Query);
+        answer.add_answer(Record::from_rdata(
+            question.queries[0].name().clone(),
+            60,
+            CLIENT.into(),
+        ));
+        answer.queries = question.queries;
+        socket.send_to(&answer.to_vec().unwrap(), client).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_server_that_has_timed_out_is_asked_last() {
+        let ((silent, first), (working, second)) = (name_server().await, name_server().await);
+        let (upstream, stub) = (upstream(), Stub::new(vec![first, second], true));
+        for query in ["a.test.", "b.test."].map(query) {
+            let (found, ()) = tokio::join!(
+                upstream.resolve(CLIENT, &query, false, Some(&stub)),
+                answer_once(&working)
+            );
+            assert_eq!(found.unwrap().answers.len(), 1);
+        }
+        let silent = silent.into_std().unwrap();
+        assert_eq!(std::iter::from_fn(|| silent.recv(&mut [0; 512]).ok()).count(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_silent_stub_domain_leaves_slots_and_the_cache_needs_none() {
+        let (socket, target) = name_server().await;
+        let (upstream, stub) = (upstream(), Stub::new(vec![target], false));
+        let (cached, unanswered) = (query("a.test."), query("b.test."));
+        let resolve = |query| upstream.resolve(CLIENT, query, false, Some(&stub));
+        tokio::join!(resolve(&cached), answer_once(&socket));
+        let mut flood: Vec<_> = (0..MAX_QUERIES_PER_CLIENT)
+            .map(|_| Box::pin(resolve(&unanswered)))
+            .collect();
+        let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
+        flood.retain_mut(|query| query.as_mut().poll(&mut cx).is_pending());
+        let rest: Vec<_> = std::iter::from_fn(|| upstream.slots.take(CLIENT)).collect();
+        assert_eq!(rest.len(), MAX_QUERIES_PER_CLIENT / 2);
+        assert_eq!(resolve(&cached).await.unwrap().answers.len(), 1);
+    }
+
     #[tokio::test]
     async fn a_query_that_comes_back_from_a_stub_domain_is_not_sent_again() {
-        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let (address, here) = (socket.local_addr().unwrap(), Namespace::current("test").unwrap());
-        let upstream = Upstream::new(Arc::clone(&here), here, PathBuf::new(), address);
-        let stub = Stub::new(
-            vec![Target {
-                address,
-                source: Some(address.ip()),
-            }],
-            false,
-        );
-        let query = Query::query(Name::from_ascii("a.test.").unwrap(), RecordType::A);
+        let (socket, target) = name_server().await;
+        let (upstream, stub, query) = (upstream(), Stub::new(vec![target], false), query("a.test."));
         // The server answers only once, so a second exchange would fail.
         let server = async {
             let mut buffer = [0_u8; 512];
@@ -445,13 +552,13 @@ mod tests {
             // The flag of a response.
             buffer[2] |= 0x80;
             let (looped, sent) = tokio::join!(
-                upstream.resolve(&query, false, Some(&stub)),
+                upstream.resolve(CLIENT, &query, false, Some(&stub)),
                 socket.send_to(&buffer[..length], client)
             );
             sent.unwrap();
             looped
         };
-        let (first, looped) = tokio::join!(upstream.resolve(&query, false, Some(&stub)), server);
+        let (first, looped) = tokio::join!(upstream.resolve(CLIENT, &query, false, Some(&stub)), server);
         assert_eq!(first.unwrap().metadata.id, looped.unwrap().metadata.id);
         assert!(upstream.pending.lock().is_empty());
     }
