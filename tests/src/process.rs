@@ -41,14 +41,14 @@ pub struct Process {
 }
 
 impl Process {
-    /// Whether it still runs; a zombie does not.
+    /// Whether it still runs; a zombie does not, once all its threads have exited.
     pub fn is_alive(&self) -> bool {
-        stat(self.pid).is_some_and(|stat| stat.start_time == self.start_time && stat.state != 'Z')
+        stat(self.pid).is_some_and(|stat| stat.start_time == self.start_time && !stat.has_exited)
     }
 
     /// Whether it has exited and has not been reaped.
     pub fn is_zombie(&self) -> bool {
-        stat(self.pid).is_some_and(|stat| stat.start_time == self.start_time && stat.state == 'Z')
+        stat(self.pid).is_some_and(|stat| stat.start_time == self.start_time && stat.has_exited)
     }
 
     /// Sends a signal to this process, never to one that reused its PID. Does nothing if it has exited.
@@ -67,7 +67,7 @@ impl Process {
 
 struct Stat {
     parent: i32,
-    state: char,
+    has_exited: bool,
     start_time: u64,
 }
 
@@ -76,7 +76,8 @@ fn stat(pid: i32) -> Option<Stat> {
     // The command name may hold spaces and parentheses: fields are counted after the last one.
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     Some(Stat {
-        state: fields.first()?.chars().next()?,
+        // The state is that of the main thread. Until the others have exited too, they keep the descriptors and may finish a system call.
+        has_exited: matches!(*fields.first()?, "Z" | "X") && fields.get(17)?.parse::<u32>().ok()? <= 1,
         parent: fields.get(1)?.parse().ok()?,
         start_time: fields.get(19)?.parse().ok()?,
     })

@@ -26,6 +26,10 @@ skiff_tests::cases! {
 
 const THREADS: usize = 4;
 
+/// Socket states in /proc/net/tcp.
+const LISTEN: &str = "0A";
+const TIME_WAIT: &str = "06";
+
 fn serve(space: &Namespace<'_>) -> Result<()> {
     let image = space.cluster().image("v1")?;
     space.apply(&[web_deployment("web", &image, 3), web_service("web")])?;
@@ -133,23 +137,38 @@ fn a_thousand_dropped_connections_leave_no_descriptor(cluster: &Cluster) -> Resu
 
 /// Established or half-closed TCP sockets of a local port in the namespace of a process.
 fn open_sockets(process: &Process, port: u16) -> Result<usize> {
-    const LISTEN: &str = "0A";
-    const TIME_WAIT: &str = "06";
-    let mut count = 0;
+    let sockets = sockets_at(process, port)?.into_iter();
+    Ok(sockets
+        .filter(|(state, _)| state != LISTEN && state != TIME_WAIT)
+        .count())
+}
+
+/// Whether the process has a descriptor of the socket that listens on `port`.
+fn holds_listener(process: &Process, port: u16) -> Result<bool> {
+    let listener = sockets_at(process, port)?
+        .into_iter()
+        .find(|(state, _)| state == LISTEN);
+    let link = format!("socket:[{}]", listener.context("a listener")?.1);
+    let mut descriptors = std::fs::read_dir(format!("/proc/{}/fd", process.pid))?.flatten();
+    Ok(descriptors.any(|fd| {
+        fd.path()
+            .read_link()
+            .is_ok_and(|target| target.as_os_str() == &*link)
+    }))
+}
+
+/// Returns the state and inode of each TCP socket with this local port in the process's network namespace.
+fn sockets_at(process: &Process, port: u16) -> Result<Vec<(String, String)>> {
+    let (suffix, mut sockets) = (format!(":{port:04X}"), Vec::new());
     for table in ["tcp", "tcp6"] {
         let text = std::fs::read_to_string(format!("/proc/{}/net/{table}", process.pid))?;
-        count += text
-            .lines()
-            .filter_map(|line| {
-                let mut fields = line.split_whitespace().skip(1);
-                Some((fields.next()?, fields.nth(1)?))
-            })
-            .filter(|(local, state)| {
-                local.ends_with(&format!(":{port:04X}")) && ![LISTEN, TIME_WAIT].contains(state)
-            })
-            .count();
+        sockets.extend(text.lines().filter_map(|line| {
+            let mut fields = line.split_whitespace();
+            fields.nth(1).filter(|local| local.ends_with(&suffix))?;
+            Some((fields.nth(1)?.to_owned(), fields.nth(5)?.to_owned()))
+        }));
     }
-    Ok(count)
+    Ok(sockets)
 }
 
 /// The web servers' main processes; no other pod runs in the cluster.
@@ -295,7 +314,15 @@ fn a_node_port_takes_connections_while_no_agent_runs(user: User) -> Result<()> {
     let space = cluster.namespace()?;
     serve(&space)?;
     let target = space.node_address("web")?;
-    eventually("the node port", || Ok(std::net::TcpStream::connect(target)?))?;
+    // The port accepts connections some milliseconds before the agent has handed its listener over.
+    let monitor = cluster
+        .processes_with(Role::Monitor)
+        .pop()
+        .context("the monitor")?;
+    eventually("the monitor to store the listener", || {
+        ensure!(holds_listener(&monitor, target.port())?);
+        Ok(())
+    })?;
     let load = load::start(target, THREADS, u64::MAX);
     let mut kills = Vec::new();
     for _ in 0..3 {
