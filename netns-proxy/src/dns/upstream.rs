@@ -38,7 +38,10 @@ const MAX_QUERIES_PER_CLIENT: usize = 256;
 const SERVER_TIMEOUT: Duration = Duration::from_millis(1500);
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(4500);
 
-/// How long a server that has timed out is asked after the others.
+/// The servers that one query has time for.
+const SERVERS_PER_QUERY: usize = (TOTAL_TIMEOUT.as_millis() / SERVER_TIMEOUT.as_millis()) as usize;
+/// How long a server that has timed out is asked last, in a longer list. A shorter one keeps its order: one slow name must not send
+/// all others to a fallback that does not know them.
 const SILENT_PENALTY: Duration = Duration::from_secs(30);
 
 /// Larger answers are not cached. One over TCP can have 4,000 records, which take a megabyte once parsed.
@@ -264,7 +267,9 @@ impl Upstream {
         {
             let mut timed_out = self.timed_out.lock();
             timed_out.retain(|_, at| at.elapsed() < SILENT_PENALTY);
-            left.sort_by_key(|&index| timed_out.get(&servers[index]).copied());
+            if servers.len() > SERVERS_PER_QUERY {
+                left.sort_by_key(|&index| timed_out.get(&servers[index]).copied());
+            }
         }
         while !left.is_empty() {
             let mut silent = Vec::new();
@@ -366,8 +371,13 @@ fn answers(answer: &Message, question: &Message) -> bool {
 
 /// Returns how long an answer may be cached: its shortest TTL, or the SOA's negative TTL (RFC 2308).
 fn keep_for(message: &Message) -> Option<Duration> {
-    let records = message.answers.len() + message.authorities.len() + message.additionals.len();
-    if records > MAX_CACHED_RECORDS || message.to_vec().ok()?.len() > MAX_CACHED_BYTES {
+    let sections = [&message.answers, &message.authorities, &message.additionals];
+    let weights = sections.into_iter().flatten().map(|record| match &record.data {
+        // Each string takes memory, even an empty one.
+        RData::TXT(text) => text.txt_data.len().max(1),
+        _ => 1,
+    });
+    if weights.sum::<usize>() > MAX_CACHED_RECORDS || message.to_vec().ok()?.len() > MAX_CACHED_BYTES {
         return None;
     }
     let found = match message.metadata.response_code {
@@ -467,15 +477,16 @@ mod tests {
 
     #[test]
     fn large_answers_are_not_cached() {
-        let is_cached = |records: usize, bytes: usize| {
+        let is_cached = |records: usize, strings: usize, bytes: usize| {
             let mut message = Message::response(7, OpCode::Query);
-            let text = RData::TXT(TXT::new(vec!["a".repeat(bytes)]));
+            let text = RData::TXT(TXT::new(vec!["a".repeat(bytes); strings]));
             message.answers = vec![Record::from_rdata(Name::root(), 60, text); records];
             keep_for(&message).is_some()
         };
-        assert!(is_cached(MAX_CACHED_RECORDS, 4));
-        assert!(!is_cached(MAX_CACHED_RECORDS + 1, 4));
-        assert!(!is_cached(10, 255));
+        assert!(is_cached(MAX_CACHED_RECORDS, 1, 4));
+        assert!(!is_cached(MAX_CACHED_RECORDS + 1, 1, 4));
+        assert!(!is_cached(1, 1000, 0));
+        assert!(!is_cached(10, 1, 255));
     }
 
     const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -510,9 +521,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_has_timed_out_is_asked_last() {
+    async fn a_server_that_has_timed_out_is_asked_last_only_in_a_long_list() {
+        assert_eq!(
+            tokio::join!(queries_to_silent_first_of(3), queries_to_silent_first_of(4)),
+            (2, 1)
+        );
+    }
+
+    /// Resolves two names, and returns how many queries the first of `servers` got.
+    async fn queries_to_silent_first_of(servers: usize) -> usize {
         let ((silent, first), (working, second)) = (name_server().await, name_server().await);
-        let (upstream, stub) = (upstream(), Stub::new(vec![first, second], true));
+        let (upstream, stub) = (
+            upstream(),
+            Stub::new([vec![first], vec![second; servers - 1]].concat(), true),
+        );
         for query in ["a.test.", "b.test."].map(query) {
             let (found, ()) = tokio::join!(
                 upstream.resolve(CLIENT, &query, false, Some(&stub)),
@@ -521,7 +543,7 @@ mod tests {
             assert_eq!(found.unwrap().answers.len(), 1);
         }
         let silent = silent.into_std().unwrap();
-        assert_eq!(std::iter::from_fn(|| silent.recv(&mut [0; 512]).ok()).count(), 1);
+        std::iter::from_fn(|| silent.recv(&mut [0; 512]).ok()).count()
     }
 
     #[tokio::test]

@@ -20,7 +20,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::filters::Peer;
 
-/// The agent gives its end up sooner, so this closes no connection that could have recovered.
+/// A running agent gives its end up sooner. One on a paused machine redials when it resumes.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A connection from a node.

@@ -60,15 +60,15 @@ fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) ->
     two.link().lose_nat_mappings()?;
     // Leaves unacknowledged data in the dead tunnel, which stops keepalive. The request itself may fail.
     let _ = ns.kubectl("logs two --request-timeout=5s").ok();
-    eventually("the worker to reconnect", || {
-        ensure!(logged("node connected")? > connected);
-        Ok(())
-    })?;
+    eventually(
+        "the worker to reconnect, and the server to close the dead tunnel",
+        || {
+            ensure!(logged("node connected")? > connected);
+            ensure!(logged("node disconnected")? > disconnected);
+            Ok(())
+        },
+    )?;
     all_paths_work()?;
-    eventually("the server to close the dead tunnel", || {
-        ensure!(logged("node disconnected")? > disconnected);
-        Ok(())
-    })?;
     let restarts = "jsonpath={.items[*].status.containerStatuses[*].restartCount}";
     same(ns.kubectl(["get", "pods", "-o", restarts]).ok()?.trim(), "0 0 0")
 }
