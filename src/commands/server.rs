@@ -117,9 +117,11 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     };
     runtime()?.block_on(async {
         let id = config.identity.id;
+        // One listener throughout, because a signal that arrives between two is lost.
+        let mut shutdown = std::pin::pin!(shutdown_signal());
         let member = tokio::select! {
             member = member::start(config) => member?,
-            () = shutdown_signal() => return Ok(()),
+            () = &mut shutdown => return Ok(()),
         };
         if let Err(error) = store_origin::record(paths) {
             tracing::warn!(error = format!("{error:#}"), "cannot record the store's origin");
@@ -135,7 +137,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         notify::ready().context("send the readiness notification")?;
         tokio::spawn(kubeconfig.run(member.members()));
         let ended = tokio::select! {
-            () = shutdown_signal() => Ok(()),
+            () = &mut shutdown => Ok(()),
             error = member.failed() => Err(error),
         };
         if tokio::time::timeout(Duration::from_secs(10), member.stop())

@@ -4,6 +4,7 @@ use std::{
     fs,
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpListener, TcpStream},
+    os::unix::net::UnixDatagram,
     process::{Command, Stdio},
 };
 
@@ -12,8 +13,8 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::PostParams;
 use serde_json::json;
 use skiff_tests::{
-    Cluster, Output, Role, User, container_status, eventually, need, run, shell_pod, web_deployment,
-    web_service,
+    Background, Cluster, Output, Role, User, container_status, eventually, need, run, shell_pod,
+    web_deployment, web_service,
 };
 
 use crate::{has, same};
@@ -28,7 +29,9 @@ skiff_tests::cases! {
         a_data_directory_cut_short_is_healed_or_refused,
         a_monitor_that_is_being_killed_is_followed_by_another,
         what_can_not_work_is_refused_with_the_reason;
-    ordinary: without_a_range_of_ids_pods_have_one_user;
+    ordinary:
+        without_a_range_of_ids_pods_have_one_user,
+        a_server_obeys_a_signal_that_comes_just_before_it_is_ready;
     plain: the_command_line_teaches;
 }
 
@@ -174,6 +177,30 @@ fn a_snapshot_of_the_first_format_is_restored_and_one_of_an_unknown_format_refus
     Ok(())
 }
 
+fn a_server_obeys_a_signal_that_comes_just_before_it_is_ready(user: User) -> Result<()> {
+    let cluster = Cluster::new(user)?;
+    let path = cluster.home().join("notify");
+    let supervisor = UnixDatagram::bind(&path)?;
+    user.own(&path)?;
+    // A full queue holds the server in its readiness notification. One sender's buffer might fill before the queue does.
+    let send = || {
+        let sender = UnixDatagram::unbound()?;
+        sender.set_nonblocking(true)?;
+        sender.send_to(b".", &path)
+    };
+    while send().is_ok() {}
+
+    let mut command = cluster.skiff_command(format!("server --port {}", cluster.port()))?;
+    let mut server = Background::start(command.env("NOTIFY_SOCKET", &path))?;
+    server.line(|line| line.contains("serving") && line.contains("advertise"))?;
+    server.interrupt();
+    // The event loop that answers this has also dispatched the signal.
+    cluster.kubectl("get --raw /version").ok()?;
+    supervisor.set_nonblocking(true)?;
+    while supervisor.recv(&mut [0]).is_ok() {}
+    same(server.end()?.0, 0)
+}
+
 fn a_killed_server_has_lost_nothing(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
     let ns = cluster.namespace()?;
@@ -242,7 +269,9 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
     // leaves the running cluster alone.
     let monitor = cluster.processes_with(Role::Monitor).pop().context("a monitor")?;
     let program = cluster.home().join("skiff");
-    fs::copy(format!("/proc/{}/exe", monitor.pid), &program)?;
+    // In a child, so that no fork of this process holds the copy open for writing (ETXTBSY).
+    let running = format!("/proc/{}/exe", monitor.pid);
+    run(Command::new("install").arg(running).arg(&program))?.ok()?;
     let up = || -> Result<String> {
         let mut up = user.command(&program)?;
         up.arg("up")
@@ -254,7 +283,7 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
     monitor.kill();
     up()?;
     let new = program.with_extension("new");
-    fs::copy(&program, &new)?;
+    run(Command::new("install").arg(&program).arg(&new))?.ok()?;
     fs::rename(&new, &program)?;
     has(&up()?, &["restarted the server and agent with this binary"])?;
     let [monitor] = &cluster.processes_with(Role::Monitor)[..] else {
