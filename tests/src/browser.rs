@@ -11,6 +11,18 @@ use crate::{Background, eventually, need, run};
 /// The key of an element reference in the WebDriver protocol.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
+/// Aims and clicks in one task. WebDriver's own click takes several, and misses an element that a live update moves in between.
+const CLICK: &str = "
+    const element = document.querySelector(arguments[0]);
+    if (!element?.checkVisibility()) throw new Error('not visible');
+    if (element.disabled || element.closest('[aria-busy]')) throw new Error('disabled or loading');
+    element.scrollIntoView({block: 'center'});
+    const {x, y, width, height} = element.getClientRects()[0];
+    if (!element.contains(document.elementFromPoint(x + width / 2, y + height / 2))) throw new Error('covered');
+    element.focus();
+    element.click();
+";
+
 /// A browser that can reach nothing but 127.0.0.1; closed when dropped.
 #[derive(Debug)]
 pub struct Browser {
@@ -90,10 +102,13 @@ impl Browser {
         })
     }
 
-    /// Waits for an element and clicks it.
+    /// Waits until an element is visible, enabled and not covered, and clicks it once.
     pub fn click(&self, selector: &str) -> Result<()> {
-        self.post(&format!("element/{}/click", self.find(selector)?), &json!({}))
-            .map(drop)
+        let script = json!({"script": CLICK, "args": [selector]});
+        eventually(&format!("a click on {selector}"), || {
+            self.post("execute/sync", &script)
+        })
+        .map(drop)
     }
 
     /// Waits for an element and types into it.

@@ -264,7 +264,7 @@ fn one_namespace_only(browser: &Browser, namespace: &Namespace) -> Result<()> {
     dashboard.open(browser, "/")?;
     browser.wait_text("#problems", "noisy")?;
     browser.wait_text("#problems", "nodes (forbidden)")?;
-    browser.click("#problems a")?;
+    browser.click("#problems a[href*=noisy]")?;
     browser.click("[data-verb=delete]")?;
     browser.click("#proceed")?;
     browser.wait_text("#refusal", "forbidden")?;
