@@ -112,10 +112,12 @@ impl Cluster {
         need_disk(Path::new("/tmp"))?;
         let kubectl = need("kubectl")?;
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let dir = tempfile::Builder::new()
-            .prefix("skiff-")
-            .tempdir_in("/tmp")
-            .context("make a folder")?;
+        let dir = loop {
+            let dir = TempDir::with_prefix_in("skiff-", "/tmp").context("make a folder")?;
+            if leftovers::claim_name(dir.path()) {
+                break dir;
+            }
+        };
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
         for name in ["state", "home"] {
             fs::create_dir(dir.path().join(name))?;

@@ -1,6 +1,11 @@
 //! Finds a cluster's leftovers on the machine.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::Path,
+    sync::{Mutex, PoisonError},
+};
 
 use crate::{
     netns::Netns,
@@ -38,6 +43,13 @@ fn names(run: &Path) -> Vec<String> {
     let own = own_name(&run.join("agent/network"));
     names.retain(|name| name.ends_with(&own));
     names
+}
+
+/// Claims the name of the host resources of the cluster in `dir`; false if another cluster of this process had it. There are only 4096.
+pub(crate) fn claim_name(dir: &Path) -> bool {
+    static TAKEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let name = own_name(&dir.join("state/run/agent/network"));
+    TAKEN.lock().unwrap_or_else(PoisonError::into_inner).insert(name)
 }
 
 /// Returns the name that a node network gives its host resources: FNV-1a of its directory, see `node-agent/network`.

@@ -2,7 +2,7 @@
 
 use std::{fmt::Debug, net::SocketAddr, path::PathBuf, process::Command, sync::Mutex};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::{
     NamespaceResourceScope,
     api::{
@@ -77,6 +77,14 @@ impl<'c> Namespace<'c> {
             &mut self.kubectl_command(words),
             input.as_ref(),
         ))
+    }
+
+    /// Runs a `kubectl exec` whose command makes its container exit, which may kill the command first.
+    pub fn end_container(&self, exec: &str) -> Result<()> {
+        const KILLED: i32 = 137;
+        let output = self.kubectl(exec);
+        ensure!(matches!(output.code, 0 | KILLED), "{output}");
+        Ok(())
     }
 
     /// [`Self::kubectl`] as a command that is not started yet.

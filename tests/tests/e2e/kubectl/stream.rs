@@ -64,7 +64,7 @@ fn logs_follow_limit_and_stamp(cluster: &Cluster) -> Result<()> {
     )?;
     let mut follow = ns.kubectl_in_background("logs -f p")?;
     follow.line(|line| line == "line 5")?;
-    ns.kubectl("exec p -- touch /tmp/go").ok()?;
+    ns.end_container("exec p -- touch /tmp/go")?;
     follow.line(|line| line == "end")?;
     same(follow.end()?.0, 0)
 }

@@ -55,15 +55,19 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
     // Without an agent there is a context for each server, and that of this machine is used.
     let (_, url) = current(&second)?;
     same(url.as_str(), "https://127.0.0.1:6443")?;
-    let contexts = second.kubectl("config get-contexts -o name").ok()?;
-    same(contexts.lines().count(), 3)?;
+    let contexts = eventually("a context for each server", || {
+        let contexts = second.kubectl("config get-contexts -o name").ok()?;
+        same(contexts.lines().count(), 3)?;
+        Ok(contexts)
+    })?;
     ensure!(!contexts.lines().any(|name| name == "skiff"), "{contexts}");
 
     // Pods reach all of them through the Service.
-    let endpoints = first.kubectl("get endpoints kubernetes").ok()?;
-    for host in [&first, &second, &third] {
-        has(&endpoints, &[&format!("{}:6443", host.address())])?;
-    }
+    let addresses = [&first, &second, &third].map(|host| format!("{}:6443", host.address()));
+    eventually("an endpoint for each server", || {
+        let endpoints = first.kubectl("get endpoints kubernetes").ok()?;
+        has(&endpoints, &addresses.each_ref().map(String::as_str))
+    })?;
 
     second.join(&second, "")?;
     third.wait_nodes_ready(&[&second])?;

@@ -134,6 +134,7 @@ fn a_hundred_pods_leave_nothing_behind(user: User) -> Result<()> {
     let addresses: BTreeSet<String> = cluster
         .block_on(pods.list(&ListParams::default()))?
         .into_iter()
+        .filter(is_ready)
         .filter_map(|pod| pod.status?.pod_ip)
         .collect();
     ensure!(addresses.len() == AT_ONCE, "{} addresses", addresses.len());

@@ -79,7 +79,7 @@ fn a_sidecar_is_restarted_and_does_not_keep_its_pod_alive(cluster: &Cluster) -> 
         "command": ["sh", "-c", "trap 'exit 7' USR1; while true; do sleep 0.1; done"]}]);
     ns.apply(&[object])?;
     ns.wait_ready("p")?;
-    ns.kubectl("exec p -c side -- kill -USR1 1").ok()?;
+    ns.end_container("exec p -c side -- kill -USR1 1")?;
     let restarted =
         |pod: &Pod| container_status(pod, "side").is_some_and(|s| s.restart_count == 1 && s.ready);
     let pod = ns.wait_pod("p", "to have its sidecar again", restarted)?;
@@ -87,7 +87,7 @@ fn a_sidecar_is_restarted_and_does_not_keep_its_pod_alive(cluster: &Cluster) -> 
         container_status(&pod, "side").and_then(|status| status.last_state.as_ref()?.terminated.as_ref());
     same(last.context("last state")?.exit_code, 7)?;
     same(container_status(&pod, "main").context("main")?.restart_count, 0)?;
-    ns.kubectl("exec p -c main -- touch /tmp/go").ok()?;
+    ns.end_container("exec p -c main -- touch /tmp/go")?;
     ns.wait_succeeded("p")?;
     has(&ns.kubectl("get pod p").ok()?, &["Completed"])
 }
@@ -131,7 +131,7 @@ fn a_debugging_container_sees_the_one_it_targets(cluster: &Cluster) -> Result<()
     let mut attached = ns.kubectl_in_background(words.as_slice())?;
     // Output from before the attach is only in its log.
     attached.line(|line| line.contains("waits"))?;
-    ns.kubectl("exec p -c with -- touch /tmp/go").ok()?;
+    ns.end_container("exec p -c with -- touch /tmp/go")?;
     let (code, text) = attached.end()?;
     same(code, 0)?;
     has(&text, &["sleep 4321", "secret"])?;

@@ -56,7 +56,9 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
     eventually("its words", || {
         same(ns.kubectl("logs p -c main").ok()?.as_str(), said)
     })?;
-    has(&ns.kubectl("logs p -c user").ok()?, &["open\n1000 2000\ntick\n"])?;
+    eventually("the first tick", || {
+        has(&ns.kubectl("logs p -c user").ok()?, &["open\n1000 2000\ntick\n"])
+    })?;
     ns.kubectl_in_background("attach p -c user")?
         .line(|line| line == "tick")?;
 
@@ -77,7 +79,7 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
     };
     ensure!(ids.insert(start("other")?), "two pods have the same users");
 
-    ns.kubectl("exec p -c main -- touch /tmp/end").ok()?;
+    ns.end_container("exec p -c main -- touch /tmp/end")?;
     let again = ns.wait_pod("p", "to be restarted", |pod| {
         container_status(pod, "main").is_some_and(|status| status.restart_count == 1 && status.ready)
     })?;

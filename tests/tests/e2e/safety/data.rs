@@ -373,7 +373,8 @@ fn an_agent_of_another_cluster_leaves_a_servers_settings_alone(user: User) -> Re
 
 fn a_retain_that_the_agent_has_not_seen_survives_a_later_purge(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
-    let [volume] = volumes(&cluster.namespace()?, &cluster, ["data"])?;
+    let ns = cluster.namespace()?;
+    let [volume] = volumes(&ns, &cluster, ["data"])?;
     for role in [Role::Monitor, Role::Agent] {
         for process in cluster.processes_with(role) {
             process.kill();

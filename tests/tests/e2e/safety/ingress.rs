@@ -222,6 +222,13 @@ fn routes_with_an_access_rule_answer_403(user: User) -> Result<()> {
     let mut admin = annotated(ingress("admin", &["blue.test/index.html"]), RULE, "http://sso");
     for command in ["apply --server-side", "replace"] {
         has(&send(&blue, command, &admin).stderr, &["Warning", RULE, "403"])?;
+        // `replace` reads the version first, so it would conflict with the controller's write of the status.
+        eventually("the address", || {
+            has(
+                &blue.kubectl("get ingress admin").ok()?,
+                &[&host.address().to_string()],
+            )
+        })?;
     }
     wait_for(&host, "blue.test/index.html", "HTTP/1.1 403")?;
     has(&get(&host, "red.test/", None)?, &["HTTP/1.1 403"])?;
