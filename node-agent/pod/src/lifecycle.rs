@@ -8,7 +8,10 @@ use skiff_pod_spec::pod;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::{context::Context, exec, handle::Handle, probe};
+use crate::{context::Context, exec, handle::Handle, probe, supervisors};
+
+/// How often a killed container that still counts as running is checked for a lost exit.
+const LOST_EXIT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Why a lifecycle hook failed. The text may hold secrets from the hook's output.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +49,7 @@ pub(crate) struct Stop {
 /// Runs the preStop hook, sends the stop signal, and sends SIGKILL at the end of the grace period.
 pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handle>, stop: Stop) {
     if stop.grace_s == 0 {
-        return kill(&handle, stop.id).await;
+        return kill(&handle, &stop.id, &stop.exited).await;
     }
     let grace = seconds(stop.grace_s, 1);
     let deadline = tokio::time::Instant::now() + grace;
@@ -95,7 +98,7 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
         () = stop.exited.cancelled() => return,
         () = tokio::time::sleep_until(last) => {}
     }
-    kill(&handle, stop.id).await;
+    kill(&handle, &stop.id, &stop.exited).await;
 }
 
 /// Converts a pod's number of seconds, or returns `if_negative`. It is capped at 136 years, because adding more to an instant can panic.
@@ -103,12 +106,30 @@ fn seconds(count: i64, if_negative: u64) -> Duration {
     Duration::from_secs(u64::try_from(count.min(u32::MAX.into())).unwrap_or(if_negative))
 }
 
-async fn kill(handle: &Arc<Handle>, id: String) {
+/// Sends SIGKILL and waits for the exit. A supervisor that has lost it is killed, which the worker handles as any crash of a sandbox.
+async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationToken) {
+    let container = id.to_owned();
     if let Err(error) = handle
-        .call(move |supervisor| supervisor.kill(&id, nix::libc::SIGKILL, true))
+        .call(move |supervisor| supervisor.kill(&container, nix::libc::SIGKILL, true))
         .await
     {
         warn!(%error, "failed to kill a container");
+    }
+    while tokio::time::timeout(LOST_EXIT_INTERVAL, exited.cancelled())
+        .await
+        .is_err()
+    {
+        let container = id.to_owned();
+        let checked = handle.call(move |supervisor| {
+            if !supervisors::has_lost_exit(supervisor, &container)? {
+                return Ok(());
+            }
+            warn!(container, "killing a supervisor that has lost a container's exit");
+            supervisors::kill(supervisor.dir(), supervisor.pid())
+        });
+        if let Err(error) = checked.await {
+            return debug!(%error, "check for a lost exit");
+        }
     }
 }
 

@@ -3,10 +3,26 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::mpsc,
+    thread,
+    time::Duration,
 };
 
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::Errno,
+    process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal, test_kill_process},
+};
 use skiff_runtime::supervisor;
 use tracing::warn;
+
+/// Longer than a supervisor waits for a cgroup to become empty, so that it can report that failure.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+
+const KILL_TIMEOUT: Timespec = Timespec {
+    tv_sec: 5,
+    tv_nsec: 0,
+};
 
 /// Returns the PID of a live supervisor (one whose start time matches its state file), if any pod of this node is running.
 pub fn any_running(run_dir: &Path) -> Option<u32> {
@@ -41,28 +57,61 @@ pub fn pid(pod_dir: &Path) -> Option<u32> {
     (skiff_sys::process::alive_since(state.pid)? == state.start_time).then_some(state.pid)
 }
 
+/// Kills the supervisor with this run directory, and so its containers, and waits for its exit. Does nothing if it has exited.
+pub(crate) fn kill(dir: &Path, supervisor: u32) -> io::Result<()> {
+    let number = i32::try_from(supervisor).ok().and_then(Pid::from_raw);
+    let pidfd = pidfd_open(number.ok_or(io::ErrorKind::InvalidInput)?, PidfdFlags::empty());
+    // Only a check after opening proves that the PID was not reused.
+    if pid(dir) != Some(supervisor) {
+        return Ok(());
+    }
+    let pidfd = pidfd?;
+    match pidfd_send_signal(&pidfd, Signal::KILL) {
+        Ok(()) | Err(Errno::SRCH) => {}
+        Err(error) => return Err(error.into()),
+    }
+    poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&KILL_TIMEOUT))?;
+    Ok(())
+}
+
+/// Whether the supervisor has reaped a container's process and still lists it as running. Those of releases 0.1.0 and 0.2.0 do so if it
+/// exits while they remove another container. They never report the exit, and hang when asked to remove the container.
+pub(crate) fn has_lost_exit(pod: &supervisor::Pod, id: &str) -> io::Result<bool> {
+    let listed = || -> io::Result<Option<Pid>> {
+        let container = pod.list()?.into_iter().find(|container| container.id == id);
+        Ok(container.and_then(|container| Pid::from_raw(i32::try_from(container.pid).ok()?)))
+    };
+    let is_reaped = listed()?.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
+    // Listed again, because it may have exited in the ordinary way since.
+    Ok(is_reaped && listed()?.is_some())
+}
+
+/// Asks a supervisor to stop, and kills it if it cannot be reached or does not answer within [`STOP_TIMEOUT`].
+fn stop_or_kill(dir: &Path, alive: Option<u32>) -> io::Result<()> {
+    let kill = || alive.map_or(Ok(()), |pid| kill(dir, pid));
+    thread::scope(|scope| {
+        let (sender, answer) = mpsc::channel();
+        let ask = move || sender.send(supervisor::Pod::adopt(dir).map(|pod| pod.stop()));
+        thread::Builder::new().spawn_scoped(scope, ask)?;
+        match answer.recv_timeout(STOP_TIMEOUT) {
+            Ok(Ok(stopped)) => stopped,
+            Ok(Err(_)) => kill(),
+            // Its exit closes the socket, which ends the thread.
+            Err(_) => {
+                warn!(?dir, "killing a supervisor that does not answer");
+                kill()
+            }
+        }
+    })
+}
+
 /// Stops a supervisor through its socket, or by PID if the socket does not answer, and removes what it left.
 pub fn stop(dir: &Path, alive: Option<u32>) -> io::Result<()> {
-    if let Ok(pod) = supervisor::Pod::adopt(dir) {
-        pod.stop()?;
-    } else if let Some(pid) = alive {
-        let pid = nix::unistd::Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX));
-        let pidfd = rustix::process::pidfd_open(
-            rustix::process::Pid::from_raw(pid.as_raw()).ok_or(io::ErrorKind::InvalidInput)?,
-            rustix::process::PidfdFlags::empty(),
-        )?;
-        rustix::process::pidfd_send_signal(&pidfd, rustix::process::Signal::KILL)?;
-        let mut poll = [rustix::event::PollFd::new(&pidfd, rustix::event::PollFlags::IN)];
-        let limit = rustix::event::Timespec {
-            tv_sec: 5,
-            tv_nsec: 0,
-        };
-        rustix::event::poll(&mut poll, Some(&limit))?;
-    }
+    stop_or_kill(dir, alive)?;
     match supervisor::clean(dir) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             // It has answered and is still exiting.
-            std::thread::sleep(std::time::Duration::from_millis(50));
+            thread::sleep(Duration::from_millis(50));
             supervisor::clean(dir)
         }
         Err(error) if error.kind() == io::ErrorKind::InvalidData && !supervisor::is_listening(dir) => {

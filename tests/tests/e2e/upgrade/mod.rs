@@ -7,6 +7,7 @@ mod inventory;
 mod node_files;
 mod rolling;
 mod state_files;
+mod supervisors;
 mod volumes;
 mod workload;
 

@@ -1,0 +1,81 @@
+//! Faulty supervisors, which outlive the upgrade that fixes them.
+
+use std::{fs, path::Path};
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use skiff_tests::{Cluster, Lan, Role, User, eventually, shell_pod};
+
+use super::Releases;
+
+skiff_tests::cases! {
+    root: a_pod_whose_supervisor_lost_an_exit_is_deleted;
+    ordinary: down_kills_a_supervisor_that_does_not_answer;
+}
+
+fn a_pod_whose_supervisor_lost_an_exit_is_deleted(user: User) -> Result<()> {
+    let releases = Releases::copy()?;
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    host.install(&releases.old)?;
+    host.up(host.node_options()).ok()?;
+    let ns = host.namespace()?;
+    let mut pod = shell_pod("p", &host.image("v1")?, "exec sleep 1000");
+    let mut other = pod["spec"]["containers"][0].clone();
+    other["name"] = "other".into();
+    pod["spec"]["containers"] = json!([pod["spec"]["containers"][0], other]);
+    pod["spec"]["terminationGracePeriodSeconds"] = 1.into();
+    ns.apply(&[pod])?;
+    let uid = ns.wait_ready("p")?.metadata.uid.context("a UID")?;
+    host.install(&releases.new)?;
+    host.up("").ok()?;
+    eventually("adoption", || ns.kubectl("exec p -c other -- true").ok())?;
+
+    let file = host.run_dir().join(format!("agent/pods/{uid}/state.json"));
+    let saved = |index: usize| -> Result<Value> {
+        Ok(serde_json::from_slice::<Value>(&fs::read(&file)?)?["containers"][index].take())
+    };
+    let process = |index| {
+        let pid = saved(index)?["state"]["pid"].take();
+        let mut all = host.processes_with(Role::Container).into_iter();
+        all.find(|process| pid == process.pid).context("a container")
+    };
+    let (first, second) = (process(0)?, process(1)?);
+    let Value::Array(cgroups) = saved(0)?["cgroup"]["directories"].take() else {
+        skiff_test_skip::unavailable("containers have no cgroups");
+        return Ok(());
+    };
+
+    // In the cgroup of the first container, the second exits exactly while the agent has the first removed.
+    let agent = host.processes_with(Role::Agent).pop().context("an agent")?;
+    agent.signal(Signal::STOP);
+    first.kill();
+    eventually("the first exit", || {
+        ensure!(saved(0)?["state"]["exit"].is_object());
+        Ok(())
+    })?;
+    for cgroup in cgroups {
+        let dir = Path::new(cgroup[1].as_str().context("a path")?);
+        fs::write(dir.join("cgroup.procs"), second.pid.to_string())?;
+    }
+    agent.signal(Signal::CONT);
+    eventually("the second exit", || {
+        ensure!(!second.is_alive());
+        Ok(())
+    })?;
+    ns.kubectl("delete pod p --timeout 60s").ok().map(drop)
+}
+
+fn down_kills_a_supervisor_that_does_not_answer(user: User) -> Result<()> {
+    let cluster = Cluster::start(user)?;
+    let ns = cluster.namespace()?;
+    ns.apply(&[shell_pod("p", &cluster.image("v1")?, "exec sleep 1000")])?;
+    ns.wait_ready("p")?;
+    let supervisor = cluster.processes_with(Role::Supervisor).pop();
+    let supervisor = supervisor.context("a supervisor")?;
+    supervisor.signal(Signal::STOP);
+    cluster.skiff("down").ok()?;
+    ensure!(!supervisor.is_alive());
+    Ok(())
+}
