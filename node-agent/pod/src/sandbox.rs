@@ -16,7 +16,7 @@ use crate::{
     cgroup, cleanup,
     context::Context,
     handle::{Handle, Notice},
-    runtime_class, users,
+    runtime_class, supervisors, users,
 };
 
 /// Why a sandbox could not be created or attached.
@@ -178,6 +178,14 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
             }
             break;
         }
+    } else {
+        // A supervisor that was killed has left its cgroups.
+        cleanup::retry(context, Some(pod), || async {
+            let dir = dirs.run.clone();
+            let stopped = blocking(move || supervisors::stop(&dir, supervisors::pid(&dir)));
+            stopped.await.map_err(volume::Error::Remove)
+        })
+        .await;
     }
     context.traffic.detach(pod).await;
     // The logs and `pod.json` stay until the object is gone.

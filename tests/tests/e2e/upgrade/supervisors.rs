@@ -55,8 +55,13 @@ fn a_pod_whose_supervisor_lost_an_exit_is_deleted(user: User) -> Result<()> {
         ensure!(saved(0)?["state"]["exit"].is_object());
         Ok(())
     })?;
-    for cgroup in cgroups {
-        let dir = Path::new(cgroup[1].as_str().context("a path")?);
+    let cgroups = || {
+        cgroups
+            .iter()
+            .filter_map(|cgroup| cgroup[1].as_str())
+            .map(Path::new)
+    };
+    for dir in cgroups() {
         fs::write(dir.join("cgroup.procs"), second.pid.to_string())?;
     }
     agent.signal(Signal::CONT);
@@ -64,7 +69,11 @@ fn a_pod_whose_supervisor_lost_an_exit_is_deleted(user: User) -> Result<()> {
         ensure!(!second.is_alive());
         Ok(())
     })?;
-    ns.kubectl("delete pod p --timeout 60s").ok().map(drop)
+    ns.kubectl("delete pod p --timeout 60s").ok()?;
+    eventually("the pod's cgroups to go", || {
+        ensure!(!cgroups().filter_map(Path::parent).any(Path::exists));
+        Ok(())
+    })
 }
 
 fn down_kills_a_supervisor_that_does_not_answer(user: User) -> Result<()> {
