@@ -94,6 +94,7 @@ pub(crate) async fn create(
     // On a rootless node no pod has the host's users anyway.
     let own_users = pod::own_users(pod) && !context.config.rootless;
     let supervisor = blocking(move || {
+        supervisors::clean_after_crash(&sandbox.dir)?;
         let _guard = match own_users {
             true => Some(users::allocate(&owner.config.dirs.run, &mut sandbox)?),
             false => None,
@@ -179,10 +180,9 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
             break;
         }
     } else {
-        // A supervisor that was killed has left its cgroups.
         cleanup::retry(context, Some(pod), || async {
             let dir = dirs.run.clone();
-            let stopped = blocking(move || supervisors::stop(&dir, supervisors::pid(&dir)));
+            let stopped = blocking(move || supervisors::clean_after_crash(&dir));
             stopped.await.map_err(volume::Error::Remove)
         })
         .await;

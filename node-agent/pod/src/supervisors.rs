@@ -105,6 +105,15 @@ fn stop_or_kill(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     })
 }
 
+/// Removes what a supervisor that was killed has left: its cgroups, and the containers that outlived it. One that changes its user, as
+/// many databases do, loses its parent-death signal, and would run beside its successor on the same volumes.
+pub(crate) fn clean_after_crash(dir: &Path) -> io::Result<()> {
+    if dir.join("state.json").exists() && !supervisor::is_listening(dir) {
+        stop(dir, pid(dir))?;
+    }
+    Ok(())
+}
+
 /// Stops a supervisor through its socket, or by PID if the socket does not answer, and removes what it left.
 pub fn stop(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     stop_or_kill(dir, alive)?;

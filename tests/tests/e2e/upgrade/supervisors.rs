@@ -8,8 +8,10 @@ use serde_json::{Value, json};
 use skiff_tests::{Cluster, Lan, Role, User, eventually, shell_pod};
 
 use super::Releases;
+use crate::same;
 
 skiff_tests::cases! {
+    own: a_container_that_changed_its_user_does_not_outlive_its_supervisor;
     root: a_pod_whose_supervisor_lost_an_exit_is_deleted;
     ordinary: down_kills_a_supervisor_that_does_not_answer;
 }
@@ -72,6 +74,26 @@ fn a_pod_whose_supervisor_lost_an_exit_is_deleted(user: User) -> Result<()> {
     ns.kubectl("delete pod p --timeout 60s").ok()?;
     eventually("the pod's cgroups to go", || {
         ensure!(!cgroups().filter_map(Path::parent).any(Path::exists));
+        Ok(())
+    })
+}
+
+fn a_container_that_changed_its_user_does_not_outlive_its_supervisor(user: User) -> Result<()> {
+    let cluster = Cluster::start(user)?;
+    let ns = cluster.namespace()?;
+    let script = "exec busybox su web -c 'id -u; exec sleep 1000'";
+    ns.apply(&[shell_pod("p", &cluster.image("v1")?, script)])?;
+    eventually("another user", || {
+        same(ns.kubectl("logs p").ok()?.as_str(), "1000\n")
+    })?;
+    let containers = cluster.processes_with(Role::Container);
+    cluster
+        .processes_with(Role::Supervisor)
+        .pop()
+        .context("a supervisor")?
+        .kill();
+    eventually("the container's exit", || {
+        ensure!(!containers.is_empty() && !containers.iter().any(|process| process.is_alive()));
         Ok(())
     })
 }
