@@ -144,6 +144,8 @@ struct Output {
     buffer: Vec<u8>,
     /// Bytes the client still wants.
     left: Option<usize>,
+    /// Lines that are left of a tail, to which a growing log must not add.
+    lines_left: usize,
     /// Whether the last text ended its line.
     is_line_over: bool,
 }
@@ -154,6 +156,7 @@ impl Output {
             sender,
             buffer: Vec::new(),
             left: options.limit,
+            lines_left: options.tail.filter(|_| !options.follow).unwrap_or(usize::MAX),
             is_line_over: true,
         }
     }
@@ -317,7 +320,7 @@ async fn copy_lines(reader: &mut BufReader<File>, options: &Options, output: &mu
     loop {
         bytes.clear();
         let length = reader.read_until(b'\n', &mut bytes).await?;
-        if length == 0 {
+        if length == 0 || output.lines_left == 0 {
             return Ok(());
         }
         if bytes.last() != Some(&b'\n') {
@@ -325,6 +328,7 @@ async fn copy_lines(reader: &mut BufReader<File>, options: &Options, output: &mu
             reader.seek(SeekFrom::Current(-back)).await?;
             return Ok(());
         }
+        output.lines_left -= 1;
         let Some(line) = Line::parse(&bytes) else { continue };
         if options.stream.is_some_and(|wanted| wanted != line.stream) {
             continue;

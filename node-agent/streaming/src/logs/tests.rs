@@ -62,6 +62,23 @@ async fn tail_since_stream_limit_and_timestamps_do_what_kubectl_says() {
 }
 
 #[tokio::test]
+async fn a_tail_does_not_grow_with_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("0.log");
+    std::fs::write(&path, log(0..2)).unwrap();
+    let mut files = Files::default();
+    files.look(&path).await.unwrap();
+    files.keep_last(1).await.unwrap();
+    std::fs::write(&path, log(0..3)).unwrap();
+    let ((sender, mut receiver), options) = (mpsc::channel(1), options("tailLines=1"));
+    files
+        .copy(&options, &mut Output::new(sender, &options))
+        .await
+        .unwrap();
+    assert_eq!(receiver.recv().await.unwrap().unwrap(), "line 1\n");
+}
+
+#[tokio::test]
 async fn rotated_files_are_read_oldest_first() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("0.log");
