@@ -138,6 +138,7 @@ pub(crate) struct Hold {
 /// The state that all held handshakes share.
 struct Gate {
     config: Config,
+    uplink_address: IpAddr,
     egress: watch::Receiver<egress::Status>,
     outbound: Arc<Outbound>,
     proxy: watch::Receiver<Option<Predialer>>,
@@ -158,6 +159,7 @@ impl Hold {
         let most = usize::try_from(descriptors / 2).map_or(MAX_HELD, |most| most.min(MAX_HELD));
         let gate = Arc::new(Gate {
             config: config.clone(),
+            uplink_address: egress::uplink_address(config),
             egress: egress.status(),
             outbound: egress.outbound(),
             proxy,
@@ -289,7 +291,7 @@ impl Gate {
             return self.outbound.dial(from, to, self.dial_host(to, None)).await;
         }
         let masqueraded = way == EgressMode::Masquerade;
-        let source = masqueraded.then(|| egress::uplink_address(&self.config));
+        let source = masqueraded.then_some(self.uplink_address);
         self.dial_host(to, source).await
     }
 

@@ -48,11 +48,17 @@ pub(crate) fn ensure(requests: &[Request]) -> Result<(), Refused> {
 /// A veth pair: `name` here and up, `peer` in the namespace behind `netns` (still down: the kernel makes that end first,
 /// and an end without the other can't be up).
 pub(crate) fn add_veth(name: &str, peer: &str, netns: BorrowedFd<'_>) -> Request {
+    add_veth_in_group(name, 0, peer, netns)
+}
+
+/// As [`add_veth`], with `name` in an interface group. 0 is the default one.
+pub(crate) fn add_veth_in_group(name: &str, group: u32, peer: &str, netns: BorrowedFd<'_>) -> Request {
     let other = LinkUnspec::new_with_name(peer)
         .setns_by_fd(netns.as_raw_fd())
         .build();
     let message = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
         .name(name)
+        .append_extra_attribute(LinkAttribute::Group(group))
         .up()
         .set_info_data(InfoData::Veth(InfoVeth::Peer(other)))
         .build();
@@ -75,6 +81,17 @@ pub(crate) fn add_veth_without_arp(name: &str, peer: &str) -> Request {
         format!("create veth pair {name}"),
         NLM_F_CREATE | NLM_F_EXCL,
         &RouteNetlinkMessage::NewLink(message),
+    )
+}
+
+pub(crate) fn set_group(index: u32, group: u32) -> Request {
+    let message = LinkUnspec::new_with_index(index)
+        .append_extra_attribute(LinkAttribute::Group(group))
+        .build();
+    Request::route(
+        format!("set the group of interface {index}"),
+        0,
+        &RouteNetlinkMessage::SetLink(message),
     )
 }
 
@@ -156,6 +173,8 @@ pub(crate) struct Interface {
     pub running: bool,
     /// A note made by [`set_alias`].
     pub alias: Option<String>,
+    /// See [`add_veth_in_group`].
+    pub group: u32,
     /// The Ethernet address.
     pub hardware_address: Option<[u8; 6]>,
 }
@@ -263,6 +282,9 @@ fn interfaces(request: &Request) -> io::Result<Vec<Interface>> {
             peer: attribute(attributes, 5).and_then(number),
             running: number(&reply.body[8..])? & RUNNING != 0,
             alias: text(20),
+            group: attribute(attributes, libc::IFLA_GROUP)
+                .and_then(number)
+                .unwrap_or(0),
             hardware_address: attribute(attributes, 1).and_then(|bytes| bytes.try_into().ok()),
         })
     });

@@ -48,7 +48,7 @@ pub(super) fn find() -> io::Result<Option<Obstacle>> {
 
 fn among(chains: &[BaseChain]) -> Option<Obstacle> {
     let filters = |chain: &&BaseChain| {
-        chain.is_forward && (chain.drops || chain.has_rules) && !masquerade::is_own_name(&chain.table)
+        chain.is_forward && (chain.drops || chain.has_rules) && !super::is_own_name(&chain.table)
     };
     if let Some(chain) = chains.iter().find(filters) {
         return Some(Obstacle::Chain(chain.to_string()));

@@ -11,7 +11,7 @@ use netlink_packet_route::address::AddressScope;
 use skiff_netns_proxy::netns::Namespace;
 use tracing::warn;
 
-use super::masquerade::{Names, UPLINK};
+use super::uplink::{Names, UPLINK};
 use crate::{
     Config, Error, PodAddress,
     address::Addresses,

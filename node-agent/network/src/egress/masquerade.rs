@@ -4,20 +4,17 @@
 //! of ours in the host namespace is one interface, one nftables table and the forwarding switch. Where there are such routes
 //! (`host`), they are for the host's own processes: the table blocks packets that the host forwards.
 
-use std::{
-    fs,
-    net::{IpAddr, Ipv4Addr},
-    os::fd::{AsFd, OwnedFd},
-    path::Path,
-    sync::Arc,
-};
+use std::{fs, net::IpAddr, sync::Arc};
 
 use ipnet::Ipv4Net;
 use netlink_packet_route::address::AddressScope;
 use skiff_netns_proxy::netns::Namespace;
 use tracing::warn;
 
-use super::{TABLE, table};
+use super::{
+    TABLE, table,
+    uplink::{Names, UPLINK, is_own_name},
+};
 use crate::{
     Config, Error,
     link::{self, Route},
@@ -25,88 +22,12 @@ use crate::{
     syn::Groups,
 };
 
-/// The node namespace's end of the pair.
-pub(super) const UPLINK: &str = "uplink";
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
-/// The name prefix of all networks' host interfaces.
-const PREFIX: &str = "skiff-";
 /// Alias of a host interface: the last such interface to be removed turns forwarding off again. It is stored there because it must
 /// live exactly as long, whatever happens to the agent and its directory.
 const WAS_OFF: &str = "forwarding was off";
 /// Replaces that alias once another program, such as Docker, may rely on forwarding.
 const IS_SHARED: &str = "forwarding is shared";
-
-/// Whether an interface or nftables table of the host is that of a node network.
-pub(crate) fn is_own_name(name: &str) -> bool {
-    name.starts_with(PREFIX)
-}
-
-/// Names and addresses of one node network on this host: several may run side by side.
-#[derive(Clone, Debug)]
-pub(super) struct Names {
-    /// The host's end of the pair, and the table in the host namespace.
-    pub host: String,
-    pub host_address: Ipv4Addr,
-    pub node_address: Ipv4Addr,
-}
-
-impl Names {
-    /// Derives them from the directory, which no two networks share.
-    pub fn of(dir: &Path) -> Self {
-        // FNV-1a: the same in every build, unlike the standard library's hasher.
-        let hash = dir
-            .as_os_str()
-            .as_encoded_bytes()
-            .iter()
-            .fold(0x811c_9dc5_u32, |hash, byte| {
-                (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
-            });
-        let number = hash & 0x0fff;
-        // Four addresses each of 169.254.64.0/18: link-local, and away from the pods' gateway.
-        let base = u32::from(Ipv4Addr::new(169, 254, 64, 0)) + number * 4;
-        Self {
-            host: format!("{PREFIX}{number:03x}"),
-            host_address: Ipv4Addr::from(base + 1),
-            node_address: Ipv4Addr::from(base + 2),
-        }
-    }
-
-    /// Creates the veth pair, or adopts an earlier agent's.
-    pub async fn connect(&self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
-        let at = |operation: &'static str| move |source| Error::new(operation, source);
-        let uplink = node
-            .run(|| link::find(UPLINK))
-            .await
-            .and_then(|found| found)
-            .map_err(at("find the uplink interface"))?;
-        let into: OwnedFd = node
-            .as_fd()
-            .try_clone_to_owned()
-            .map_err(at("keep the node namespace"))?;
-        let name = self.host.clone();
-        let connected = host.run(move || -> Result<(), Error> {
-            let known = link::find(&name).map_err(at("find the host's interface"))?;
-            let paired = match (&uplink, &known) {
-                (Some(inside), Some(outside)) => {
-                    inside.peer == Some(outside.index) && outside.peer == Some(inside.index)
-                }
-                _ => false,
-            };
-            if !paired {
-                link::delete(&name)?;
-                link::ensure(&[link::add_veth(&name, UPLINK, into.as_fd())])?;
-            }
-            Ok(())
-        });
-        connected.await.map_err(at("enter the host namespace"))?
-    }
-
-    /// Removes the pair, and with it all addresses and routes by it. Idempotent.
-    pub async fn disconnect(self, host: &Namespace) -> Result<(), Error> {
-        let deleted = host.run(move || link::delete(&self.host)).await;
-        Ok(deleted.map_err(|source| Error::new("enter the host namespace", source))??)
-    }
-}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Masquerade {
@@ -278,23 +199,4 @@ pub(super) fn is_forwarding() -> Result<bool, Error> {
 
 fn switch_forwarding(value: &str) -> Result<(), Error> {
     fs::write(FORWARDING, value).map_err(|source| Error::new("switch the host's ip_forward", source))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_fit_an_interface_and_addresses_are_hosts_of_one_small_network() {
-        for dir in ["/run/skiff/network", "/run/user/1000/skiff/network", ""] {
-            let names = Names::of(Path::new(dir));
-            assert!(names.host.len() <= 15, "{names:?}");
-            let range = Ipv4Net::new(names.host_address, 30).unwrap().trunc();
-            assert!(
-                range.hosts().eq([names.host_address, names.node_address]),
-                "{names:?}"
-            );
-            assert_eq!(names.host_address.octets()[..2], [169, 254]);
-        }
-    }
 }

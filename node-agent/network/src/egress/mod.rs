@@ -17,6 +17,7 @@ mod masquerade;
 mod pasta;
 mod tcp;
 mod udp;
+mod uplink;
 
 use std::{
     collections::HashMap,
@@ -44,8 +45,8 @@ use crate::{
 };
 
 pub use firewall::Obstacle;
-pub(crate) use masquerade::is_own_name;
 pub(crate) use tcp::{Outbound, metrics};
+pub(crate) use uplink::is_own_name;
 
 const TABLE: &str = "skiff";
 
@@ -88,7 +89,7 @@ pub(crate) struct Egress {
     /// The cluster's address families.
     families: &'static [Family],
     /// The names of the link through which root's host reaches the cluster.
-    way_in: Option<masquerade::Names>,
+    way_in: Option<uplink::Names>,
     relay: Relay,
     _tasks: Vec<AbortOnDropHandle<()>>,
 }
@@ -125,6 +126,9 @@ impl Egress {
             outbound: Arc::new(Outbound::new(host, inside, rules, config.families().len())),
             hold,
         };
+        if !config.rootless {
+            uplink::Names::claim(&config.dir, node, host).await?;
+        }
         let (ipv4, obstacle) = Ipv4Egress::start(config, &relay).await?;
         let (sender, status) = watch::channel(Status {
             way: ipv4.way(),
@@ -144,7 +148,7 @@ impl Egress {
         } else {
             Vec::new()
         };
-        let way_in = (!config.rootless).then(|| masquerade::Names::of(&config.dir));
+        let way_in = (!config.rootless).then(|| uplink::Names::of(&config.dir));
         if let Some(names) = &way_in
             && let Err(error) = host::grant_access(config, names, node, host).await
         {
@@ -219,7 +223,7 @@ impl Egress {
 
 /// The source address that the host sees of masqueraded pods.
 pub(crate) fn uplink_address(config: &Config) -> IpAddr {
-    masquerade::Names::of(&config.dir).node_address.into()
+    uplink::Names::of(&config.dir).node_address.into()
 }
 
 /// The egress table of a family: the chain of the mode in use, and those that hold SYNs.

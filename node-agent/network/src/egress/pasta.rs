@@ -18,7 +18,7 @@ use tokio::io::{Interest, unix::AsyncFd};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::masquerade::{self, Names};
+use super::{masquerade, uplink::Names};
 use crate::{Config, Error, link, nftables::Family, node, syn::Groups};
 
 const PROGRAM: &str = "pasta";

@@ -1,0 +1,166 @@
+//! The veth pair between the node namespace and the host's, for root.
+
+use std::{
+    fs, io,
+    net::Ipv4Addr,
+    os::fd::{AsFd, OwnedFd},
+    path::Path,
+};
+
+use skiff_atomic_file::AtomicFile;
+use skiff_netns_proxy::netns::Namespace;
+
+use crate::{Error, link};
+
+/// The node namespace's end of the pair.
+pub(super) const UPLINK: &str = "uplink";
+/// The name prefix of all networks' host interfaces.
+const PREFIX: &str = "skiff-";
+const NUMBERS: u32 = 4096;
+/// The file in the network's directory with its number, if that is not the one of its hash.
+const NUMBER_FILE: &str = "uplink-number";
+
+/// Whether an interface or nftables table of the host is that of a node network.
+pub(crate) fn is_own_name(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
+
+/// Names and addresses of one node network on this host: several may run side by side.
+#[derive(Clone, Debug)]
+pub(super) struct Names {
+    /// The host's end of the pair, and the table in the host namespace.
+    pub host: String,
+    pub host_address: Ipv4Addr,
+    pub node_address: Ipv4Addr,
+    number: u32,
+    /// The interface group of the host's end. It tells the owners apart where two directories have the same number.
+    group: u32,
+}
+
+impl Names {
+    /// Returns those of the network in `dir`, which no two networks share: the claimed ones, or else those of the directory's hash.
+    pub fn of(dir: &Path) -> Self {
+        let claimed = fs::read_to_string(dir.join(NUMBER_FILE)).ok();
+        let number = claimed.and_then(|text| text.trim().parse().ok());
+        Self::numbered(dir, number.unwrap_or_else(|| hash(dir)))
+    }
+
+    fn numbered(dir: &Path, number: u32) -> Self {
+        let number = number % NUMBERS;
+        // Four addresses each of 169.254.64.0/18: link-local, and away from the pods' gateway.
+        let base = u32::from(Ipv4Addr::new(169, 254, 64, 0)) + number * 4;
+        Self {
+            host: format!("{PREFIX}{number:03x}"),
+            host_address: Ipv4Addr::from(base + 1),
+            node_address: Ipv4Addr::from(base + 2),
+            number,
+            group: (hash(dir) >> 1).max(1),
+        }
+    }
+
+    /// Moves the network in `dir` to the next free number if another network has its own. Creating the interface is the claim.
+    pub async fn claim(dir: &Path, node: &Namespace, host: &Namespace) -> Result<(), Error> {
+        let at = |operation: &'static str| move |source| Error::new(operation, source);
+        let into = node
+            .as_fd()
+            .try_clone_to_owned()
+            .map_err(at("keep the node namespace"))?;
+        let dir = dir.to_owned();
+        let claimed = host.run(move || {
+            let first = Self::of(&dir).number;
+            for names in (first..first + NUMBERS).map(|number| Self::numbered(&dir, number)) {
+                link::ensure(&[link::add_veth_in_group(
+                    &names.host,
+                    names.group,
+                    UPLINK,
+                    into.as_fd(),
+                )])?;
+                let found = link::find(&names.host).map_err(at("find the host's interface"))?;
+                match found.map(|interface| interface.group) {
+                    // Releases up to 0.2.0 set no group.
+                    Some(group) if names.number == first && [0, names.group].contains(&group) => {
+                        return Ok(());
+                    }
+                    // It has just gone with an earlier agent's namespace.
+                    None if names.number == first => return Ok(()),
+                    Some(group) if group == names.group => {
+                        let saved = AtomicFile::new(&dir.join(NUMBER_FILE))
+                            .unsynced()
+                            .write(names.number.to_string());
+                        return saved.map_err(at("record the number of the host's interface"));
+                    }
+                    _ => {}
+                }
+            }
+            Err(at("name the host's interface")(io::ErrorKind::AddrInUse.into()))
+        });
+        claimed.await.map_err(at("enter the host namespace"))?
+    }
+
+    /// Creates the veth pair, or adopts an earlier agent's.
+    pub async fn connect(&self, node: &Namespace, host: &Namespace) -> Result<(), Error> {
+        let at = |operation: &'static str| move |source| Error::new(operation, source);
+        let uplink = node
+            .run(|| link::find(UPLINK))
+            .await
+            .and_then(|found| found)
+            .map_err(at("find the uplink interface"))?;
+        let into: OwnedFd = node
+            .as_fd()
+            .try_clone_to_owned()
+            .map_err(at("keep the node namespace"))?;
+        let (name, group) = (self.host.clone(), self.group);
+        let connected = host.run(move || -> Result<(), Error> {
+            let known = link::find(&name).map_err(at("find the host's interface"))?;
+            let paired = match (&uplink, &known) {
+                (Some(inside), Some(outside)) => {
+                    inside.peer == Some(outside.index) && outside.peer == Some(inside.index)
+                }
+                _ => false,
+            };
+            if let Some(adopted) = known.filter(|_| paired) {
+                link::ensure(&[link::set_group(adopted.index, group)])?;
+            } else {
+                link::delete(&name)?;
+                link::ensure(&[link::add_veth_in_group(&name, group, UPLINK, into.as_fd())])?;
+            }
+            Ok(())
+        });
+        connected.await.map_err(at("enter the host namespace"))?
+    }
+
+    /// Removes the pair, and with it all addresses and routes by it. Idempotent.
+    pub async fn disconnect(self, host: &Namespace) -> Result<(), Error> {
+        let deleted = host.run(move || link::delete(&self.host)).await;
+        Ok(deleted.map_err(|source| Error::new("enter the host namespace", source))??)
+    }
+}
+
+/// FNV-1a: the same in every build, unlike the standard library's hasher.
+fn hash(dir: &Path) -> u32 {
+    let bytes = dir.as_os_str().as_encoded_bytes().iter();
+    bytes.fold(0x811c_9dc5, |hash, byte| {
+        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use ipnet::Ipv4Net;
+
+    use super::*;
+
+    #[test]
+    fn names_fit_an_interface_and_addresses_are_hosts_of_one_small_network() {
+        for dir in ["/run/skiff/network", "/run/user/1000/skiff/network", ""] {
+            let names = Names::of(Path::new(dir));
+            assert!(names.host.len() <= 15, "{names:?}");
+            let range = Ipv4Net::new(names.host_address, 30).unwrap().trunc();
+            assert!(
+                range.hosts().eq([names.host_address, names.node_address]),
+                "{names:?}"
+            );
+            assert_eq!(names.host_address.octets()[..2], [169, 254]);
+        }
+    }
+}
