@@ -46,15 +46,11 @@ pub fn finish() -> Result<()> {
 
 /// Formats an error with its causes. An API error is shown as its message, because kube's own text dumps the whole `Status`.
 pub fn error_chain(error: &anyhow::Error) -> String {
-    let mut causes = Vec::new();
-    for cause in error.chain() {
-        if let Some(kube::Error::Api(status)) = cause.downcast_ref() {
-            causes.push(status.message.clone());
-            break;
-        }
-        causes.push(cause.to_string());
+    let text = skiff_error_chain::chain(error.as_ref());
+    match error.chain().find_map(|cause| cause.downcast_ref()) {
+        Some(kube::Error::Api(status)) => text.replace(&status.to_string(), &status.message),
+        _ => text,
     }
-    causes.join(": ")
 }
 
 /// Formats a number of bytes.

@@ -5,7 +5,14 @@ use std::{error::Error, io};
 /// Returns `error` and its causes in one line, outermost first, for a log line, an event or a condition.
 pub fn chain(error: &dyn Error) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    let texts = causes.filter_map(|error| {
+        let text = error.to_string();
+        // kube's API error, and each of its wrappers, ends with a debug dump of the `Status` that is its root cause.
+        let root = std::iter::successors(error.source(), |&error| error.source()).last();
+        root.is_none_or(|root| !text.ends_with(&format!(" ({root:?})")))
+            .then_some(text)
+    });
+    texts.collect::<Vec<_>>().join(": ")
 }
 
 /// Returns whether `error` or one of its causes says that the disk or the user's quota is full.
@@ -42,6 +49,15 @@ mod tests {
         assert_eq!(chain(&root), "disk full");
         let error = Step("save", Some(Box::new(Step("write", Some(Box::new(root))))));
         assert_eq!(chain(&error), "save: write: disk full");
+    }
+
+    #[test]
+    fn a_debug_dump_of_the_root_cause_is_left_out() {
+        let dump = Step(
+            "ApiError: no (Step(\"no\", None))",
+            Some(Box::new(Step("no", None))),
+        );
+        assert_eq!(chain(&Step("create", Some(Box::new(dump)))), "create: no");
     }
 
     #[test]

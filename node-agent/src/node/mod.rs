@@ -113,7 +113,10 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         match register(&reporter, &api).await {
             Ok(node) => break node,
             Err(error) => {
-                warn!(error = format!("{error:#}"), "failed to register the node");
+                warn!(
+                    error = skiff_error_chain::chain(&*error),
+                    "failed to register the node"
+                );
                 tokio::time::sleep(backoff.next_jittered()).await;
             }
         }
