@@ -245,7 +245,9 @@ pub fn pin(token: &str, letter: char) -> Result<&str> {
         }
     };
     ensure!(
-        !secret.is_empty() && pin.len() == PIN_DIGITS && pin.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        !pki::join_token::is_cut_short(secret)
+            && pin.len() == PIN_DIGITS
+            && pin.bytes().all(|byte| byte.is_ascii_hexdigit()),
         "the token is incomplete or damaged; copy it again"
     );
     Ok(pin)
@@ -397,6 +399,8 @@ mod tests {
             (format!("S{hash}::secret"), 'K', "this is a server token"),
             (format!("K{hash}::secret"), 'S', "this is a node token"),
             (format!("K{hash}"), 'K', "incomplete"),
+            (format!("K{hash}::{}", &hash[..29]), 'K', "incomplete"),
+            (format!("K{hash}::{}", &hash[..37]), 'K', "incomplete"),
             (format!("K{}::secret", &hash[1..]), 'K', "incomplete"),
             (format!("SKIFF_TOKEN=K{hash}::secret"), 'K', "starts with K"),
         ] {

@@ -44,7 +44,7 @@ mod table;
 mod tunnels;
 mod usage;
 mod watch;
-mod yaml;
+pub mod yaml;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
@@ -54,6 +54,7 @@ pub use skiff_names::pki::AUTHORITY;
 pub use skiff_names::pki::NODE_KEY;
 use skiff_store::Store;
 
+pub use admission::node::is_restricted as is_restricted_node_label;
 pub use aggregation::{ExtensionResource, Extensions};
 pub use component::Component;
 pub use discovery::set_commit;

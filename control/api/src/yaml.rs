@@ -1,4 +1,4 @@
-//! YAML as Kubernetes reads it, for request bodies and audit policies.
+//! YAML as Kubernetes reads it, for request bodies, audit policies and manifests.
 //!
 //! The text is UTF-8, or UTF-16 with a byte order mark. The first document counts, and of two equal keys the last. Numbers that begin
 //! with 0 are octal, as in YAML 1.1: file modes are written so.
@@ -21,12 +21,27 @@ const MAX_DEPTH: usize = 64;
 /// # Errors
 /// A sentence for the author, with line and column if they are known.
 pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<String>), String> {
+    let (documents, mut problems) = parse_all(bytes)?;
+    if documents.len() > 1 {
+        problems.push("only the first YAML document is read, and there are several".into());
+    }
+    Ok((
+        documents.into_iter().next().ok_or("the document is empty")?,
+        problems,
+    ))
+}
+
+/// Returns all YAML documents that are not empty, and the problems that strict field validation refuses.
+///
+/// # Errors
+/// A sentence for the author, with line and column if they are known.
+pub fn parse_all<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Vec<T>, Vec<String>), String> {
     let mut text = decode(bytes)?;
     let mut problems = Vec::new();
     let (mut duplicates, mut is_quoted) = (DuplicateKeyPolicy::Error, false);
-    let mut documents = loop {
+    loop {
         let error = match serde_saphyr::from_multiple_with_options::<T>(&text, options(duplicates)) {
-            Ok(documents) => break documents.into_iter(),
+            Ok(documents) => return Ok((documents, problems)),
             Err(error) => error,
         };
         match cause(&error) {
@@ -40,12 +55,7 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<String>
             }
             _ => return Err(describe(&error)),
         }
-    };
-    let first = documents.next().ok_or("the document is empty")?;
-    if documents.next().is_some() {
-        problems.push("only the first YAML document is read, and there are several".into());
     }
-    Ok((first, problems))
 }
 
 fn options(duplicate_keys: DuplicateKeyPolicy) -> Options {

@@ -14,7 +14,7 @@ mod ingress_claims;
 mod limits;
 mod matching;
 pub(crate) mod namespace;
-mod node;
+pub(crate) mod node;
 mod node_features;
 mod node_volume;
 mod pod;

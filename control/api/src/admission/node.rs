@@ -268,7 +268,8 @@ fn restricted_labels(new: &Value, old: &Value) -> Vec<String> {
     keys
 }
 
-fn is_restricted(label: &str) -> bool {
+/// Whether only an administrator may set this label on a Node.
+pub fn is_restricted(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else {
         return false;
     };
