@@ -8,6 +8,7 @@ mod https;
 mod join;
 mod kubeconfig;
 mod local_server;
+mod manifests;
 mod monitor;
 mod output;
 mod paths;
@@ -20,14 +21,17 @@ mod virtual_ip;
 
 use std::process::ExitCode;
 
-use clap::CommandFactory;
+use anyhow::{Result, ensure};
+use clap::{CommandFactory, error::ContextKind};
 
-use cli::{Cli, Command, ServerAction};
+use cli::{Cli, Command, ManifestsAction, ServerAction};
 use commands::{
-    agent, backup, check, down, image, install, kubectl, manual, members, server, services, snapshot, status,
-    token, up, volume,
+    agent, backup, check, clusters, down, exec, image, install, kubectl, manual, members, server, services,
+    snapshot, status, token, up, volume, with,
 };
+use config::Invocation;
 use monitor::process;
+use paths::Paths;
 
 fn main() -> ExitCode {
     // The monitor blocks the signals that it reads, and its children inherit the signal mask.
@@ -45,32 +49,21 @@ fn main() -> ExitCode {
         Err(config::Error::File(error)) => return failed(&error),
     };
     let cli = &invocation.cli;
-    let paths = match paths::Paths::resolve(cli.data_dir.clone(), cli.run_dir.clone()) {
+    let paths = match select_paths(&invocation).and_then(|paths| check_command(cli, &paths).map(|()| paths)) {
         Ok(paths) => paths,
         Err(error) => return failed(&error),
     };
-    if matches!(
-        cli.command,
-        Command::Up(_)
-            | Command::Down(_)
-            | Command::Install(_)
-            | Command::Uninstall(_)
-            | Command::Status(_)
-            | Command::Server(_)
-            | Command::Agent(_)
-    ) && let Err(error) = process::check_records(&paths.run)
-    {
-        return failed(&error);
-    }
-    if !matches!(
-        cli.command,
-        Command::Check(_) | Command::Completion { .. } | Command::Manual { .. }
-    ) && let Err(error) = paths.check_pair()
-    {
-        return failed(&error);
-    }
     let result = match &cli.command {
-        Command::Up(args) => up::run(&paths, args),
+        Command::Up { args, forget_flags } => up::run(&paths, args, &invocation, *forget_flags),
+        Command::Clusters(args) => clusters::run(&paths, args),
+        Command::With(args) => {
+            return with::run(&paths, args, &invocation).map_or_else(|e| failed(&e), exit_code);
+        }
+        Command::Keep { options } => with::keep(&paths, options),
+        Command::Exec(args) => return exec::run(&paths, args).map_or_else(|e| failed(&e), exit_code),
+        Command::Manifests(ManifestsAction::Prune { yes }) => {
+            server::runtime().and_then(|runtime| runtime.block_on(manifests::prune::run(&paths, *yes)))
+        }
         Command::Down(args) => down::run(&paths, args),
         Command::Status(args) => status::run(&paths, args),
         Command::Services(args) => services::run(&paths, args),
@@ -90,7 +83,7 @@ fn main() -> ExitCode {
         Command::Agent(args) => {
             return agent::run(&paths, args, invocation.server_port).map_or_else(|e| failed(&e), exit_code);
         }
-        Command::Kubeconfig(args) => kubeconfig::run(&paths, args),
+        Command::Kubeconfig(args) => kubeconfig::run(&paths, args, cli.cluster.as_deref()),
         Command::Install(command) => install::install(&paths, command, &invocation),
         Command::Uninstall(args) => install::uninstall(&paths, args),
         Command::Kubectl { args } => kubectl::run(&paths, args),
@@ -117,7 +110,74 @@ fn main() -> ExitCode {
     };
     match result.and_then(|()| output::finish()) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if cli.cluster.is_some() => failed(&address_remedies(&error, &paths)),
         Err(error) => failed(&error),
+    }
+}
+
+/// Returns the directories that the command acts on.
+fn select_paths(invocation: &Invocation) -> Result<Paths> {
+    let cli = &invocation.cli;
+    let base = Paths::resolve(cli.data_dir.clone(), cli.run_dir.clone())?;
+    let takes_name = !matches!(
+        cli.command,
+        Command::Clusters(_) | Command::With(_) | Command::Completion { .. } | Command::Manual { .. }
+    );
+    let Some(name) = cli.cluster.as_ref().filter(|_| takes_name) else {
+        return Ok(base);
+    };
+    ensure!(
+        !matches!(cli.command, Command::Install(_)),
+        "a named cluster cannot be installed as a service"
+    );
+    // SKIFF_RUN_DIR is the unnamed cluster's.
+    let paths = base.named(name, cli.run_dir.clone().filter(|_| invocation.sets("run-dir")))?;
+    let may_be_absent = matches!(
+        cli.command,
+        Command::Up { .. }
+            | Command::Down(_)
+            | Command::Server(_)
+            | Command::Agent(_)
+            | Command::Restore(_)
+            | Command::Snapshot(_)
+            | Command::Check(_)
+    );
+    ensure!(
+        may_be_absent || paths.data.exists(),
+        "there is no cluster named {name}; see `skiff clusters`"
+    );
+    Ok(paths)
+}
+
+/// Refuses a command that would act on another cluster's processes, or in the wrong namespaces.
+fn check_command(cli: &Cli, paths: &Paths) -> Result<()> {
+    let starts_or_stops = matches!(
+        cli.command,
+        Command::Up { .. }
+            | Command::Down(_)
+            | Command::Install(_)
+            | Command::Uninstall(_)
+            | Command::Server(_)
+            | Command::Agent(_)
+    );
+    let enters_namespaces = matches!(
+        cli.command,
+        Command::With(_) | Command::Exec(_) | Command::Image(_) | Command::Volume(_)
+    );
+    ensure!(
+        !(starts_or_stops || enters_namespaces) || std::env::var_os(exec::MARKER).is_none(),
+        "this command needs the host's namespaces: run it outside `skiff exec`"
+    );
+    if starts_or_stops || matches!(cli.command, Command::Status(_)) {
+        process::check_records(&paths.run)?;
+    }
+    match cli.command {
+        Command::Check(_)
+        | Command::Clusters(_)
+        | Command::With(_)
+        | Command::Completion { .. }
+        | Command::Manual { .. } => Ok(()),
+        _ => paths.check_pair(),
     }
 }
 
@@ -137,15 +197,46 @@ fn oci_arguments() -> Option<Vec<std::ffi::OsString>> {
 
 /// Exits as clap does. An engine that resolved a `skiff-oci` symlink ends up here, and is told why.
 fn exit_with_usage(error: &clap::Error) -> ! {
-    let _ = error.print();
     let args: Vec<_> = std::env::args_os().skip(1).collect();
-    if error.use_stderr() && skiff_runtime::cli::is_runtime_command(&args) {
+    let unknown = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
+    let meant = match unknown
+        .as_deref()
+        .filter(|word| args.first().is_some_and(|first| first == word))
+    {
+        Some("version") => Some("--version"),
+        Some("stop") => Some("down"),
+        Some("join") => Some("agent --join"),
+        // With further arguments, these are the OCI runtime's.
+        Some("start") if args.len() == 1 => Some("up"),
+        Some("list" | "ls") if args.len() == 1 => Some("clusters"),
+        _ => None,
+    };
+    if let Some((unknown, meant)) = unknown.zip(meant) {
+        eprintln!("error: unrecognized subcommand '{unknown}'\n\n  tip: use 'skiff {meant}'");
+        std::process::exit(error.exit_code())
+    }
+    let _ = error.print();
+    if error.use_stderr()
+        && args.first().is_some_and(|first| first != "exec")
+        && skiff_runtime::cli::is_runtime_command(&args)
+    {
         eprintln!(
             "\nThese are arguments of the OCI runtime, `skiff oci`. Give a container engine the `skiff-oci` binary or a hard \
              link of that name: a symlink loses its name when the engine resolves it."
         );
     }
     std::process::exit(error.exit_code())
+}
+
+/// Adds a cluster's name to the commands that an error advises. Without it they would stop or reset the unnamed cluster.
+fn address_remedies(error: &anyhow::Error, paths: &Paths) -> anyhow::Error {
+    let address =
+        |text: String, verb| text.replace(&format!("`skiff {verb}"), &format!("`{} {verb}", paths.command()));
+    anyhow::Error::msg(
+        ["down", "server", "volume"]
+            .into_iter()
+            .fold(output::error_chain(error), address),
+    )
 }
 
 /// Prints the whole chain of an error once, here where it is handled.

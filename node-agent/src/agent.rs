@@ -24,7 +24,7 @@ use crate::{
     descriptors, displaced,
     endpoint::{kubelet::KubeletSocket, stream::Streams},
     enter::Entered,
-    fatal, host,
+    fatal, host, host_command,
     node::{Reporter, configz, eviction, images::ImageCollector, shutdown},
 };
 
@@ -117,6 +117,7 @@ pub(crate) async fn run(
         streams,
         tasks.stop_token(),
     ));
+    host_command::start(&config, Arc::clone(&node), traffic.clone(), &tasks);
     reached(Stage::Running)?;
 
     let shut_down = async {

@@ -17,6 +17,7 @@ mod endpoint;
 mod enter;
 mod fatal;
 mod host;
+pub mod host_command;
 mod log;
 mod node;
 mod stats;
@@ -46,6 +47,7 @@ pub use self::{
     log::LogWriter,
     node::{
         eviction::{EvictionConfig, ThresholdError, Thresholds},
+        images::names as image_names,
         overlay::{OverlayError, check_overlay},
         taint::Taint,
     },

@@ -40,7 +40,7 @@ pub struct ScheduleArgs {
     #[arg(long, value_name = "DIR", value_parser = super::absolute)]
     pub backup_dir: Option<PathBuf>,
     /// Encrypt scheduled backups to this age public key (age1…); may be repeated
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", value_delimiter = ',', value_parser = super::item::<String>)]
     pub backup_recipient: Vec<String>,
     /// Upload scheduled backups to `https://HOST/BUCKET[/PREFIX]` instead of a directory; needs --backup-recipient
     #[arg(

@@ -20,7 +20,7 @@ pub struct JoinTokenArgs {
     #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true)]
     token: Option<String>,
     /// File that holds the join token; takes precedence over --token and SKIFF_TOKEN
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = super::path())]
     token_file: Option<PathBuf>,
 }
 

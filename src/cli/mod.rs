@@ -2,6 +2,8 @@
 
 mod backup;
 mod dashboard;
+mod development;
+mod image;
 mod ingress;
 mod install;
 mod join_token;
@@ -9,6 +11,7 @@ mod kubelet;
 mod oidc;
 mod pod_range;
 mod token;
+mod values;
 
 use std::{
     ffi::OsString,
@@ -20,13 +23,19 @@ use clap::{Args, FromArgMatches as _, Parser, Subcommand};
 use skiff_control::{Component, DualRange, Pool};
 use skiff_node_agent::EgressMode;
 
+use self::values::{
+    absolute, component, dns_label, duration, item, label, mirror, path, registry, seconds, sysctls,
+};
 pub use self::{
     backup::{BackupArgs, RestoreArgs, ScheduleArgs},
     dashboard::DashboardArgs,
+    development::{ExecArgs, ManifestsAction, WithArgs},
+    image::{Engine, ImageArgs, ImageCommand},
     install::{InstallArgs, InstallCommand, UninstallArgs},
     join_token::JoinTokenArgs,
     pod_range::PodRangeAction,
     token::{TokenAction, TokenArgs, TokenKind},
+    values::expand_home,
 };
 
 /// Port that API servers listen on unless told otherwise.
@@ -42,16 +51,19 @@ pub const API_PORT: u16 = 6443;
                   skiff down --purge                         stop it and remove everything"
 )]
 pub struct Cli {
+    /// Named cluster to act on, which `skiff up` creates; it is kept in clusters/NAME of the data directory [default: the unnamed cluster]
+    #[arg(long = "name", global = true, env = crate::paths::named::VARIABLE, value_name = "NAME", value_parser = dns_label)]
+    pub cluster: Option<String>,
     /// Directory for persistent state [default: $XDG_DATA_HOME/skiff, as root /var/lib/skiff]
-    #[arg(long, global = true, env = "SKIFF_DATA_DIR", value_name = "DIR")]
+    #[arg(long, global = true, env = "SKIFF_DATA_DIR", value_name = "DIR", value_parser = path())]
     pub data_dir: Option<PathBuf>,
     /// Directory for sockets and other state that ends with a reboot [default: the one that the data directory is using; else
     /// $XDG_RUNTIME_DIR/skiff, as root /run/skiff, with a suffix for any but the default data directory]
-    #[arg(long, global = true, env = "SKIFF_RUN_DIR", value_name = "DIR")]
+    #[arg(long, global = true, env = "SKIFF_RUN_DIR", value_name = "DIR", value_parser = path())]
     pub run_dir: Option<PathBuf>,
     /// YAML file whose keys are the flags of `server` and `agent`; flags and the environment win [default:
     /// $XDG_CONFIG_HOME/skiff/config.yaml, as root /etc/skiff/config.yaml]
-    #[arg(long, global = true, env = crate::config::VARIABLE, value_name = "FILE")]
+    #[arg(long, global = true, env = crate::config::VARIABLE, value_name = "FILE", value_parser = path())]
     pub config: Option<PathBuf>,
     #[command(subcommand)]
     pub command: Command,
@@ -60,9 +72,24 @@ pub struct Cli {
 #[derive(Subcommand)]
 pub enum Command {
     /// Start a cluster on this machine in the background and wait until it is ready
-    Up(UpArgs),
+    Up {
+        #[command(flatten)]
+        args: UpArgs,
+        /// Drop the flags that a named cluster remembers from earlier starts
+        #[arg(long)]
+        forget_flags: bool,
+    },
     /// Stop skiff on this machine: services, pods, networks, mounts
     Down(DownArgs),
+    /// List this user's clusters on this machine
+    Clusters(FormatArgs),
+    /// Run a command with a throw-away cluster, and print that cluster's state if it fails
+    With(WithArgs),
+    /// Run a command of this machine with the cluster's network and DNS
+    Exec(ExecArgs),
+    /// Objects of the server's --manifests folder: prune
+    #[command(subcommand)]
+    Manifests(ManifestsAction),
     /// Install skiff as systemd services that start at boot: user units, or system units as root
     #[command(subcommand)]
     Install(InstallCommand),
@@ -106,7 +133,7 @@ pub enum Command {
     Restore(RestoreArgs),
     /// Save, inspect and restore snapshots of the API objects, without keys (see `backup`)
     Snapshot(SnapshotArgs),
-    /// Images of this node: import, pull, list, remove
+    /// Images of this node: import, pull, list, prune, remove
     Image(ImageArgs),
     /// Persistent volumes of this node: list, export, import, delete, adopt
     Volume(VolumeArgs),
@@ -125,6 +152,12 @@ pub enum Command {
     /// Supervise the server and agent of `skiff up`
     #[command(hide = true)]
     Monitor(UpArgs),
+    /// Start the cluster of `skiff with`, and remove it at the end of standard input
+    #[command(hide = true)]
+    Keep {
+        #[arg(last = true)]
+        options: Vec<String>,
+    },
     /// Terminate this node's pods with their grace periods, as the host shuts down
     #[command(hide = true)]
     StopPods,
@@ -365,7 +398,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "ADDRESS")]
     pub virtual_ip: Option<Ipv4Addr>,
     /// Additional DNS name or IP address for the server's certificate; may be repeated
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = item::<String>)]
     pub tls_san: Vec<String>,
     /// Pod CIDR, with a second one for dual-stack; each node gets a /24 (see --node-cidr-mask-size) and a /64 [default: the cluster's; for a new one
     /// 10.244.0.0/16, unless the host uses that]
@@ -387,14 +420,17 @@ pub struct ServerArgs {
     /// Built-in components to switch off, separated by commas: hpa, ingress, metrics; the same on every server
     #[arg(long, value_name = "COMPONENTS", value_delimiter = ',', value_parser = component)]
     pub disable: Vec<Component>,
+    /// Folder of YAML or JSON manifests to apply at the start and whenever they change
+    #[arg(long, value_name = "DIR", value_parser = absolute)]
+    pub manifests: Option<PathBuf>,
     /// Minimum TLS version of API clients
     #[arg(long, value_name = "VERSION", default_value = "1.3")]
     pub tls_min_version: TlsVersion,
     /// Policy (audit.k8s.io/v1) of the audit log
-    #[arg(long, value_name = "FILE", requires = "audit_log_path")]
+    #[arg(long, value_name = "FILE", requires = "audit_log_path", value_parser = path())]
     pub audit_policy_file: Option<PathBuf>,
     /// Audit log; -: standard output
-    #[arg(long, value_name = "FILE", requires = "audit_policy_file")]
+    #[arg(long, value_name = "FILE", requires = "audit_policy_file", value_parser = path())]
     pub audit_log_path: Option<PathBuf>,
     /// Size in megabytes at which the audit log is rotated
     #[arg(long, value_name = "MB", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
@@ -435,13 +471,13 @@ pub struct NodeArgs {
     #[arg(long, value_name = "ADDRESS")]
     pub node_ip: Option<IpAddr>,
     /// Label of this node, key=value
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label)]
     pub node_label: Vec<(String, String)>,
     /// Taint to register this node with, such as gpu=true:NoSchedule; use `kubectl taint` for a node that exists
-    #[arg(long, value_name = "KEY=VALUE:EFFECT")]
+    #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',', value_parser = item::<skiff_node_agent::Taint>)]
     pub node_taint: Vec<skiff_node_agent::Taint>,
     /// Address of this machine that node ports listen on [default: all]
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = item::<IpAddr>)]
     pub node_port_address: Vec<IpAddr>,
     /// Maximum number of pods on this node
     #[arg(long, default_value_t = 250, value_name = "N")]
@@ -478,7 +514,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub eviction_pressure_transition_period: Option<std::time::Duration>,
     /// Registry (host or host:port) that may use plain HTTP or an unverified certificate
-    #[arg(long, value_name = "HOST", value_parser = registry)]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = registry)]
     pub insecure_registry: Vec<String>,
     /// Mirror of a registry (* for all), tried before it: a host, host:port or a URL, with or without a path
     #[arg(long, value_name = "REGISTRY=MIRROR", value_parser = mirror)]
@@ -519,47 +555,9 @@ pub struct KubeconfigArgs {
     /// Add this cluster to $KUBECONFIG or ~/.kube/config instead of printing it; repeat within 90 days to renew the certificate
     #[arg(long, conflicts_with = "path")]
     pub merge: bool,
-    /// With --merge: the name of the context
-    #[arg(long, value_name = "NAME", default_value = "skiff", requires = "merge", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub context: String,
-}
-
-#[derive(Args, Clone)]
-pub struct ImageArgs {
-    #[command(subcommand)]
-    pub command: ImageCommand,
-    /// Registry (host or host:port) that may use plain HTTP or an unverified certificate
-    #[arg(long, global = true, value_name = "HOST", value_parser = registry)]
-    pub insecure_registry: Vec<String>,
-    /// Mirror of a registry (* for all), tried before it: a host, host:port or a URL, with or without a path
-    #[arg(long, global = true, value_name = "REGISTRY=MIRROR", value_parser = mirror)]
-    pub registry_mirror: Vec<(String, String)>,
-}
-
-#[derive(Subcommand, Clone)]
-pub enum ImageCommand {
-    /// Import an OCI layout (folder or tar) or an archive of `docker save`
-    Import {
-        /// Folder or tar file
-        source: PathBuf,
-        /// Name to use instead of the names in the archive
-        #[arg(long)]
-        name: Option<String>,
-    },
-    /// Pull an image from a registry
-    Pull {
-        /// registry/name:tag or registry/name@sha256:…
-        reference: String,
-    },
-    /// List images
-    #[command(alias = "ls")]
-    List,
-    /// Remove an image name, and the image with its last name
-    #[command(alias = "rm")]
-    Remove {
-        /// As shown by `skiff image list`
-        reference: String,
-    },
+    /// With --merge: the name of the context [default: skiff, or skiff-NAME for a named cluster]
+    #[arg(long, value_name = "NAME", requires = "merge", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub context: Option<String>,
 }
 
 #[derive(Args, Clone)]
@@ -610,62 +608,6 @@ pub enum VolumeCommand {
         #[arg(long, short)]
         yes: bool,
     },
-}
-
-fn component(name: &str) -> Result<Component, String> {
-    let found = Component::ALL.into_iter().find(|known| known.name() == name);
-    found.ok_or_else(|| {
-        format!(
-            "expected one of {}",
-            Component::ALL.map(Component::name).join(", ")
-        )
-    })
-}
-
-fn seconds(text: &str) -> Result<f64, String> {
-    let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
-    (0.0..=3600.0)
-        .contains(&seconds)
-        .then_some(seconds)
-        .ok_or_else(|| "must be between 0 and 3600".to_owned())
-}
-
-fn duration(text: &str) -> Result<std::time::Duration, String> {
-    let parsed = text.parse::<jiff::SignedDuration>().ok();
-    parsed
-        .and_then(|duration| duration.try_into().ok())
-        .ok_or_else(|| "expected a duration such as 0s, 30s or 5m".to_owned())
-}
-
-/// Accepts only namespaced sysctls: no pod may set those of the whole machine.
-fn sysctls(pattern: &str) -> Result<String, String> {
-    if skiff_node_agent::is_namespaced(pattern) {
-        Ok(pattern.to_owned())
-    } else {
-        Err("the sysctl is not namespaced; allowed are kernel.sem, kernel.shm*, kernel.msg*, fs.mqueue.* and net.*".to_owned())
-    }
-}
-
-/// Resolves a relative path now: background processes run in another working directory.
-fn absolute(path: &str) -> std::io::Result<PathBuf> {
-    std::path::absolute(path)
-}
-
-fn registry(text: &str) -> anyhow::Result<String> {
-    skiff_image::check_registry(text).map(|()| text.to_owned())
-}
-
-fn mirror(text: &str) -> Result<(String, String), String> {
-    let (registry, mirror) = text.split_once('=').ok_or("expected REGISTRY=MIRROR")?;
-    skiff_image::check_mirror(registry, mirror).map_err(|error| format!("{error:#}"))?;
-    Ok((registry.to_owned(), mirror.to_owned()))
-}
-
-fn key_value(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text
-        .split_once('=')
-        .ok_or_else(|| format!("{text:?} is not KEY=VALUE"))?;
-    Ok((key.to_owned(), value.to_owned()))
 }
 
 #[cfg(test)]

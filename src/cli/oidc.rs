@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, builder::NonEmptyStringValueParser};
 use skiff_control::oidc::{ALGORITHMS, Config, Rules};
 
-use super::{absolute, key_value};
+use super::{absolute, values::key_value};
 
 #[derive(Args, Clone)]
 pub struct OidcArgs {

@@ -12,6 +12,9 @@ use crate::{
     paths::Paths,
 };
 
+/// Time for the previous agent to exit, when a script restarts it.
+const PREDECESSOR_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
+
 /// Joins if necessary, then runs the agent and returns its exit code.
 pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<i32> {
     if !process::has_monitor(&paths.run) {
@@ -23,6 +26,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
         // If the notify socket has no listener any more, no file descriptors are stored.
         keeper: notify::socket().ok().flatten(),
     };
+    refuse_second_agent(paths)?;
     paths.create()?;
     let name = cluster::node_name(args.node.node_name.as_deref(), paths)?;
     let local = LocalServer::load(paths);
@@ -86,6 +90,20 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
             Ok(())
         }
     }))
+}
+
+/// Fails if another agent keeps running with these directories. This precedes joining, which would replace its credentials.
+fn refuse_second_agent(paths: &Paths) -> Result<()> {
+    let is_free = || {
+        process::running(&paths.run, "monitor").next().is_none()
+            && process::running(&paths.run, "agent").all(|agent| agent.wait(PREDECESSOR_TIMEOUT))
+    };
+    anyhow::ensure!(
+        process::has_monitor(&paths.run) || is_free(),
+        "a node already runs with {:?}: give a second one its own --data-dir and --node-name, and no --run-dir or its own",
+        paths.data
+    );
+    Ok(())
 }
 
 /// Tells the agent to terminate its pods, and waits until it has. The service manager sets the timeout.

@@ -16,7 +16,7 @@ use crate::{
         volume,
     },
     monitor::{self, process},
-    paths::{IN_DATA, IN_RUN, Paths, check_own, remove},
+    paths::{IN_DATA, IN_RUN, Paths, check_own, named, remove},
 };
 
 /// Stops the processes, then removes their pods, mounts, namespaces, cgroups and files.
@@ -70,6 +70,7 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
         let purged = consent.purge(&volume::store(paths), &skiff);
         let keeps_volumes = purged.context("remove the node's data")?;
         let rest: Vec<_> = IN_DATA.iter().copied().filter(|name| *name != "agent").collect();
+        named::remove_if_empty(&paths.data);
         remove(&paths.data, &rest)?;
         let exception = if keeps_volumes {
             " except for those volumes"

@@ -3,8 +3,10 @@
 pub mod agent;
 pub mod backup;
 pub mod check;
+pub mod clusters;
 pub mod dashboard;
 pub mod down;
+pub mod exec;
 mod heap;
 pub mod image;
 pub mod install;
@@ -23,3 +25,4 @@ pub mod support_bundle;
 pub mod token;
 pub mod up;
 pub mod volume;
+pub mod with;

@@ -21,7 +21,7 @@ use crate::{
     cluster::{self, FixedSettings},
     commands::members,
     join::NodeCredentials,
-    kubeconfig,
+    kubeconfig, manifests,
     monitor::{notify, process},
     paths::Paths,
     server_address, store_origin,
@@ -134,6 +134,10 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         member
             .serve_virtual_ip(args.virtual_ip, virtual_ip::announce)
             .await;
+        manifests::Report::clear(paths);
+        if let Some(dir) = &args.manifests {
+            tokio::spawn(manifests::apply::run(paths.clone(), dir.clone()));
+        }
         notify::ready().context("send the readiness notification")?;
         tokio::spawn(kubeconfig.run(member.members()));
         let ended = tokio::select! {

@@ -23,6 +23,7 @@ use crate::{
     commands::{backup::BackupStatus, install, members, server},
     kubeconfig::client,
     local_server::LocalServer,
+    manifests,
     monitor::process::{self, ROLES},
     output::say,
     paths::Paths,
@@ -132,6 +133,8 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
     let is_text = args.output.is_none();
     let (processes, services) = (running(paths), services(paths));
     let backup = paths.ca_key().exists().then(|| BackupStatus::load(paths));
+    let manifests = manifests::Report::load(paths);
+    let has_agent = processes.iter().any(|process| process.role == "agent");
     if is_text {
         print_processes(&processes);
         for service in &services {
@@ -139,6 +142,17 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
         }
         if let Some(backup) = &backup {
             print_backup(backup);
+        }
+        if let Some(report) = &manifests {
+            say!(
+                "manifest {} objects applied from {}",
+                report.applied,
+                report.dir.display()
+            );
+            report.errors.iter().for_each(|error| say!("         {error}"));
+        }
+        if has_agent {
+            super::check::warn_of_single_id();
         }
     }
     if let Some(start) = install::start_command(paths) {
@@ -173,9 +187,14 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
         }
         (cluster, false) => say!(
             "{:#}",
-            json!({ "processes": processes, "services": services, "backup": backup, "cluster": cluster })
+            json!({ "processes": processes, "services": services, "backup": backup, "manifests": manifests, "cluster": cluster })
         ),
     }
+    let has_no_node = cluster.as_ref().is_some_and(|cluster| cluster.nodes.is_empty());
+    ensure!(
+        !(has_agent && has_no_node),
+        "the agent has not registered its node; see its log"
+    );
     let nodes = cluster.iter().flat_map(|cluster| &cluster.nodes);
     let missing: Vec<&str> = nodes
         .filter(|node| !node.ready)

@@ -28,7 +28,13 @@ enum Token {
 }
 
 pub fn read(path: &Path) -> Result<Vec<Setting>> {
-    parse(&crate::text_file::read(path, MAX_BYTES)?)
+    let text = crate::text_file::read(path, MAX_BYTES)?;
+    parse(&text).map_err(
+        |error| match text.lines().position(|line| line.contains('\u{a0}')) {
+            Some(index) => anyhow!("{error}; line {} has a no-break space", index + 1),
+            None => error,
+        },
+    )
 }
 
 fn parse(text: &str) -> Result<Vec<Setting>> {

@@ -17,7 +17,7 @@ use clap::{
     parser::ValueSource,
 };
 
-use crate::cli::Cli;
+use crate::cli::{Cli, expand_home};
 use file::Setting;
 
 /// The variable that names the file. `/dev/null` stands for none.
@@ -25,9 +25,19 @@ pub const VARIABLE: &str = "SKIFF_CONFIG";
 /// The commands whose flags are keys.
 pub const SERVICES: [&str; 2] = ["server", "agent"];
 /// The commands that take settings other than the directories.
-pub const CONFIGURED: [&str; 6] = ["up", "server", "agent", "install", "image", "check"];
+pub const CONFIGURED: [&str; 7] = ["up", "with", "server", "agent", "install", "image", "check"];
 /// Flags of [`SERVICES`] that make sense for one start only.
-const NOT_KEYS: [&str; 6] = ["config", "help", "version", "recover", "yes", "local-server"];
+const NOT_KEYS: [&str; 7] = [
+    "name",
+    "config",
+    "help",
+    "version",
+    "recover",
+    "yes",
+    "local-server",
+];
+/// The keys that a named cluster takes from the unnamed cluster's file. With its ports or directories, the two would collide.
+const SHARED_KEYS: [&str; 3] = ["data-dir", "insecure-registry", "registry-mirror"];
 /// Either flag overrides both keys.
 const TOKEN_FLAGS: [&str; 2] = ["token", "token-file"];
 
@@ -38,6 +48,19 @@ pub struct Invocation {
     pub flags: Vec<(String, Option<OsString>)>,
     /// The file's `port`, whichever command runs.
     pub server_port: Option<u16>,
+    /// The keys of the file that apply.
+    keys: Vec<String>,
+}
+
+impl Invocation {
+    pub fn is_typed(&self, flag: &str) -> bool {
+        self.flags.iter().any(|(name, _)| name == flag)
+    }
+
+    /// Whether a flag was typed or comes from the file.
+    pub fn sets(&self, flag: &str) -> bool {
+        self.is_typed(flag) || self.keys.iter().any(|key| key == flag)
+    }
 }
 
 /// The reason why a command line cannot be run.
@@ -71,6 +94,7 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Invocation, Error> {
             cli,
             flags: Vec::new(),
             server_port: None,
+            keys: Vec::new(),
         });
     };
     let (mut command, mut matches) = (&root, &typed);
@@ -81,9 +105,23 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Invocation, Error> {
     }
     let flags = typed_flags(command, matches);
     let given = typed.get_one::<PathBuf>("config");
-    let path = path(given.map(PathBuf::as_path)).unwrap_or_else(|| "/dev/null".into());
+    let path = path(given.map(PathBuf::as_path)).unwrap_or_else(|| {
+        if let Some(other) = directory()
+            .map(|dir| dir.join("config.yml"))
+            .filter(|path| path.exists())
+        {
+            eprintln!("skiff: warning: {other:?} is ignored; rename it to config.yaml");
+        }
+        "/dev/null".into()
+    });
+    let is_typed = |id| typed.value_source(id) == Some(ValueSource::CommandLine);
+    // skiff's own processes inherit the variable, and get their cluster's directory as a flag.
+    let is_named = is_typed("cluster") || (typed.contains_id("cluster") && !is_typed("data_dir"));
     let in_file = |error: anyhow::Error| Error::File(error.context(format!("configuration file {path:?}")));
     let mut settings = read(&path).map_err(in_file)?;
+    if (is_named || typed.subcommand_name() == Some("with")) && !is_typed("config") {
+        settings.retain(|setting| SHARED_KEYS.contains(&&*setting.key));
+    }
     let port = settings.iter().find(|setting| setting.key == "port");
     let server_port = port.and_then(|setting| setting.values.first()?.parse().ok());
     let is_configured = typed
@@ -105,8 +143,16 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Invocation, Error> {
     }
     match Cli::try_parse_from(words) {
         Ok(cli) => Ok(Invocation {
-            cli,
+            cli: Cli {
+                cluster: cli.cluster.filter(|_| is_named),
+                ..cli
+            },
             flags,
+            keys: settings
+                .into_iter()
+                .filter(|setting| !setting.values.is_empty())
+                .map(|setting| setting.key)
+                .collect(),
             server_port,
         }),
         Err(error) => Err(match blame(&error, &settings) {
@@ -178,7 +224,7 @@ fn arguments(arg: &Arg, setting: &Setting, file: &Path) -> Result<Vec<OsString>>
     let argument = |value: &String| {
         let mut word = OsString::from(format!("--{key}="));
         match file.parent().filter(|_| is_path(arg, value.as_ref())) {
-            Some(dir) => word.push(dir.join(value)),
+            Some(dir) => word.push(expand_home(dir, value.as_ref())),
             None => word.push(value),
         }
         word
@@ -196,7 +242,9 @@ fn typed_flags(command: &Command, matches: &ArgMatches) -> Vec<(String, Option<O
             continue;
         };
         for value in matches.get_raw(id).into_iter().flatten() {
-            let absolute = std::path::absolute(value).ok().filter(|_| is_path(arg, value));
+            let absolute = std::path::absolute(expand_home(Path::new(""), value.as_ref()))
+                .ok()
+                .filter(|_| is_path(arg, value));
             let value = absolute.map_or_else(|| value.to_owned(), OsString::from);
             flags.push((name.to_owned(), arg.get_action().takes_values().then_some(value)));
         }
@@ -241,7 +289,9 @@ mod tests {
         let (dir, parsed) = run(text, "up --max-pods 9 --tls-san c");
         let Invocation { cli, flags, .. } = parsed.unwrap();
         assert_eq!(cli.data_dir, Some(dir.path().join("state")));
-        let Command::Up(args) = cli.command else { panic!() };
+        let Command::Up { args, .. } = cli.command else {
+            panic!()
+        };
         assert_eq!((args.server.port, args.node.max_pods), (7443, 9));
         assert_eq!(args.server.tls_min_version.name(), "1.2");
         assert_eq!(args.server.tls_san, ["c"]);
@@ -249,6 +299,39 @@ mod tests {
         assert_eq!(args.node.volume_dir, Some(dir.path().join("disk")));
         assert!(flags.contains(&("max-pods".into(), Some("9".into()))));
         assert!(flags.iter().all(|(name, _)| name != "port"));
+    }
+
+    #[test]
+    fn commas_separate_values_and_a_tilde_is_the_home_directory() {
+        let text = "tls-san: a.test, b.test\nnode-label: a=1,b=2\ndata-dir: ~/d\n";
+        let (dir, parsed) = run(text, "up --volume-dir=~/v");
+        let (cli, home) = (parsed.unwrap().cli, std::env::home_dir().unwrap());
+        assert_eq!(cli.data_dir, Some(home.join("d")));
+        let Command::Up { args, .. } = cli.command else {
+            panic!()
+        };
+        assert_eq!(args.node.volume_dir, Some(home.join("v")));
+        assert_eq!(args.server.tls_san, ["a.test", "b.test"]);
+        assert_eq!(args.node.node_label[1], ("b".into(), "2".into()));
+
+        let of_earlier_release = dir.path().join("~/d");
+        std::fs::create_dir_all(&of_earlier_release).unwrap();
+        assert_eq!(expand_home(dir.path(), "~/d".as_ref()), of_earlier_release);
+    }
+
+    #[test]
+    fn the_name_of_an_imported_image_is_not_that_of_a_cluster() {
+        for (line, cluster) in [
+            ("image import f --name x", None),
+            ("--name a image import f --name x", Some("a")),
+            ("image import f --cluster a --name x", Some("a")),
+            ("image list --name a", Some("a")),
+            ("kubectl expose pod p --name x", None),
+            ("exec -- tool --name x", None),
+        ] {
+            assert_eq!(run("", line).1.unwrap().cli.cluster.as_deref(), cluster, "{line}");
+        }
+        assert!(run("", "down --name ..").1.is_err());
     }
 
     #[test]
@@ -287,6 +370,7 @@ mod tests {
                 "port: 1\n\nnode_lable: a=b",
                 "line 3: unknown key \"node_lable\"; the nearest valid one is \"node-label\"",
             ),
+            ("node-label: a=b c", "line 1: invalid value 'a=b c'"),
             ("recover: true", "line 1: unknown key"),
             ("# ports\nport: http", "line 2: invalid value 'http'"),
             (

@@ -60,6 +60,34 @@ pub fn run(paths: &Paths, own: &str, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns the merged contexts of this data directory that lead to loopback, and differ from `own` in their port or CA. Those for other
+/// addresses, and those of a cluster with several servers, may still work.
+pub fn stale_contexts(paths: &Paths, own: &str) -> Option<Vec<String>> {
+    let target = target(paths).ok().filter(|path| path.is_file())?;
+    let merged = parse(&crate::text_file::read(&target, MAX_BYTES).ok()?).ok()?;
+    let own = parse(own).ok().filter(|own| own["clusters"][1].is_null())?;
+    let [(_, current), ..] = entries(&own, "", &paths.data);
+    let is_stale = |entry: &&Value| {
+        let (old, new) = (&entry["cluster"], &current["cluster"]);
+        owner(entry) == owner(&current)
+            && find(&merged, "contexts", &entry["name"]).is_some()
+            && old["server"]
+                .as_str()
+                .is_some_and(|url| url.starts_with("https://127.0.0.1:"))
+            && ["server", "certificate-authority-data"]
+                .iter()
+                .any(|key| old[key] != new[key])
+    };
+    let stale = merged["clusters"].as_array()?.iter().filter(is_stale);
+    stale
+        .map(|entry| Some(entry["name"].as_str()?.to_owned()))
+        .collect()
+}
+
+fn owner(cluster: &Value) -> Option<&Value> {
+    find(&cluster["cluster"], "extensions", &OWNER.into())
+}
+
 /// Returns the first file of `KUBECONFIG` that is not the one the server maintains, or else `~/.kube/config`.
 fn target(paths: &Paths) -> Result<PathBuf> {
     let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
@@ -145,7 +173,6 @@ fn merge(old: &str, entries: &[Entry; 3]) -> Result<MergeOutput> {
     let mut text = if old.trim().is_empty() { EMPTY } else { old }.to_owned();
     let mut config = parse(&text)?;
     let (_, cluster) = &entries[0];
-    let owner = |entry: &Value| find(&entry["cluster"], "extensions", &OWNER.into()).cloned();
     let is_ours = find(&config, "clusters", &cluster["name"]).and_then(owner) == owner(cluster);
     for (list, new) in entries {
         let known = find(&config, list, &new["name"]);

@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the administrator's kubeconfig or its path, or merges it into the user's.
-pub fn run(paths: &Paths, args: &KubeconfigArgs) -> Result<()> {
+pub fn run(paths: &Paths, args: &KubeconfigArgs, cluster: Option<&str>) -> Result<()> {
     if args.path {
         crate::output::say!("{}", current_path(paths)?.display());
         return Ok(());
@@ -48,10 +48,20 @@ pub fn run(paths: &Paths, args: &KubeconfigArgs) -> Result<()> {
     let shared = shared.map(|address| format!("https://{address}"));
     let text = current(paths, &read(paths)?, args.server.as_deref().or(shared.as_deref()))?;
     if args.merge {
-        return merge::run(paths, &text, &args.context);
+        let default = cluster.map_or("skiff".into(), |name| format!("skiff-{name}"));
+        return merge::run(paths, &text, args.context.as_ref().unwrap_or(&default));
     }
     crate::output::write(format_args!("{text}"));
     Ok(())
+}
+
+/// Merges again where the user's kubeconfig still has an earlier cluster of this data directory, or an earlier port.
+pub fn refresh_merged(paths: &Paths) -> Result<()> {
+    let own = read(paths)?;
+    merge::stale_contexts(paths, &own)
+        .iter()
+        .flatten()
+        .try_for_each(|name| merge::run(paths, &own, name))
 }
 
 /// Returns the path of the administrator's kubeconfig, after selecting a context that answers.
@@ -97,8 +107,12 @@ fn read(paths: &Paths) -> Result<String> {
         );
     }
     let path = paths.admin_kubeconfig();
-    std::fs::read_to_string(&path)
-        .with_context(|| format!("read {path:?} (there is no cluster here yet: start one with `skiff up`)"))
+    std::fs::read_to_string(&path).with_context(|| {
+        format!(
+            "read {path:?} (there is no cluster here yet: start one with `{} up`)",
+            paths.command()
+        )
+    })
 }
 
 /// Returns a client of this machine's server or, if that is down, of another one.

@@ -416,6 +416,11 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
         args.node_cidr_mask_size
             .map(|mask| format!("--node-cidr-mask-size={mask}")),
     );
+    out.extend(
+        args.manifests
+            .iter()
+            .map(|dir| format!("--manifests={}", dir.display())),
+    );
     out.extend(args.oidc.arguments());
     out.extend(args.backups.arguments());
     out.extend(args.advertise.map(|a| format!("--advertise={a}")));

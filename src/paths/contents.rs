@@ -13,7 +13,7 @@ use skiff_control::members::identity::Identity;
 use super::run_dir;
 use crate::{
     cluster::FixedSettings,
-    commands::{backup, reset},
+    commands::{backup, reset, up},
     monitor::process,
 };
 
@@ -37,6 +37,8 @@ pub const IN_DATA: &[&str] = &[
     "snapshots",
     "store",
     crate::store_origin::FILE,
+    crate::manifests::inventory::FILE,
+    up::FLAGS_FILE,
 ];
 /// Everything skiff makes in the run directory.
 pub const IN_RUN: &[&str] = &[
@@ -47,6 +49,7 @@ pub const IN_RUN: &[&str] = &[
     "notify.sock",
     run_dir::OWNER,
     backup::LEDGER_FILE,
+    crate::manifests::REPORT_FILE,
     crate::local_server::FILE,
     "server.foreground.json",
     "server.json",

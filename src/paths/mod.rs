@@ -1,6 +1,7 @@
 //! The data and run directories, and the files in them.
 
 mod contents;
+pub mod named;
 mod run_dir;
 
 use std::{
@@ -49,6 +50,11 @@ impl Paths {
             paths.run
         );
         Ok(paths)
+    }
+
+    /// Returns the directories of a named cluster, where these are the unnamed one's.
+    pub fn named(&self, name: &str, run: Option<PathBuf>) -> Result<Self> {
+        Self::resolve(Some(named::data_dir(&self.data, name)), run)
     }
 
     /// Fails if either directory is in use with another partner or in the other role, or if another user created the run directory.
@@ -127,10 +133,17 @@ impl Paths {
         let named = |variable| std::env::var_os(variable).map(PathBuf::from);
         let plain = Self::resolve(named("SKIFF_DATA_DIR"), named("SKIFF_RUN_DIR")).ok();
         let mut command = "skiff".to_owned();
-        if plain.as_ref().is_none_or(|plain| plain.data != self.data) {
-            command.push_str(&format!(" --data-dir {}", self.data.display()));
+        let base = named::base(&self.data);
+        let data = base.unwrap_or(&self.data);
+        let must_override_name = base.is_none() && named(named::VARIABLE).is_some();
+        if must_override_name || plain.as_ref().is_none_or(|plain| plain.data != data) {
+            command.push_str(&format!(" --data-dir {}", data.display()));
         }
-        let paired = Self::resolve(Some(self.data.clone()), named("SKIFF_RUN_DIR")).ok();
+        if let Some(name) = base.and(self.data.file_name()) {
+            command.push_str(&format!(" --name {}", name.display()));
+        }
+        let run = named("SKIFF_RUN_DIR").filter(|_| base.is_none());
+        let paired = Self::resolve(Some(self.data.clone()), run).ok();
         if paired.is_none_or(|paired| paired.run != self.run) {
             command.push_str(&format!(" --run-dir {}", self.run.display()));
         }

@@ -224,6 +224,7 @@ impl Cluster {
             .env("TMPDIR", self.dir.path().join("state"))
             .env_remove("XDG_RUNTIME_DIR")
             .env_remove("XDG_DATA_HOME")
+            .env_remove("SKIFF_CLUSTER")
             .env_remove("KUBECONFIG");
         if let Some(clock) = self.clock.get() {
             clock.apply_to(&mut command);

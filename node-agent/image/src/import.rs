@@ -19,19 +19,23 @@ use crate::{
     platform::Host,
 };
 
-/// Imports all images of `source`; blocks.
+const MAX_PADDING_BYTES: u64 = 1 << 20;
+
+/// Imports all images of `source`, or of `stream`, which it then names; blocks.
 pub fn import(
     store: &ImageStore,
     source: &Path,
+    stream: Option<File>,
     name: Option<&Reference>,
     progress: &Progress,
 ) -> Result<Vec<Image>, Error> {
     let failed = |e: anyhow::Error| Error::store("import", source, e);
-    if source.is_dir() {
+    if stream.is_none() && source.is_dir() {
         return import_dir(store, source, name, progress).map_err(failed);
     }
     let extracted = store.scratch("import-")?;
-    extract(source, extracted.path(), progress).map_err(failed)?;
+    let archive = stream.map_or_else(|| File::open(source), Ok);
+    extract(archive.map_err(|e| failed(e.into()))?, extracted.path(), progress).map_err(failed)?;
     import_dir(store, extracted.path(), name, progress).map_err(failed)
 }
 
@@ -71,8 +75,13 @@ fn import_dir(
         "the image has no name; pass --name"
     );
     let mut images = Vec::<Image>::new();
+    let mut given = BTreeSet::new();
     for image in found {
-        let image = add(store, &image, progress)?;
+        let Names { tags, digests, .. } = Names::new(&image.names, &image.digests);
+        given.extend(tags.into_iter().chain(digests));
+        let mut image = add(store, &image, progress)?;
+        image.tags.retain(|name| given.contains(name));
+        image.digests.retain(|name| given.contains(name));
         images.retain(|earlier| earlier.id != image.id);
         images.push(image);
     }
@@ -248,8 +257,7 @@ fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
 
 /// Extracts the regular files of an archive, compressed or not. Links and all other entries are skipped, except for the
 /// links between layers that old `docker save` writes.
-fn extract(archive: &Path, to: &Path, progress: &Progress) -> Result<()> {
-    let file = File::open(archive)?;
+fn extract(file: File, to: &Path, progress: &Progress) -> Result<()> {
     progress.start(file.metadata()?.len());
     let mut tar = tar::Archive::new(decompress(progress.counting(file))?);
     let mut links = Vec::new();
@@ -287,6 +295,8 @@ fn extract(archive: &Path, to: &Path, progress: &Progress) -> Result<()> {
             _ => {}
         }
     }
+    // A writer into a pipe would fail on the archive's padding.
+    let _ = io::copy(&mut tar.into_inner().take(MAX_PADDING_BYTES), &mut io::sink());
     // A link's target may come after it, and be a link itself. A dangling link only fails when it is needed.
     let mut before = usize::MAX;
     while links.len() < before {
@@ -321,7 +331,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("archive");
         std::fs::write(&file, archive.into_inner().unwrap()).unwrap();
-        extract(&file, dir.path(), &Progress::default()).unwrap();
+        extract(File::open(&file).unwrap(), dir.path(), &Progress::default()).unwrap();
         assert_eq!(std::fs::read(dir.path().join("a/layer.tar")).unwrap(), b"layer");
         assert!(!dir.path().join("d/layer.tar").exists());
     }

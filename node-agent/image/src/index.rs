@@ -43,6 +43,16 @@ pub struct Record {
     /// When it was pulled or last seen in use. `None` if it was imported, perhaps from a source that is gone.
     #[serde(default)]
     pub used: Option<SystemTime>,
+    /// Its last tag has moved to another image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaced: bool,
+}
+
+impl Record {
+    /// Whether no name is left of those that it was pulled or imported with. Its digests may still lead to it.
+    pub fn is_dangling(&self) -> bool {
+        self.tags.is_empty() && (self.replaced || self.digests.is_empty())
+    }
 }
 
 /// The names that a pull or an import gives to an image; see [`Record`].
@@ -178,11 +188,15 @@ impl Index {
             }
         }
         names.tags.iter().for_each(|tag| self.tag(id, tag));
+        if let Some(record) = self.images.get_mut(id) {
+            record.replaced = false;
+        }
     }
 
     /// Gives an image a name, taking it from any image that had it.
     pub fn tag(&mut self, id: &str, name: &str) {
         for record in self.images.values_mut() {
+            record.replaced |= record.tags == [name];
             record.tags.retain(|t| t != name);
         }
         if let Some(record) = self.images.get_mut(id) {

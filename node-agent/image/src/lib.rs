@@ -237,6 +237,12 @@ impl ImageStore {
         Ok(found.filter(|image| image.layers.iter().all(|layer| layer.is_dir())))
     }
 
+    /// Returns `localhost/REFERENCE` if that image is here. podman and buildah add this prefix to a name without a registry.
+    pub fn find_with_local_prefix(&self, reference: &str) -> Option<String> {
+        let name = format!("localhost/{reference}");
+        self.find(&name).ok().flatten().map(|_| name)
+    }
+
     /// Pulls an image with these credentials for its registry; see [`Self::pull_with`].
     pub async fn pull(&self, reference: &str, credentials: &Credentials) -> Result<Image, Error> {
         let mut keyring = Keyring::default();
@@ -255,21 +261,24 @@ impl ImageStore {
         registry::pull(self, &parse(reference)?, keyring, progress).await
     }
 
-    /// Imports an OCI layout directory or tar, or a `docker save` archive; `name` overrides its names.
+    /// Imports an OCI layout directory or tar, or a `docker save` archive; `name` overrides its names. The returned images have only
+    /// the names that this import gave them.
     pub async fn import(&self, source: &Path, name: Option<&str>) -> Result<Vec<Image>, Error> {
-        self.import_with(source, name, &Progress::default()).await
+        self.import_with(source, None, name, &Progress::default()).await
     }
 
-    /// Like [`Self::import`], and reports its progress.
+    /// Like [`Self::import`], and reports its progress. With a `stream`, it reads the archive from there, and `source` only
+    /// names it in errors.
     pub async fn import_with(
         &self,
         source: &Path,
+        stream: Option<File>,
         name: Option<&str>,
         progress: &Progress,
     ) -> Result<Vec<Image>, Error> {
         let name = name.map(parse).transpose()?;
         let (store, source, progress) = (self.clone(), source.to_owned(), progress.clone());
-        tokio::task::spawn_blocking(move || import::import(&store, &source, name.as_ref(), &progress))
+        tokio::task::spawn_blocking(move || import::import(&store, &source, stream, name.as_ref(), &progress))
             .await
             .map_err(|e| Error::store("import into", &self.inner.config.dir, e))?
     }

@@ -36,6 +36,40 @@ impl ImageStore {
         index.write(dir)
     }
 
+    /// Returns the number of images whose tags have all moved to other images.
+    pub fn count_dangling(&self) -> Result<usize, Error> {
+        let index = Index::read(&self.inner.config.dir)?;
+        Ok(index
+            .images
+            .values()
+            .filter(|record| record.is_dangling())
+            .count())
+    }
+
+    /// Removes the images whose tags have all moved to other images and, with `pulled`, all that came from a registry; blocks. Those
+    /// that `keep` names stay, and so do those in use. Returns the number of removed images and the bytes freed.
+    pub fn prune(&self, pulled: bool, keep: &[String]) -> Result<(usize, u64), Error> {
+        let dir = &self.inner.config.dir;
+        let (mut count, mut bytes) = (0, self.remove_left()?);
+        for id in Index::read(dir)?.images.keys() {
+            let lock = index::lock(dir)?;
+            let index = Index::read(dir)?;
+            let record = index.images.get(id);
+            let is_due =
+                record.is_some_and(|record| record.is_dangling() || (pulled && record.used.is_some()));
+            let is_named = |name: &String| matches!(index.lookup(name), Ok(Some((found, _))) if found == id);
+            if !is_due || keep.iter().any(is_named) {
+                continue;
+            }
+            match self.remove_image(lock, index, id) {
+                Ok(freed) => (count, bytes) = (count + 1, bytes + freed),
+                Err(Error::InUse { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok((count, bytes))
+    }
+
     /// Notes that these images are in use now.
     pub fn note_used(&self, images: &[Image]) -> Result<(), Error> {
         let now = SystemTime::now();

@@ -91,7 +91,17 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     // Under any policy: while the disk hangs, the pod waits in its lane, and retried pulls add no threads.
     let (store, reference) = (puller.images.clone(), name.clone());
     let dir = puller.dirs.pod(pod).containers();
-    let found = on_path(&dir, move || store.find(&reference)).await;
+    let (found, hint) = on_path(&dir, move || {
+        let found = store.find(&reference);
+        let hint = match &found {
+            Ok(Some(_)) => Some("; this node has the image, but imagePullPolicy is Always".to_owned()),
+            _ => store
+                .find_with_local_prefix(&reference)
+                .map(|name| format!("; this node has \"{name}\"")),
+        };
+        (found, hint.unwrap_or_default())
+    })
+    .await;
     if policy != "Always" {
         match found {
             Ok(Some(image)) => {
@@ -102,10 +112,11 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
                 return Ok(Source::Image(Box::new(image)));
             }
             Ok(None) => {}
-            Err(error) => return Err(failed(puller, pod, field, &name, &error)),
+            Err(error) => return Err(failed(puller, pod, field, &name, &error, &hint)),
         }
         if policy == "Never" {
-            let message = format!("Container image \"{name}\" is not present with pull policy of Never");
+            let message =
+                format!("Container image \"{name}\" is not present with pull policy of Never{hint}");
             puller
                 .node
                 .events
@@ -140,7 +151,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             puller.node.events.pod(pod, field, false, "Pulled", text);
             Ok(Source::Image(Box::new(image)))
         }
-        Err(error) => Err(failed(puller, pod, field, &name, &error)),
+        Err(error) => Err(failed(puller, pod, field, &name, &error, &hint)),
     }
 }
 
@@ -172,8 +183,9 @@ fn failed(
     field: Option<String>,
     name: &str,
     error: &skiff_image::Error,
+    hint: &str,
 ) -> PullFailure {
-    let message = chain(error);
+    let message = chain(error) + hint;
     if let skiff_image::Error::InvalidName { .. } = error {
         let text = format!("Failed to apply default image tag \"{name}\": {message}");
         puller

@@ -90,7 +90,7 @@ pub(crate) fn enter(run_dir: &Path) -> Result<Entered, Error> {
 }
 
 /// Lets the host's mounts propagate to this namespace, and none back.
-fn detach_mounts() -> Result<(), Error> {
+pub(crate) fn detach_mounts() -> Result<(), Error> {
     mount(
         None::<&str>,
         "/",

@@ -70,7 +70,7 @@ async fn collect(collector: &ImageCollector, pods: &[Arc<Pod>], goal: fn(u64, u6
 }
 
 /// Returns the images that a pod uses: those it names, and those its containers started from, which may have lost their names since.
-fn names(pod: &Pod) -> Vec<String> {
+pub fn names(pod: &Pod) -> Vec<String> {
     let named = pod::containers(pod)
         .into_iter()
         .filter_map(|(_, container)| container.image);

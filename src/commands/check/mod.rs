@@ -116,6 +116,15 @@ pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
     Ok(())
 }
 
+/// Warns an ordinary user who has no subordinate IDs.
+pub fn warn_of_single_id() {
+    if !nix::unistd::geteuid().is_root() && skiff_node_agent::check_subordinate_ids().is_err() {
+        eprintln!(
+            "skiff: warning: you have no subordinate IDs, so pods have only one user; `skiff check` has the remedy"
+        );
+    }
+}
+
 /// Fails with the finding and its remedy if an essential requirement is missing.
 pub fn essentials() -> Result<()> {
     for finding in [kernel(), namespaces::check()] {

@@ -123,7 +123,8 @@ fn describe(
         usage.push_str(" [FLAGS]");
     }
     for positional in own.iter().filter(|arg| arg.is_positional()) {
-        write!(usage, " {positional}").unwrap();
+        let separator = if positional.is_last_set() { " --" } else { "" };
+        write!(usage, "{separator} {positional}").unwrap();
     }
     if command.has_subcommands() {
         let is_required = command.is_subcommand_required_set();

@@ -3,6 +3,7 @@
 mod autoscaling;
 mod backups;
 mod clients;
+mod development;
 mod faults;
 mod ingress;
 mod kubectl;

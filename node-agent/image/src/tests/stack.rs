@@ -31,7 +31,7 @@ fn import(store: &ImageStore, dir: &Path, layers: &[Vec<Entry>]) -> Image {
     );
     let (layout, name) = (dir.join("layout"), crate::parse("r.test/app:v1").unwrap());
     blobs.write_layout(&layout, &top);
-    crate::import::import(store, &layout, Some(&name), &Progress::default())
+    crate::import::import(store, &layout, None, Some(&name), &Progress::default())
         .unwrap()
         .remove(0)
 }

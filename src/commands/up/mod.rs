@@ -1,68 +1,53 @@
 //! `skiff up`: a cluster for this user on this machine, in the background.
 
+mod flags;
+mod slot;
+
 use std::{
     io::{BufRead, BufReader},
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     process::{Command, Stdio},
     time::{Duration, Instant, SystemTime},
 };
 
 use anyhow::{Context, Result, bail, ensure};
 
+use self::flags::Flags;
+pub use self::flags::{FILE as FLAGS_FILE, given_options};
 use crate::{
     cli::UpArgs,
     cluster,
     commands::{check, server, status},
+    config::Invocation,
+    manifests,
     monitor::{
         self,
         process::{self, Process},
     },
+    output::say,
     paths::Paths,
 };
 
 /// Starts any process that is not running yet, waits until the node is ready, and prints the next steps.
-pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
-    let (begin, begun) = (Instant::now(), SystemTime::now());
-    ensure!(
-        args.server.port != 0,
-        "`skiff up` needs a fixed --port: the cluster must be found again after a restart"
-    );
-    if let Some(start) = super::install::start_command(paths) {
-        bail!(
-            "skiff is installed as a service here: start it with `{start}`, or run `{} uninstall`",
-            paths.command()
-        );
-    }
-    check::essentials().context("this machine can't run skiff yet (`skiff check` explains)")?;
-    // All checks precede the first write: a refused first start must not fix the cluster's settings.
-    super::reset::check_finished(paths)?;
-    crate::virtual_ip::check(&args.server, args.node.node_ip)?;
-    match super::backup::Schedule::new(paths, &args.server.backups)?.check() {
-        // A missing backup disk must not keep an existing cluster down.
-        Err(error) if paths.ca_key().exists() => {
-            eprintln!("skiff: warning: scheduled backups will fail: {error:#}")
-        }
-        checked => checked?,
-    }
-    ensure!(
-        !super::reset::is_waiting(paths),
-        "this server was reset, or its joining was not finished: run `{0} server --join URL --token-file FILE` or `{0} restore BACKUP`, \
-         or start over after `{0} down --purge`",
-        paths.command()
-    );
-    ensure!(
-        !paths.is_node_only(),
-        "this machine is a node of a cluster whose servers are elsewhere: `{0} agent` starts its agent, and `{0} down --purge` makes it \
-         forget that cluster",
-        paths.command()
-    );
-    let node = cluster::node_name(args.node.node_name.as_deref(), paths)?;
+pub fn run(paths: &Paths, args: &UpArgs, invocation: &Invocation, forget_flags: bool) -> Result<()> {
+    let begin = Instant::now();
     // A process that was just killed does not count as running, but it must have exited before its replacement can start.
     let running = |role| {
         Process::load(&process::file(&paths.run, role))
             .filter(|process| !process.is_dying() || !process.wait(Duration::from_secs(30)))
     };
     let [monitor, server, agent] = process::ROLES.map(running);
+    let is_running = monitor.or(server).or(agent).is_some();
+    ensure!(
+        !(is_running && forget_flags),
+        "skiff is already running: run `{} down` before --forget-flags",
+        paths.command()
+    );
+    let flags = Flags::resolve(paths, args, invocation, is_running, forget_flags)?;
+    let args = &flags.args;
+    // All checks precede the first write: a refused first start must not fix the cluster's settings.
+    check_start(paths, args)?;
+    let node = cluster::node_name(args.node.node_name.as_deref(), paths)?;
     if monitor.is_none() && server.is_none() {
         ports_are_free(args)?;
         skiff_node_agent::check_overlay(&paths.data.join("agent"))?;
@@ -87,26 +72,31 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
         _ => None,
     };
     if let Some(known) = &known {
-        check_options_apply(known, args)?;
+        check_options_apply(paths, known, args)?;
     }
     if let Some(dir) = args.node.volume_dir.as_ref().filter(|_| known.is_none()) {
         // The agent does this too, but its failure would only show in its log.
         crate::commands::volume::store(paths).use_dir(dir)?;
     }
     let options = known.unwrap_or_else(|| monitor::arguments(args));
+    if !is_running {
+        outwait_last_heartbeat(paths);
+    }
+    let begun = SystemTime::now();
     match monitor {
         Some(monitor) if monitor.is_outdated() => {
             replace(paths, monitor, &options)?;
-            crate::output::say!("restarted the server and agent with this binary; pods keep running");
+            say!("restarted the server and agent with this binary; pods keep running");
         }
         Some(monitor) => {
-            crate::output::say!("skiff is already running (process {})", monitor.pid());
+            say!("skiff is already running (process {})", monitor.pid());
             if !monitor.has_our_program()
                 && let Some(program) = monitor.program()
             {
-                crate::output::say!(
-                    "It runs a different binary, {}: to switch, copy this binary to that path, or run `skiff down` first",
-                    program.display()
+                say!(
+                    "It runs a different binary, {}: to switch, copy this binary to that path, or run `{} down` first",
+                    program.display(),
+                    paths.command()
                 );
             }
         }
@@ -114,8 +104,11 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
             if server.is_none() {
                 monitor::prepare(paths, args, &node)?;
             }
-            start_monitor(paths, &options)?;
-            crate::output::say!("API server ready after {:.2} s", begin.elapsed().as_secs_f64());
+            match server.and(agent) {
+                Some(_) => start_monitor(paths, &options)?,
+                None => flags.remember(paths, || start_monitor(paths, &options))?,
+            }
+            say!("API server ready after {:.2} s", begin.elapsed().as_secs_f64());
         }
     }
     let goes_on = agent.is_some_and(Process::is_alive);
@@ -125,13 +118,23 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     });
     if let Err(error) = waited {
         bail!(
-            "node {node} is not ready: {error:#}\nEnd of the agent's log: {}\nLogs: {}",
+            "node {node} is not ready: {}\nEnd of the agent's log: {}\nLogs: {}",
+            crate::output::error_chain(&error),
             monitor::last_line(paths, "agent"),
             paths.logs().display()
         );
     }
-    crate::output::say!("node {node} ready after {:.2} s", begin.elapsed().as_secs_f64());
-    crate::output::say!(
+    say!("node {node} ready after {:.2} s", begin.elapsed().as_secs_f64());
+    if args.server.manifests.is_some() {
+        report_manifests(paths, timeout);
+    }
+    if invocation.cli.cluster.is_some() {
+        report_addresses(args);
+    }
+    if let Err(error) = crate::kubeconfig::refresh_merged(paths) {
+        eprintln!("skiff: warning: cannot update the merged kubeconfig: {error:#}");
+    }
+    say!(
         "\nNext steps:\n  export KUBECONFIG={}",
         paths.admin_kubeconfig().display()
     );
@@ -140,11 +143,96 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     } else {
         String::new()
     };
-    crate::output::say!(
+    say!(
         "  {wrapper}kubectl get nodes\nStop with\n  {} down",
         paths.command()
     );
     Ok(())
+}
+
+/// Waits for the next second if the previous agent was still logging in this one. API timestamps have whole seconds, so its last
+/// heartbeat would pass for the new agent's.
+fn outwait_last_heartbeat(paths: &Paths) {
+    let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let logged = monitor::log_file(paths, "agent")
+        .metadata()
+        .and_then(|log| log.modified());
+    let now = since_epoch(SystemTime::now());
+    if logged.is_ok_and(|logged| since_epoch(logged).as_secs() == now.as_secs()) {
+        std::thread::sleep(Duration::from_secs(now.as_secs() + 1) - now);
+    }
+}
+
+/// Finds the errors that would otherwise show only in a log.
+fn check_start(paths: &Paths, args: &UpArgs) -> Result<()> {
+    if let Some(start) = super::install::start_command(paths) {
+        bail!(
+            "skiff is installed as a service here: start it with `{start}`, or run `{} uninstall`",
+            paths.command()
+        );
+    }
+    check::essentials().context("this machine can't run skiff yet (`skiff check` explains)")?;
+    super::reset::check_finished(paths)?;
+    crate::virtual_ip::check(&args.server, args.node.node_ip)?;
+    match super::backup::Schedule::new(paths, &args.server.backups)?.check() {
+        // A missing backup disk must not keep an existing cluster down.
+        Err(error) if paths.ca_key().exists() => {
+            eprintln!("skiff: warning: scheduled backups will fail: {error:#}")
+        }
+        checked => checked?,
+    }
+    ensure!(
+        !super::reset::is_waiting(paths),
+        "this server was reset, or its joining was not finished: run `{0} server --join URL --token-file FILE` or `{0} restore BACKUP`, \
+         or start over after `{0} down --purge`",
+        paths.command()
+    );
+    ensure!(
+        !paths.is_node_only(),
+        "this machine is a node of a cluster whose servers are elsewhere: `{0} agent` starts its agent, and `{0} down --purge` makes it \
+         forget that cluster",
+        paths.command()
+    );
+    // Neither keeps an existing cluster down: its Node may have the label, and its server reports on the folder.
+    if !paths.ca_key().exists() {
+        for (key, _) in &args.node.node_label {
+            ensure!(
+                !skiff_control::is_restricted_node_label(key),
+                "a node may not give itself the label {key}: set it with `kubectl label node`"
+            );
+        }
+        if let Some(dir) = &args.server.manifests {
+            manifests::read_whole(dir).context("--manifests")?;
+        }
+    }
+    check::warn_of_single_id();
+    Ok(())
+}
+
+/// Waits for the manifests. Errors are only warnings, because an operator may still create the missing CRDs.
+fn report_manifests(paths: &Paths, timeout: Duration) {
+    let Some(report) = manifests::Report::wait(paths, timeout) else {
+        return eprintln!("skiff: warning: the manifests are not applied yet");
+    };
+    say!("applied {} objects of {}", report.applied, report.dir.display());
+    for error in &report.errors {
+        eprintln!("skiff: warning: will retry {error}");
+    }
+}
+
+/// Prints where a named cluster listens, which its user has not chosen.
+fn report_addresses(args: &UpArgs) {
+    let ingress = args.node.ingress.config();
+    if let (Some(ip), Some(http), Some(https)) = (ingress.address, ingress.http_port, ingress.https_port) {
+        say!(
+            "Ingresses will be at http://{} and https://{}",
+            SocketAddr::new(ip, http),
+            SocketAddr::new(ip, https)
+        );
+    }
+    for address in &args.node.node_port_address {
+        say!("NodePorts will be at {address}");
+    }
 }
 
 /// Reports when a new cluster got non-default ranges, and warns of ranges that hide a network of the host.
@@ -165,7 +253,7 @@ fn report_ranges(fixed: &cluster::FixedSettings, args: &UpArgs, is_new: bool) {
         ),
     ] {
         if is_new && given.is_none() && chosen != usual {
-            crate::output::say!("using {option} {chosen}, because this host uses addresses of {usual}");
+            say!("using {option} {chosen}, because this host uses addresses of {usual}");
         }
     }
     if let Some(overlap) = fixed.overlap() {
@@ -175,7 +263,9 @@ fn report_ranges(fixed: &cluster::FixedSettings, args: &UpArgs, is_new: bool) {
 
 /// Fails if the options differ from those of the running cluster: they would be ignored, and the user
 /// must not think that they apply.
-fn check_options_apply(running: &[String], args: &UpArgs) -> Result<()> {
+fn check_options_apply(paths: &Paths, running: &[String], args: &UpArgs) -> Result<()> {
+    // An earlier release may have written them in another form, such as `--tls-san=a,b`.
+    let running = &UpArgs::of(running).map_or_else(|_| running.to_vec(), |args| monitor::arguments(&args));
     let ignored_options = ignored_options(
         &monitor::arguments(args),
         &monitor::arguments(&UpArgs::of(&[])?),
@@ -183,8 +273,9 @@ fn check_options_apply(running: &[String], args: &UpArgs) -> Result<()> {
     );
     ensure!(
         ignored_options.is_empty(),
-        "skiff is already running, started without {}: run `skiff down` first, objects and images are kept",
-        ignored_options.join(" ")
+        "skiff is already running, started without {}: run `{} down` first, objects and images are kept",
+        ignored_options.join(" "),
+        paths.command()
     );
     Ok(())
 }
@@ -290,6 +381,12 @@ mod tests {
         assert!(monitor.is_alive());
         child.kill().unwrap();
         child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_list_that_an_earlier_release_did_not_split_is_in_effect() {
+        let (paths, running) = (Paths::resolve(None, None).unwrap(), options(&["--tls-san=a,b"]));
+        check_options_apply(&paths, &running, &UpArgs::of(&running).unwrap()).unwrap();
     }
 
     #[test]

@@ -1,0 +1,128 @@
+//! The command's side: enters the namespace that the agent grants, and makes the resolver ask cluster DNS.
+
+use std::{
+    fs::{self, File},
+    io::Write as _,
+    os::unix::{fs::PermissionsExt as _, net::UnixStream},
+    path::Path,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result};
+use nix::{
+    sched::{CloneFlags, setns, unshare},
+    sys::socket::{getsockopt, sockopt::PeerCredentials},
+    unistd::{getegid, geteuid},
+};
+
+use super::{Answer, Grant, SOCKET};
+use crate::enter::detach_mounts;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+const NSSWITCH_CONF: &str = "/etc/nsswitch.conf";
+const NSCD_SOCKET: &str = "/var/run/nscd/socket";
+
+/// Moves the calling process, which must have one thread, into the pod network of the agent with this run directory. It keeps its user
+/// and its view of files. Short names resolve in the Kubernetes namespace `namespace`.
+///
+/// # Errors
+/// The agent does not run or refuses, or the kernel does. The process may then be in some of the namespaces, and should exit.
+pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
+    let stream = UnixStream::connect(run_dir.join(SOCKET)).context("connect to this machine's agent")?;
+    let agent = getsockopt(&stream, PeerCredentials)?.pid();
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    let answer: Answer = serde_json::from_reader(&stream).context("wait for the pod network")?;
+    let grant = answer.map_err(anyhow::Error::msg)?;
+
+    let open = |file: &str| {
+        let path = format!("/proc/{agent}/{file}");
+        File::open(&path).with_context(|| format!("open {path}"))
+    };
+    let (uid, gid) = (geteuid(), getegid());
+    let network = open(&format!("fd/{}", grant.namespace))?;
+    if !uid.is_root() {
+        setns(open("ns/user")?, CloneFlags::CLONE_NEWUSER).context("enter the agent's user namespace")?;
+    }
+    setns(network, CloneFlags::CLONE_NEWNET).context("enter the network namespace")?;
+    unshare(CloneFlags::CLONE_NEWNS).context("create a mount namespace")?;
+    detach_mounts()?;
+    use_cluster_dns(&grant, namespace)?;
+    if !uid.is_root() {
+        // In the agent's user namespace the command would be root, with power over all pods.
+        let (inner_uid, inner_gid) = (geteuid(), getegid());
+        unshare(CloneFlags::CLONE_NEWUSER).context("create a user namespace")?;
+        fs::write("/proc/self/setgroups", "deny").context("deny setgroups")?;
+        fs::write("/proc/self/uid_map", format!("{uid} {inner_uid} 1")).context("map the user")?;
+        fs::write("/proc/self/gid_map", format!("{gid} {inner_gid} 1"))
+            .context("map the primary group, which must be that of the agent")?;
+    }
+    Ok(())
+}
+
+fn use_cluster_dns(grant: &Grant, namespace: &str) -> Result<()> {
+    let read = |path| fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    cover(
+        RESOLV_CONF,
+        &resolv_conf(&read(RESOLV_CONF).unwrap_or_default(), grant, namespace),
+    )?;
+    if let Ok(text) = read(NSSWITCH_CONF) {
+        cover(NSSWITCH_CONF, &nsswitch_conf(&text))?;
+    }
+    // nscd would resolve names in the host's network.
+    if Path::new(NSCD_SOCKET).exists() {
+        cover(NSCD_SOCKET, "")?;
+    }
+    Ok(())
+}
+
+/// Mounts a file with `text` over `path`.
+fn cover(path: &str, text: &str) -> Result<()> {
+    let mut file = tempfile::NamedTempFile::new().context("create a temporary file")?;
+    file.write_all(text.as_bytes())
+        .context("write a temporary file")?;
+    file.as_file()
+        .set_permissions(fs::Permissions::from_mode(0o644))?;
+    rustix::mount::mount_bind(file.path(), path).with_context(|| format!("mount over {path}"))
+}
+
+fn resolv_conf(of_host: &str, Grant { dns, domain, .. }: &Grant, namespace: &str) -> String {
+    let search = of_host.lines().rev().find_map(|line| line.strip_prefix("search"));
+    let search = search.unwrap_or_default();
+    format!(
+        "search {namespace}.svc.{domain} svc.{domain} {domain}{search}\nnameserver {dns}\noptions ndots:5\n"
+    )
+}
+
+/// Replaces the sources of host names: systemd-resolved's ignores `resolv.conf`, and mDNS takes all names that end in `.local`.
+fn nsswitch_conf(of_host: &str) -> String {
+    let others = of_host
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("hosts"));
+    others
+        .chain(["hosts: files dns myhostname\n"])
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_cluster_dns_resolves_host_names() {
+        let grant = Grant {
+            namespace: 0,
+            dns: [10, 96, 0, 10].into(),
+            domain: "c".into(),
+        };
+        assert_eq!(
+            resolv_conf("nameserver 127.0.0.53\nsearch old\nsearch lan\n", &grant, "n"),
+            "search n.svc.c svc.c c lan\nnameserver 10.96.0.10\noptions ndots:5\n"
+        );
+        assert_eq!(
+            nsswitch_conf("hosts: files mdns4_minimal [NOTFOUND=return] resolve\npasswd: sss"),
+            "passwd: sss\nhosts: files dns myhostname\n"
+        );
+    }
+}

@@ -1,0 +1,36 @@
+//! Flags of the commands for development and CI.
+
+use std::ffi::OsString;
+
+use clap::{Args, Subcommand};
+
+use super::{UpArgs, values::dns_label};
+
+#[derive(Args)]
+pub struct WithArgs {
+    #[command(flatten)]
+    pub up: UpArgs,
+    /// The command and its arguments
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
+}
+
+#[derive(Args)]
+pub struct ExecArgs {
+    /// Namespace of the Services that short names lead to
+    #[arg(long, short, default_value = "default", value_parser = dns_label)]
+    pub namespace: String,
+    /// The command and its arguments
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
+}
+
+#[derive(Subcommand)]
+pub enum ManifestsAction {
+    /// Delete the objects that were created from the folder and are no longer in it
+    Prune {
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
+}

@@ -1,0 +1,74 @@
+//! Flags of `skiff image`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use super::values::{dns_label, mirror, registry};
+
+/// A container engine that can export its images.
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub enum Engine {
+    Podman,
+    Docker,
+}
+
+impl Engine {
+    pub fn program(self) -> &'static str {
+        match self {
+            Self::Podman => "podman",
+            Self::Docker => "docker",
+        }
+    }
+}
+
+#[derive(Args, Clone)]
+pub struct ImageArgs {
+    #[command(subcommand)]
+    pub command: ImageCommand,
+    /// Registry (host or host:port) that may use plain HTTP or an unverified certificate
+    #[arg(long, global = true, value_name = "HOST", value_delimiter = ',', value_parser = registry)]
+    pub insecure_registry: Vec<String>,
+    /// Mirror of a registry (* for all), tried before it: a host, host:port or a URL, with or without a path
+    #[arg(long, global = true, value_name = "REGISTRY=MIRROR", value_parser = mirror)]
+    pub registry_mirror: Vec<(String, String)>,
+}
+
+#[derive(Subcommand, Clone)]
+pub enum ImageCommand {
+    /// Import an OCI layout (folder or tar) or an archive of `docker save`
+    Import {
+        /// Folder or tar file; -: standard input; with --from, the name of an image
+        source: PathBuf,
+        /// Read the image from this engine, and keep its name as typed
+        #[arg(long, value_name = "ENGINE")]
+        from: Option<Engine>,
+        /// The named cluster, because --name names the image here
+        // With the ID of the global flag, it takes that flag's place.
+        #[arg(id = "cluster", long = "cluster", global = true, value_name = "NAME", value_parser = dns_label)]
+        _cluster: Option<String>,
+        /// Name to use instead of the names in the archive
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// Pull an image from a registry
+    Pull {
+        /// registry/name:tag or registry/name@sha256:…
+        reference: String,
+    },
+    /// List images
+    #[command(alias = "ls")]
+    List,
+    /// Remove the images whose tags have moved to newer ones, unless a pod uses them
+    Prune {
+        /// Also remove pulled images that no pod uses; imported ones stay while they have a name
+        #[arg(long, short)]
+        all: bool,
+    },
+    /// Remove an image name, and the image with its last name
+    #[command(alias = "rm")]
+    Remove {
+        /// As shown by `skiff image list`
+        reference: String,
+    },
+}

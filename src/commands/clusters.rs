@@ -1,0 +1,68 @@
+//! `skiff clusters`: the unnamed cluster and the named ones.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use serde::Serialize;
+
+use crate::{
+    cli::FormatArgs,
+    local_server::LocalServer,
+    monitor::process,
+    output::{aligned, say},
+    paths::{Paths, is_marked, named},
+};
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Cluster {
+    name: Option<String>,
+    running: bool,
+    server: Option<String>,
+    data_dir: PathBuf,
+}
+
+impl Cluster {
+    fn of(name: Option<String>, paths: &Paths) -> Self {
+        let running = process::ROLES
+            .iter()
+            .any(|role| process::running(&paths.run, role).next().is_some());
+        Self {
+            name,
+            running,
+            server: LocalServer::load(paths)
+                .filter(|_| running)
+                .map(|server| server.url),
+            data_dir: paths.data.clone(),
+        }
+    }
+
+    fn row(self) -> [String; 4] {
+        [
+            self.name.unwrap_or("(unnamed)".into()),
+            if self.running { "running" } else { "stopped" }.into(),
+            self.server.unwrap_or("-".into()),
+            self.data_dir.display().to_string(),
+        ]
+    }
+}
+
+/// Lists the clusters without asking any of them. `base` has the directories of the unnamed one.
+pub fn run(base: &Paths, args: &FormatArgs) -> Result<()> {
+    let mut clusters = Vec::from_iter(is_marked(&base.data).then(|| Cluster::of(None, base)));
+    for name in named::names(&base.data) {
+        let paths = base.named(&name, None)?;
+        clusters.push(Cluster::of(Some(name), &paths));
+    }
+    if args.output.is_some() {
+        say!("{}", serde_json::to_string_pretty(&clusters)?);
+        return Ok(());
+    }
+    let heading = ["NAME", "STATE", "SERVER", "DATA"].map(str::to_owned);
+    let rows: Vec<_> = [heading]
+        .into_iter()
+        .chain(clusters.into_iter().map(Cluster::row))
+        .collect();
+    say!("{}", aligned(&rows).join("\n"));
+    Ok(())
+}

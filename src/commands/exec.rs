@@ -1,0 +1,36 @@
+//! `skiff exec`: runs a command of the host in the pod network.
+
+use std::{ffi::OsStr, io, os::unix::process::CommandExt as _, process::Command};
+
+use anyhow::{Result, ensure};
+
+use crate::{cli::ExecArgs, monitor::process, paths::Paths};
+
+/// Set for the command. skiff commands that need the host's namespaces refuse to run with it.
+pub const MARKER: &str = "SKIFF_IN_EXEC";
+
+/// Replaces this process with the command. Returns an exit code only if that cannot be executed.
+pub fn run(paths: &Paths, args: &ExecArgs) -> Result<i32> {
+    ensure!(
+        process::running(&paths.run, "agent").next().is_some(),
+        "no node runs here (start one with `{} up`)",
+        paths.command()
+    );
+    skiff_node_agent::host_command::enter(&paths.run.join("agent"), &args.namespace)?;
+    let mut command = Command::new(&args.command[0]);
+    command.args(&args.command[1..]).env(MARKER, "1");
+    if paths.admin_kubeconfig().exists() {
+        command.env("KUBECONFIG", paths.admin_kubeconfig());
+    }
+    Ok(report_not_started(&args.command[0], &command.exec()))
+}
+
+/// Prints why a program did not start, and returns the exit code that a shell would.
+pub(super) fn report_not_started(program: &OsStr, error: &io::Error) -> i32 {
+    eprintln!("skiff: run {program:?}: {error}");
+    if error.kind() == io::ErrorKind::NotFound {
+        127
+    } else {
+        126
+    }
+}

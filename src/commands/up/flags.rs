@@ -1,0 +1,220 @@
+//! The flags of a start: the given ones, then for a named cluster the remembered ones, then those of its [`Slot`].
+//!
+//! An option is a flag with its value, `--NAME=VALUE`, as [`monitor::arguments`] writes it.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, anyhow};
+use serde::{Deserialize, Serialize};
+use skiff_control::versioned::Format;
+
+use super::slot::{Reservation, Slot};
+use crate::{
+    cli::UpArgs,
+    cluster::FixedSettings,
+    config::Invocation,
+    monitor,
+    paths::{Paths, named},
+};
+
+pub const FILE: &str = "up.json";
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "delete it, and give `skiff up` its flags again",
+};
+/// Flags whose values every cluster stores elsewhere.
+const STORED: [&str; 5] = [
+    "cluster-cidr",
+    "service-cidr",
+    "cluster-domain",
+    "node-name",
+    "volume-dir",
+];
+
+/// The last start that did not fail.
+#[derive(Default, Serialize, Deserialize)]
+struct LastStart {
+    slot: Option<Slot>,
+    /// The slot whose address ranges the cluster keeps, even if its ports move.
+    range_slot: Option<Slot>,
+    /// Those that the user chose.
+    options: Vec<String>,
+}
+
+impl LastStart {
+    fn read(data: &Path) -> Result<Self> {
+        Ok(FORMAT.read(&data.join(FILE))?.unwrap_or_default())
+    }
+
+    /// Only warns of a failure, because a cluster must start on a full disk.
+    fn save(&self, data: &Path) {
+        if let Err(error) = skiff_control::pki::write_private(&data.join(FILE), &FORMAT.encode(self)) {
+            eprintln!(
+                "skiff: warning: cannot remember the flags: {}",
+                skiff_error_chain::chain(&error)
+            );
+        }
+    }
+}
+
+/// The flags of this start.
+pub struct Flags {
+    pub args: UpArgs,
+    next: LastStart,
+    last_options: Vec<String>,
+    _reservation: Option<Reservation>,
+}
+
+impl Flags {
+    /// Completes the flags. A cluster that `is_running` keeps its slot unchecked.
+    pub fn resolve(
+        paths: &Paths,
+        args: &UpArgs,
+        invocation: &Invocation,
+        is_running: bool,
+        forget: bool,
+    ) -> Result<Self> {
+        let is_named = invocation.cli.cluster.is_some();
+        let mut last = LastStart::read(&paths.data)?;
+        last.options.retain(|_| !forget);
+        // The shared file is read at each start, so that a setting can be withdrawn.
+        let is_shared = |option: &String| {
+            is_named && !invocation.is_typed("config") && !invocation.is_typed(flag(option))
+        };
+        let (shared, mut chosen): (Vec<_>, Vec<_>) =
+            given_options(args, invocation).into_iter().partition(is_shared);
+        let left_out = absent_from(&chosen, last.options.clone());
+        if is_named {
+            chosen.extend(left_out);
+        } else if !is_running {
+            warn_of_dropped(&left_out)?;
+        }
+
+        let needs_slot = is_named || args.server.port == 0;
+        let reservation = (needs_slot && !is_running)
+            .then(|| reserve(paths, last.slot, is_named))
+            .transpose()?;
+        let slot = reservation.as_ref().map(|reserved| reserved.slot).or(last.slot);
+        let mut defaults = match slot {
+            Some(slot) if is_named => slot.options(),
+            Some(slot) if needs_slot => vec![format!("--port={}", slot.api_port())],
+            _ => Vec::new(),
+        };
+        if is_named && needs_ranges(paths, args)? {
+            defaults.extend(slot.into_iter().flat_map(Slot::range_options));
+            last.range_slot = slot;
+        }
+        let mut all: Vec<_> = chosen
+            .iter()
+            .filter(|option| *option != "--port=0")
+            .cloned()
+            .collect();
+        all.extend(absent_from(&all, [shared, defaults].concat()));
+        all.push(format!("--timeout={}", args.timeout));
+        let first_line = |error: clap::Error| {
+            anyhow!(
+                "{}",
+                error
+                    .to_string()
+                    .trim_start_matches("error: ")
+                    .lines()
+                    .next()
+                    .unwrap_or_default()
+            )
+        };
+        let args = match needs_slot {
+            true => UpArgs::of(&all)
+                .map_err(first_line)
+                .context("add the remembered flags (--forget-flags drops them)")?,
+            false => args.clone(),
+        };
+        chosen.retain(|option| !STORED.contains(&flag(option)));
+        Ok(Self {
+            args,
+            last_options: last.options,
+            next: LastStart {
+                slot,
+                range_slot: last.range_slot,
+                options: chosen,
+            },
+            _reservation: reservation,
+        })
+    }
+
+    /// Records the flags for the next start, unless `start` fails. It does so first, because the cluster comes up even if this command
+    /// is interrupted.
+    pub fn remember(&self, paths: &Paths, start: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.next.save(&paths.data);
+        start().inspect_err(|_| {
+            let options = self.last_options.clone();
+            LastStart { options, ..self.next }.save(&paths.data);
+        })
+    }
+}
+
+/// Returns the options that were typed or come from the configuration file.
+pub fn given_options(args: &UpArgs, invocation: &Invocation) -> Vec<String> {
+    let mut options = monitor::arguments(args);
+    // The monitor's command line leaves this default out, but it must override a remembered value.
+    options.extend(absent_from(&options, vec!["--proxy-mode=auto".into()]));
+    options.retain(|option| invocation.sets(flag(option)));
+    options
+}
+
+fn flag(option: &str) -> &str {
+    option
+        .trim_start_matches('-')
+        .split('=')
+        .next()
+        .unwrap_or_default()
+}
+
+/// Returns those of `others` whose flag `options` does not set.
+fn absent_from(options: &[String], mut others: Vec<String>) -> Vec<String> {
+    others.retain(|other| options.iter().all(|option| flag(option) != flag(other)));
+    others
+}
+
+fn warn_of_dropped(options: &[String]) -> Result<()> {
+    let defaults = monitor::arguments(&UpArgs::of(&[])?);
+    let dropped: Vec<_> = options
+        .iter()
+        .filter(|option| !defaults.contains(option))
+        .cloned()
+        .collect();
+    if !dropped.is_empty() {
+        eprintln!(
+            "skiff: warning: the previous start had {}, and this one does not; keep flags in the configuration file",
+            dropped.join(" ")
+        );
+    }
+    Ok(())
+}
+
+/// Whether this is a new cluster of root, and no range is given.
+fn needs_ranges(paths: &Paths, args: &UpArgs) -> Result<bool> {
+    let is_new = FixedSettings::read(&paths.data)?.is_none() && !paths.data.join("store").exists();
+    Ok(is_new
+        && nix::unistd::getuid().is_root()
+        && args.server.cluster_cidr.or(args.server.service_cidr).is_none())
+}
+
+/// Reserves the cluster's last slot or a new one. Stopped clusters of the same data directory keep theirs.
+fn reserve(paths: &Paths, last: Option<Slot>, is_named: bool) -> Result<Reservation> {
+    let base = named::base(&paths.data)
+        .filter(|_| is_named)
+        .unwrap_or(&paths.data);
+    let dirs = named::names(base)
+        .into_iter()
+        .map(|name| named::data_dir(base, &name));
+    let avoided: Vec<_> = dirs
+        .chain([base.to_owned()])
+        .filter_map(|dir| LastStart::read(&dir).ok())
+        .flat_map(|start| start.slot.into_iter().chain(start.range_slot))
+        .collect();
+    let reserved = Slot::reserve(last, &avoided)?;
+    if last.is_some_and(|last| last != reserved.slot) {
+        eprintln!("skiff: warning: the cluster's previous ports are in use, so it gets new ones");
+    }
+    Ok(reserved)
+}

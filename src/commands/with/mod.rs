@@ -1,0 +1,171 @@
+//! `skiff with`: a throw-away cluster for one command.
+//!
+//! A keeper process in a session of its own starts the cluster, and removes it when its standard input closes. So the cluster also goes
+//! if `skiff with` and its process group are killed.
+
+mod diagnostics;
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::{fs::DirBuilderExt as _, process::ExitStatusExt as _},
+    process::Stdio,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::{Pid, Signal, getpgrp, kill_process};
+use tokio::{
+    io::AsyncReadExt as _,
+    process::Command,
+    signal::unix::{self, SignalKind},
+};
+
+use super::{down, exec, server, up};
+use crate::{
+    cli::{DownArgs, WithArgs},
+    config::{self, Invocation},
+    monitor::process,
+    paths::{Paths, named},
+};
+
+/// Returns the command's exit code, once the cluster is removed. `base` has the directories of the unnamed cluster.
+pub fn run(base: &Paths, args: &WithArgs, invocation: &Invocation) -> Result<i32> {
+    ensure!(
+        !invocation.is_typed("name") && !invocation.is_typed("run-dir"),
+        "`skiff with` creates and deletes a cluster of its own: leave out --name and --run-dir"
+    );
+    let name = format!("with-{:08x}", rand::random::<u32>());
+    let paths = base.named(&name, None)?;
+    let mut keeper = Command::new(process::own_program());
+    keeper
+        .args(["keep", "--", &format!("--timeout={}", args.up.timeout)])
+        .args(up::given_options(&args.up, invocation))
+        .env(config::VARIABLE, "/dev/null")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut command = Command::new(&args.command[0]);
+    command
+        .args(&args.command[1..])
+        .env("KUBECONFIG", paths.admin_kubeconfig());
+    // By its directories, so that a script that uses these variables cannot reach the unnamed cluster.
+    for child in [&mut keeper, &mut command] {
+        child
+            .env("SKIFF_DATA_DIR", &paths.data)
+            .env("SKIFF_RUN_DIR", &paths.run)
+            .env_remove(named::VARIABLE);
+    }
+
+    server::runtime()?.block_on(async {
+        let mut signals = Signals::listen()?;
+        let mut keeper = keeper.spawn().context("start the cluster's keeper")?;
+        let mut ready = keeper.stdout.take().context("read from the cluster's keeper")?;
+        let code = tokio::select! {
+            signal = signals.next() => 128 + signal.as_raw(),
+            read = ready.read_u8() => match read {
+                Ok(_) => supervise(command, &mut signals, &paths).await?,
+                // `skiff up` has printed the reason.
+                Err(_) => 1,
+            },
+        };
+        // This closes its standard input.
+        let is_removed = keeper.wait().await?.success();
+        ensure!(
+            is_removed || code != 0,
+            "the cluster was not removed: run `{} down --purge --yes`",
+            paths.command()
+        );
+        Ok(code)
+    })
+}
+
+/// Runs the command and passes signals on. Prints diagnostics if it fails, unless the user interrupted it.
+async fn supervise(mut command: Command, signals: &mut Signals, paths: &Paths) -> Result<i32> {
+    let mut child = match command.spawn() {
+        Ok(child) => child,
+        Err(error) => return Ok(exec::report_not_started(command.as_std().get_program(), &error)),
+    };
+    let status = loop {
+        let signal = tokio::select! {
+            status = child.wait() => break status?,
+            signal = signals.next() => signal,
+        };
+        // A terminal sends Ctrl-C to the command too, and a second one would cut its clean-up short.
+        if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()))
+            && !(signal == Signal::INT && is_in_foreground())
+        {
+            let _ = kill_process(pid, signal);
+        }
+    };
+    let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
+    if ![0, 128 + Signal::INT.as_raw()].contains(&code) {
+        diagnostics::print(paths, code).await;
+    }
+    Ok(code)
+}
+
+fn is_in_foreground() -> bool {
+    File::open("/dev/tty").is_ok_and(|terminal| rustix::termios::tcgetpgrp(terminal) == Ok(getpgrp()))
+}
+
+struct Signals {
+    interrupt: unix::Signal,
+    terminate: unix::Signal,
+}
+
+impl Signals {
+    fn listen() -> io::Result<Self> {
+        Ok(Self {
+            interrupt: unix::signal(SignalKind::interrupt())?,
+            terminate: unix::signal(SignalKind::terminate())?,
+        })
+    }
+
+    async fn next(&mut self) -> Signal {
+        tokio::select! {
+            _ = self.interrupt.recv() => Signal::INT,
+            _ = self.terminate.recv() => Signal::TERM,
+        }
+    }
+}
+
+/// The keeper: runs `skiff up OPTIONS`, writes a line, waits for the end of standard input, and purges the cluster.
+pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
+    let _ = nix::unistd::setsid();
+    // A CI runner that cancels a job signals all of its processes.
+    nix::sys::signal::SigSet::from_iter([nix::sys::signal::SIGTERM, nix::sys::signal::SIGINT])
+        .thread_block()?;
+    // It must be new, so that no other cluster is ever purged.
+    let parent = paths.data.parent().unwrap_or(&paths.data);
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
+    let created = created.and_then(|()| fs::DirBuilder::new().mode(0o700).create(&paths.data));
+    created.with_context(|| format!("create {:?}", paths.data))?;
+    // In a child, because `down` needs a process without threads.
+    let started = std::process::Command::new(process::own_program())
+        .arg("--data-dir")
+        .arg(named::base(&paths.data).context("the cluster has no name")?)
+        .arg("--name")
+        .args(paths.data.file_name())
+        .arg("--run-dir")
+        .arg(&paths.run)
+        .arg("up")
+        .args(options)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .status();
+    let is_up = started.as_ref().is_ok_and(|status| status.success());
+    if is_up {
+        crate::output::say!("ready");
+    }
+    nix::unistd::dup2_stdout(File::create("/dev/null")?)?;
+    if is_up {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+    }
+    down::run(
+        paths,
+        &DownArgs {
+            purge: true,
+            yes: true,
+        },
+    )?;
+    started.map(drop).context("run `skiff up`")
+}

@@ -1,0 +1,305 @@
+//! Reads the objects of a manifests folder.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::Read as _,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Of files and directories, with those that are ignored.
+const MAX_ENTRIES: usize = 10_000;
+const MAX_DEPTH: usize = 8;
+const MAX_BYTES: u64 = 32 << 20;
+
+/// Names an object, whatever its API version.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Key {
+    pub group: String,
+    pub kind: String,
+    /// `default` if the file names none, even for a cluster-scoped kind.
+    pub namespace: String,
+    pub name: String,
+}
+
+pub struct Manifest {
+    /// Relative to the folder.
+    pub file: PathBuf,
+    pub key: Key,
+    pub version: String,
+    pub object: Value,
+}
+
+/// The files of a folder. It differs from an earlier listing if any of them has changed.
+#[derive(PartialEq, Eq)]
+pub struct Listing {
+    dir: PathBuf,
+    files: BTreeMap<PathBuf, Stamp>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    bytes: u64,
+    changed: (i64, i64),
+}
+
+impl Listing {
+    /// Finds the `.yaml`, `.yml` and `.json` files in `dir` and below, without hidden ones. Follows symlinks.
+    pub fn of(dir: &Path) -> Result<Self> {
+        let (mut files, mut count) = (BTreeMap::new(), 0);
+        let mut pending = vec![(dir.to_owned(), 0)];
+        while let Some((dir, depth)) = pending.pop() {
+            ensure!(depth <= MAX_DEPTH, "{dir:?} is more than {MAX_DEPTH} levels deep");
+            trusted_metadata(&dir)?;
+            for entry in fs::read_dir(&dir).with_context(|| format!("read {dir:?}"))? {
+                count += 1;
+                ensure!(
+                    count <= MAX_ENTRIES,
+                    "the folder has more than {MAX_ENTRIES} entries"
+                );
+                let entry = entry.with_context(|| format!("read {dir:?}"))?;
+                let (path, name) = (entry.path(), entry.file_name().to_string_lossy().to_lowercase());
+                if name.starts_with('.') {
+                    continue;
+                }
+                // A dangling link is an error: the objects behind it must not count as removed.
+                if path
+                    .metadata()
+                    .with_context(|| format!("read {path:?}"))?
+                    .is_dir()
+                {
+                    pending.push((path, depth + 1));
+                } else if [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end)) {
+                    let found = trusted_metadata(&path)?;
+                    ensure!(found.is_file(), "{path:?} is not a regular file");
+                    let changed = (found.ctime(), found.ctime_nsec());
+                    files.insert(
+                        path,
+                        Stamp {
+                            inode: found.ino(),
+                            bytes: found.len(),
+                            changed,
+                        },
+                    );
+                }
+            }
+        }
+        let bytes = files
+            .values()
+            .fold(0, |sum, stamp| stamp.bytes.saturating_add(sum));
+        ensure!(
+            bytes <= MAX_BYTES,
+            "the manifests are larger than {} MiB",
+            MAX_BYTES >> 20
+        );
+        Ok(Self {
+            dir: dir.to_owned(),
+            files,
+        })
+    }
+
+    /// Returns the objects in the order of their paths, and the errors. A file with an error yields no object.
+    pub fn read(&self) -> (Vec<Manifest>, Vec<String>) {
+        let (mut manifests, mut errors) = (Vec::new(), Vec::new());
+        let mut expanded = 0;
+        for path in self.files.keys() {
+            let file = path.strip_prefix(&self.dir).unwrap_or(path);
+            match read_file(path, file) {
+                Ok(found) => {
+                    expanded += found
+                        .iter()
+                        .map(|manifest| manifest.object.to_string().len() as u64)
+                        .sum::<u64>();
+                    if expanded > MAX_BYTES {
+                        return (
+                            Vec::new(),
+                            vec![format!(
+                                "the manifests expand to more than {} MiB",
+                                MAX_BYTES >> 20
+                            )],
+                        );
+                    }
+                    manifests.extend(found);
+                }
+                Err(error) => errors.push(format!("{}: {error:#}", file.display())),
+            }
+        }
+        let mut first = BTreeMap::new();
+        manifests.retain(|manifest| {
+            let Some((file, object)) = first.get(&manifest.key) else {
+                first.insert(manifest.key.clone(), (manifest.file.clone(), manifest.digest()));
+                return true;
+            };
+            // Bundles often repeat their Namespace.
+            if *object != manifest.digest() {
+                errors.push(format!("{manifest}: {} defines it differently", file.display()));
+            }
+            false
+        });
+        (manifests, errors)
+    }
+}
+
+/// Whoever can write a manifest is an administrator of the cluster.
+fn trusted_metadata(path: &Path) -> Result<fs::Metadata> {
+    let found = path.metadata().with_context(|| format!("read {path:?}"))?;
+    ensure!(
+        found.mode() & 0o002 == 0,
+        "every user can write to {path:?}: run `chmod o-w` on it"
+    );
+    let resolved = path.canonicalize().with_context(|| format!("read {path:?}"))?;
+    for entry in path.ancestors().chain(resolved.ancestors()) {
+        // Anybody can create a folder in /tmp again, after a reboot has removed it.
+        let is_open = |parent: &Path| parent.metadata().is_ok_and(|found| found.mode() & 0o002 != 0);
+        if entry.parent().is_some_and(is_open) {
+            let owner = entry
+                .symlink_metadata()
+                .with_context(|| format!("read {entry:?}"))?
+                .uid();
+            ensure!(
+                [0, nix::unistd::geteuid().as_raw()].contains(&owner),
+                "{entry:?} belongs to user {owner}, in a directory that every user can write: move it elsewhere"
+            );
+        }
+    }
+    Ok(found)
+}
+
+fn read_file(path: &Path, file: &Path) -> Result<Vec<Manifest>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    let (documents, problems) =
+        skiff_control::yaml::parse_all::<Value>(&bytes).map_err(|text| anyhow!(text))?;
+    if let Some(problem) = problems.first() {
+        bail!("{problem}");
+    }
+    let objects = documents.into_iter().flat_map(|mut document| {
+        let is_list = document["kind"]
+            .as_str()
+            .is_some_and(|kind| kind.ends_with("List"));
+        match document.get_mut("items") {
+            Some(Value::Array(items)) if is_list => std::mem::take(items),
+            _ => vec![document],
+        }
+    });
+    let manifest = |(object, number)| Manifest::new(file, object).with_context(|| format!("object {number}"));
+    objects.zip(1..).map(manifest).collect()
+}
+
+impl Manifest {
+    fn new(file: &Path, object: Value) -> Result<Self> {
+        let text = |value: &Value, field: &str| {
+            let text = value.as_str().filter(|text| !text.is_empty());
+            text.map(str::to_owned)
+                .with_context(|| format!("{field} is missing, or is not a string"))
+        };
+        let api_version = text(&object["apiVersion"], "apiVersion")?;
+        let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
+        let key = Key {
+            group: group.to_owned(),
+            kind: text(&object["kind"], "kind")?,
+            name: text(&object["metadata"]["name"], "metadata.name")?,
+            namespace: match &object["metadata"]["namespace"] {
+                unset if unset.is_null() || unset == "" => "default".into(),
+                namespace => text(namespace, "metadata.namespace")?,
+            },
+        };
+        // They become parts of a URL.
+        for part in [group, version, &key.namespace, &key.name] {
+            ensure!(
+                !part.contains(['/', '%', '?', '#']),
+                "{part:?} is not a valid name"
+            );
+        }
+        Ok(Self {
+            file: file.to_owned(),
+            key,
+            version: version.to_owned(),
+            object,
+        })
+    }
+
+    /// Identifies the content.
+    pub fn digest(&self) -> [u8; 32] {
+        <sha2::Sha256 as sha2::Digest>::digest(self.object.to_string()).into()
+    }
+}
+
+impl std::fmt::Display for Manifest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {} {}", self.file.display(), self.key.kind, self.key.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    fn map(name: &str) -> String {
+        format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}}}\n")
+    }
+
+    #[test]
+    fn a_bad_file_is_reported_and_the_others_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("b")).unwrap();
+        for (file, text) in [
+            (
+                "a.yaml",
+                format!("---\n# empty\n---\n{}---\n{}", map("one"), map("two")),
+            ),
+            (
+                "b/list.YML",
+                format!("kind: List\nitems:\n- {}- {}", map("three"), map("one")),
+            ),
+            ("c.yaml", format!("{}---\n{}", map("four"), map("5"))),
+            ("d.yaml", map("two, labels: {a: b}")),
+            ("e.yaml", map("a/status")),
+            (".hidden.yaml", "[".into()),
+            ("README.md", "[".into()),
+        ] {
+            fs::write(dir.path().join(file), text).unwrap();
+        }
+        let (manifests, errors) = Listing::of(dir.path()).unwrap().read();
+        let names: Vec<_> = manifests.iter().map(|manifest| &manifest.key.name).collect();
+        assert_eq!(names, ["one", "two", "three"]);
+        assert_eq!(
+            errors,
+            [
+                "c.yaml: object 2: metadata.name is missing, or is not a string",
+                "e.yaml: object 1: \"a/status\" is not a valid name",
+                "d.yaml: ConfigMap two: a.yaml defines it differently",
+            ]
+        );
+    }
+
+    #[test]
+    fn an_unsafe_or_unbounded_folder_is_refused() {
+        let refusal = |prepare: fn(&Path)| {
+            let dir = tempfile::tempdir().unwrap();
+            prepare(dir.path());
+            Listing::of(dir.path()).err().unwrap().to_string()
+        };
+        assert!(
+            refusal(|dir| fs::set_permissions(dir, fs::Permissions::from_mode(0o777)).unwrap())
+                .contains("chmod")
+        );
+        assert!(refusal(|dir| symlink(".", dir.join("loop")).unwrap()).contains("levels deep"));
+        assert!(refusal(|dir| symlink("nowhere", dir.join("gone")).unwrap()).contains("gone"));
+        assert!(
+            refusal(|dir| File::create(dir.join("a.yaml"))
+                .unwrap()
+                .set_len(1 << 30)
+                .unwrap())
+            .contains("32 MiB")
+        );
+    }
+}

@@ -1,0 +1,32 @@
+//! The data directories of named clusters: `clusters/NAME` in the base directory, which is that of the unnamed cluster.
+
+use std::path::{Path, PathBuf};
+
+/// The variable that names a cluster.
+pub const VARIABLE: &str = "SKIFF_CLUSTER";
+const DIR: &str = "clusters";
+
+pub fn data_dir(base: &Path, name: &str) -> PathBuf {
+    base.join(DIR).join(name)
+}
+
+/// The inverse of [`data_dir`].
+pub fn base(data: &Path) -> Option<&Path> {
+    data.parent().filter(|parent| parent.ends_with(DIR))?.parent()
+}
+
+/// Removes the directory of the named clusters if none is left.
+pub fn remove_if_empty(base: &Path) {
+    let _ = std::fs::remove_dir(base.join(DIR));
+}
+
+/// Returns the names of the clusters, sorted.
+pub fn names(base: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(base.join(DIR)).into_iter().flatten().flatten();
+    let clusters = entries.filter(|entry| super::is_marked(&entry.path()));
+    let mut names: Vec<_> = clusters
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect();
+    names.sort();
+    names
+}

@@ -1,0 +1,45 @@
+//! `skiff exec`.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use skiff_tests::{Lan, User, eventually, run, web_deployment, web_service};
+
+use crate::{has, same};
+
+skiff_tests::cases! {
+    own: a_host_command_reaches_services_and_the_api_as_its_own_user;
+}
+
+fn a_host_command_reaches_services_and_the_api_as_its_own_user(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    has(&host.skiff("exec -- true").fails(1)?, &["no node runs here"])?;
+    host.up(host.node_options()).ok()?;
+    let ns = host.namespace()?;
+    ns.apply(&[web_deployment("web", &host.image("v1")?, 1), web_service("web")])?;
+    let exec = |script: &str| host.skiff(["exec", "-n", ns.name(), "--", "sh", "-c", script]);
+    let resolver = fs::read("/etc/resolv.conf")?;
+    let request = "curl -sSf -m 3 --noproxy '*' http://web";
+    eventually("the Service", || has(&exec(request).ok()?, &["web-"]))?;
+    has(&exec("kubectl get nodes").ok()?, &[host.name()])?;
+    let identity = "id -u; id -g; grep CapEff /proc/self/status";
+    same(
+        exec(identity).ok()?,
+        run(user.command("/bin/sh")?.args(["-c", identity]))?.ok()?,
+    )?;
+    exec("exit 7").fails(7)?;
+    host.skiff("exec -- /nowhere").fails(127)?;
+    same(fs::read("/etc/resolv.conf")?, resolver)?;
+
+    ns.apply(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "pods-only"},
+        "spec": {"podSelector": {}, "ingress": [{"from": [{"podSelector": {}}]}]}})])?;
+    eventually("a refusal", || exec(request).fails(7))?;
+
+    exec("kill -KILL $$");
+    eventually("the addresses to be free", || {
+        ensure!(!fs::read_to_string(host.run_dir().join("agent/network/addresses.json"))?.contains("exec-"));
+        Ok(())
+    })
+}

@@ -1,0 +1,40 @@
+//! Mistakes of a newcomer.
+
+use anyhow::{Result, ensure};
+use skiff_tests::{Lan, User, run};
+
+use crate::has;
+
+skiff_tests::cases! {
+    ordinary: mistakes_are_named_at_once;
+}
+
+fn mistakes_are_named_at_once(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    has(&host.skiff("start").fails(2)?, &["use 'skiff up'"])?;
+    has(&host.up("--node-label a=b=c").fails(2)?, &["--node-label"])?;
+    has(
+        &host.up("--node-label node-role.kubernetes.io/x=").fails(1)?,
+        &["kubectl label node"],
+    )?;
+    ensure!(!host.data_dir().exists());
+
+    for _ in 0..2 {
+        host.skiff("up --port 0 --listen 127.0.0.1 --node-label a=1,b=2")
+            .ok()?;
+    }
+    host.skiff("kubeconfig --merge").ok()?;
+    has(&host.kubectl("get nodes -l a=1,b=2 -o name").ok()?, &["node/"])?;
+    has(
+        &host.skiff("agent --local-server --node-name second").fails(1)?,
+        &["--data-dir", "--node-name"],
+    )?;
+    host.down().ok()?;
+    has(&host.up("").stderr, &["previous start had --listen=127.0.0.1"])?;
+
+    host.skiff("down --purge").ok()?;
+    host.up("").ok()?;
+    let mut merged = host.kubectl_command("get nodes --kubeconfig");
+    run(merged.arg(host.home().join(".kube/config")))?.ok().map(drop)
+}
