@@ -440,7 +440,7 @@ fn the_command_line_teaches() -> Result<()> {
     }
     has(
         &skiff("--data-dir /nowhere server list")?.fails(1)?,
-        &["there is no cluster here yet", "skiff up"],
+        &["there is no cluster here yet", "skiff --data-dir /nowhere up"],
     )?;
     let script = skiff("completion bash")?.ok()?;
     let bash = need("bash")?;
