@@ -165,7 +165,8 @@ fn joining_needs_the_servers_token_and_the_clusters_settings() -> Result<()> {
         members.skiff(9, words.as_slice()).fails(1)
     };
     has(&try_with(&nodes, &[])?, &["skiff token --server"])?;
-    let wrong = servers.trim().replace("::", "::0");
+    let pin = servers.split("::").next().unwrap_or_default();
+    let wrong = format!("{pin}::{}", "0".repeat(32));
     has(&try_with(&wrong, &[])?, &["the token is not valid"])?;
     let elsewhere = format!("S{}::{}", "0".repeat(64), "1".repeat(32));
     has(
