@@ -101,7 +101,7 @@ impl Applier {
         }
         let keys: BTreeSet<_> = manifests.iter().map(|manifest| manifest.key.clone()).collect();
         self.applied.retain(|key, _| keys.contains(key));
-        manifests.retain(|manifest| self.applied.get(&manifest.key) != Some(&manifest.digest()));
+        manifests.retain(|manifest| self.applied.get(&manifest.key) != Some(&manifest.digest));
         manifests.sort_by_key(|manifest| {
             !["Namespace", "CustomResourceDefinition"].contains(&&*manifest.key.kind)
         });
@@ -113,7 +113,7 @@ impl Applier {
             self.applied.remove(&manifest.key);
             let applied = timeout(OBJECT_TIMEOUT, apply(&manifest, &mut kinds, &mut inventory)).await;
             match applied.context("no answer").and_then(|applied| applied) {
-                Ok(()) => drop(self.applied.insert(manifest.key.clone(), manifest.digest())),
+                Ok(()) => drop(self.applied.insert(manifest.key.clone(), manifest.digest)),
                 Err(error) => errors.push(format!("{manifest}: {}", error_chain(&error))),
             }
         }

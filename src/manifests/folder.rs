@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 
 /// Of files and directories, with those that are ignored.
 const MAX_ENTRIES: usize = 10_000;
@@ -33,6 +34,9 @@ pub struct Manifest {
     pub key: Key,
     pub version: String,
     pub object: Value,
+    /// The SHA-256 and the length of the object as JSON.
+    pub digest: [u8; 32],
+    bytes: u64,
 }
 
 /// The files of a folder. It differs from an earlier listing if any of them has changed.
@@ -112,10 +116,7 @@ impl Listing {
             let file = path.strip_prefix(&self.dir).unwrap_or(path);
             match read_file(path, file) {
                 Ok(found) => {
-                    expanded += found
-                        .iter()
-                        .map(|manifest| manifest.object.to_string().len() as u64)
-                        .sum::<u64>();
+                    expanded += found.iter().map(|manifest| manifest.bytes).sum::<u64>();
                     if expanded > MAX_BYTES {
                         return (
                             Vec::new(),
@@ -132,12 +133,12 @@ impl Listing {
         }
         let mut first = BTreeMap::new();
         manifests.retain(|manifest| {
-            let Some((file, object)) = first.get(&manifest.key) else {
-                first.insert(manifest.key.clone(), (manifest.file.clone(), manifest.digest()));
+            let Some((file, digest)) = first.get(&manifest.key) else {
+                first.insert(manifest.key.clone(), (manifest.file.clone(), manifest.digest));
                 return true;
             };
             // Bundles often repeat their Namespace.
-            if *object != manifest.digest() {
+            if *digest != manifest.digest {
                 errors.push(format!("{manifest}: {} defines it differently", file.display()));
             }
             false
@@ -146,7 +147,7 @@ impl Listing {
     }
 }
 
-/// Whoever can write a manifest is an administrator of the cluster.
+/// Returns the metadata, unless any user could write or replace the path: manifests are applied as cluster-admin.
 fn trusted_metadata(path: &Path) -> Result<fs::Metadata> {
     let found = path.metadata().with_context(|| format!("read {path:?}"))?;
     ensure!(
@@ -217,17 +218,15 @@ impl Manifest {
                 "{part:?} is not a valid name"
             );
         }
+        let json = object.to_string();
         Ok(Self {
             file: file.to_owned(),
             key,
             version: version.to_owned(),
             object,
+            digest: Sha256::digest(&json).into(),
+            bytes: json.len() as u64,
         })
-    }
-
-    /// Identifies the content.
-    pub fn digest(&self) -> [u8; 32] {
-        <sha2::Sha256 as sha2::Digest>::digest(self.object.to_string()).into()
     }
 }
 
