@@ -58,6 +58,8 @@ pub struct Config {
     pub oidc: Option<skiff_api::oidc::Config>,
     /// The built-in components that are switched off.
     pub disabled: Vec<skiff_api::Component>,
+    /// Whether the image registry answers other machines.
+    pub exposes_registry: bool,
     /// The member's identity.
     pub identity: Identity,
     /// Its host name.
@@ -98,6 +100,7 @@ pub async fn start(config: Config) -> Result<Member> {
         audit,
         oidc,
         disabled,
+        exposes_registry,
         mut identity,
         host,
         local_node,
@@ -190,6 +193,7 @@ pub async fn start(config: Config) -> Result<Member> {
         audit,
         oidc,
         disabled: disabled.clone(),
+        exposes_registry,
         timeouts: skiff_api::Timeouts::default(),
     });
     let server = tokio::select! {
@@ -437,6 +441,7 @@ mod tests {
             audit: None,
             oidc: None,
             disabled: Vec::new(),
+            exposes_registry: false,
             identity: Identity::load(data)?.unwrap_or_else(Identity::first),
             host: "here".into(),
             local_node: Box::new(|| None),

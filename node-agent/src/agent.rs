@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use skiff_image::ImageStore;
 use skiff_image_pull::Puller;
+use skiff_image_share::{Cluster, Holder};
 use skiff_netns_proxy::Handover;
 use skiff_node_client::NodeContext;
 use skiff_pod::{Dependencies, Pods, cgroup, saved::Saved};
@@ -55,6 +56,7 @@ pub(crate) async fn run(
 
     let node = NodeContext::connect(config.client(), &tasks).await?;
     let images = ImageStore::open(config.images(entered)).context("open the image store")?;
+    let images = images.with_peers(Arc::new(Cluster(Arc::clone(&node))));
     let kubelet = KubeletSocket::bind(&config.kubelet, config.node_ip, &config.node_port_addresses)?;
     let capacity = host::capacity(&config.data_dir, config.max_pods);
     info!(node = node.name, ip = %node.host_ip(), rootless = entered.rootless, "node agent starting");
@@ -93,6 +95,8 @@ pub(crate) async fn run(
         collector.clone(),
         &tasks,
     );
+    let users = collector.clone();
+    let _holder = Holder::start(Cluster(Arc::clone(&node)), images.clone(), move || users.in_use());
     tasks.spawn_until_stop(collector.run());
     let local_pods = pods.clone();
     let running_traffic = traffic_starter.start(move || local_pods.list(), handover);

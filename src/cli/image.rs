@@ -26,6 +26,12 @@ impl Engine {
 pub struct ImageArgs {
     #[command(subcommand)]
     pub command: ImageCommand,
+    /// Act on this machine's images only, and not on the cluster's
+    #[arg(long, global = true)]
+    pub local: bool,
+    /// Act on this kubeconfig's cluster only; the default is this machine's cluster, or else kubectl's
+    #[arg(long, global = true, value_name = "FILE")]
+    pub kubeconfig: Option<PathBuf>,
     /// Registry (host or host:port) that may use plain HTTP or an unverified certificate
     #[arg(long, global = true, value_name = "HOST", value_delimiter = ',', value_parser = registry)]
     pub insecure_registry: Vec<String>,
@@ -36,7 +42,7 @@ pub struct ImageArgs {
 
 #[derive(Subcommand, Clone)]
 pub enum ImageCommand {
-    /// Import an OCI layout (folder or tar) or an archive of `docker save`
+    /// Import an OCI layout (folder or tar) or an archive of `docker save`, for every node
     Import {
         /// Folder or tar file; -: standard input; with --from, the name of an image
         source: PathBuf,
@@ -51,12 +57,18 @@ pub enum ImageCommand {
         #[arg(long)]
         name: Option<String>,
     },
-    /// Pull an image from a registry
+    /// Pull an image from a registry to this machine
     Pull {
         /// registry/name:tag or registry/name@sha256:…
         reference: String,
     },
-    /// List images
+    /// Let podman, buildah, skopeo, Docker and Tilt push to the cluster's registry
+    Login {
+        /// Print the password instead, for another client
+        #[arg(long)]
+        print_token: bool,
+    },
+    /// List the cluster's images with the nodes that hold them, and this machine's
     #[command(alias = "ls")]
     List,
     /// Remove the images whose tags have moved to newer ones, unless a pod uses them

@@ -420,6 +420,9 @@ pub struct ServerArgs {
     /// Built-in components to switch off, separated by commas: hpa, ingress, metrics; the same on every server
     #[arg(long, value_name = "COMPONENTS", value_delimiter = ',', value_parser = component)]
     pub disable: Vec<Component>,
+    /// Let container engines on other machines use the image registry on the API port
+    #[arg(long)]
+    pub expose_registry: bool,
     /// Folder of YAML or JSON manifests to apply at the start and whenever they change
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     pub manifests: Option<PathBuf>,

@@ -110,6 +110,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         audit: args.audit(),
         oidc: args.oidc.config(),
         disabled: args.disable.clone(),
+        exposes_registry: args.expose_registry,
         identity,
         host: cluster::host_name()?,
         local_node: Box::new(local_node),

@@ -58,6 +58,9 @@ struct Cluster {
     virtual_ips: Vec<Value>,
     nodes: Vec<NodeState>,
     pods: PodCount,
+    /// The cluster images with too few copies.
+    #[serde(rename = "imagesAtRisk", skip_serializing_if = "Vec::is_empty")]
+    images_at_risk: Vec<skiff_image_protocol::Listed>,
 }
 
 #[derive(Serialize)]
@@ -233,6 +236,9 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
     let nodes = Api::<Node>::all(client.clone())
         .list(&ListParams::default())
         .await?;
+    // A server of an earlier release has no cluster images.
+    let mut images_at_risk = super::image::remote::list(&client).await.unwrap_or_default();
+    images_at_risk.retain(|image| image.is_at_risk);
     let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?.items;
     let is_ready = |pod: &&Pod| is_true(pod.status.as_ref().and_then(|s| s.conditions.as_deref()), "Ready");
     let mut virtual_ips = members["virtualIPs"].as_array().cloned().unwrap_or_default();
@@ -245,6 +251,7 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         kubeconfig: paths.admin_kubeconfig(),
         members: members["members"].clone(),
         virtual_ips,
+        images_at_risk,
         nodes: nodes.items.into_iter().map(NodeState::of).collect(),
         pods: PodCount {
             all: pods.len(),
@@ -342,6 +349,15 @@ fn print_cluster(cluster: &Cluster) {
         }
     }
     say!("pods     {}, {} ready", cluster.pods.all, cluster.pods.ready);
+    for image in &cluster.images_at_risk {
+        let place = image
+            .nodes
+            .first()
+            .map_or("no ready node has a copy".into(), |node| {
+                format!("the only copy is on {node}")
+            });
+        say!("image    {} is at risk: {place}", image.names.join(", "));
+    }
 }
 
 /// Whether a node reports Ready, and has done so after `since`.

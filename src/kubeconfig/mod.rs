@@ -117,6 +117,11 @@ fn read(paths: &Paths) -> Result<String> {
 
 /// Returns a client of this machine's server or, if that is down, of another one.
 pub async fn client(paths: &Paths) -> Result<Client> {
+    Ok(admin_config(paths).await?.try_into()?)
+}
+
+/// Returns the settings of [`client`].
+pub async fn admin_config(paths: &Paths) -> Result<Config> {
     let kubeconfig = Kubeconfig::from_yaml(&read(paths)?).context("parse the kubeconfig")?;
     let mut local = None;
     for context in &kubeconfig.contexts {
@@ -129,9 +134,9 @@ pub async fn client(paths: &Paths) -> Result<Client> {
                 continue;
             }
         }
-        return Ok(Client::try_from(config)?);
+        return Ok(config);
     }
-    Ok(Client::try_from(local.context("the kubeconfig has no context")?)?)
+    local.context("the kubeconfig has no context")
 }
 
 /// Returns the client settings of one context.

@@ -412,6 +412,7 @@ fn server_arguments(args: &ServerArgs) -> Vec<String> {
             .map(|pool| format!("--load-balancer-pool={pool}")),
     );
     out.extend(args.disable.iter().map(|off| format!("--disable={}", off.name())));
+    out.extend(args.expose_registry.then(|| "--expose-registry".to_owned()));
     out.extend(
         args.node_cidr_mask_size
             .map(|mask| format!("--node-cidr-mask-size={mask}")),

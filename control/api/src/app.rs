@@ -42,6 +42,8 @@ pub(crate) struct App {
     /// Permits for the reads that are relayed to the leader.
     pub(crate) relayed_reads: Arc<tokio::sync::Semaphore>,
     pub(crate) audit: Option<Arc<audit::Audit>>,
+    pub(crate) exposes_registry: bool,
+    pub(crate) unreachable_holders: crate::images::Unreachable,
     pub(crate) stop: CancellationToken,
     pub(crate) shards: Shards,
     pub(crate) timeouts: Timeouts,

@@ -6,7 +6,7 @@
 //! 2. `filters`: audit, authentication, authorization.
 //! 3. `router`: path to handler.
 //! 4. `handlers`: request to registry call, and result to response; or to the server of an APIService (`aggregation`),
-//!    or to the built-in metrics APIs (`usage`).
+//!    the built-in metrics APIs (`usage`) or the cluster images (`images`).
 //! 5. [`registry`]: writes, with `admission`, which calls webhooks through the `dialer`.
 //! 6. [`storage`]: the catalog of resources, and reads.
 //!
@@ -25,6 +25,7 @@ mod filters;
 mod flow;
 mod front_proxy;
 mod handlers;
+mod images;
 mod listener;
 pub mod members;
 mod metrics;
@@ -96,6 +97,8 @@ pub struct Config {
     pub oidc: Option<oidc::Config>,
     /// The built-in components that are switched off.
     pub disabled: Vec<Component>,
+    /// Whether the image registry answers other machines.
+    pub exposes_registry: bool,
     /// Timeouts of client connections.
     pub timeouts: Timeouts,
 }

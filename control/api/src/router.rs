@@ -8,6 +8,7 @@ use tracing::Instrument as _;
 use crate::{
     app::App,
     handlers::{health, join, members, resource, secret_changes, snapshot, stream},
+    images,
     request::{Call, RequestInfo, accept},
     response::{self, Answer, Body},
     status::Status,
@@ -17,6 +18,9 @@ use crate::{
 pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Result<Response<Body>, Status> {
     if members::is_ours(&call.info) {
         return Box::pin(members::answer(app, call, member)).await;
+    }
+    if images::is_ours(&call.info.path) {
+        return Box::pin(images::answer(app, call)).await;
     }
     if secret_changes::is_ours(&call.info) {
         return Box::pin(secret_changes::answer(app, call)).await;
@@ -60,8 +64,8 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     if stream::tunnel_node(&call.info).is_some() {
         return stream::accept_tunnel(app, call);
     }
-    if stream::packets_node(&call.info).is_some() {
-        return stream::carry_packets(app, call).await;
+    if stream::peer_stream(&call.info).is_some() {
+        return stream::carry_peer_stream(app, call).await;
     }
     if !matches!(*call.request.method(), Method::GET | Method::HEAD) {
         return Err(match path.as_str() {

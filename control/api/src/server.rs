@@ -126,6 +126,8 @@ impl Server {
                 .map(audit::Audit::open)
                 .transpose()?
                 .map(Arc::new),
+            exposes_registry: config.exposes_registry,
+            unreachable_holders: Default::default(),
             stop: stop.clone(),
             shards: Shards::start(&dropped).map_err(StartError::Threads)?,
             timeouts: config.timeouts,
@@ -170,6 +172,7 @@ impl Server {
                     aggregation::monitor(aggregator, background.clone(), dialer.clone()),
                     Box::pin(aggregation::publish::keep(&background, join.as_deref())),
                     Box::pin(registry::built_in::keep(&background, &disabled)),
+                    Box::pin(crate::images::maintain(app)),
                     dialer.reap()
                 );
             };

@@ -18,6 +18,7 @@ use std::{
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
+use skiff_streaming::transfer::Transfers;
 use skiff_tasks::Tasks;
 use tokio::sync::{Notify, watch};
 
@@ -64,6 +65,8 @@ pub struct NodeContext {
     pub unauthorized: Arc<Notify>,
     /// The settings for tunnels and packet streams to the API server.
     pub uplink: skiff_streaming::tunnel::Config,
+    /// The streams for bulk data to and from other nodes.
+    pub transfers: Arc<Transfers>,
     config: Config,
     /// The node's addresses; the first is on the route to the server.
     host_ips: watch::Sender<Vec<IpAddr>>,
@@ -92,6 +95,7 @@ impl NodeContext {
             Servers::start(listener, authority(&server)?, cache, identity.tls(), tasks)
                 .context("listen for connections to the API servers")?;
         let client = identity.client(&api, &connector)?;
+        let uplink = connector.tunnel(identity.tls(), config.node_name.clone());
         let context = Arc::new(Self {
             name: config.node_name.clone(),
             events: Recorder::start(client.clone(), config.node_name.clone(), tasks),
@@ -100,7 +104,8 @@ impl NodeContext {
             node_count: servers.node_count(),
             renewals: identity.renewals(),
             unauthorized: identity.unauthorized(),
-            uplink: connector.tunnel(identity.tls(), config.node_name.clone()),
+            transfers: Arc::new(Transfers::new(uplink.clone())),
+            uplink,
             host_ips: watch::Sender::new(host_ips),
             _port_file: port_file,
             client,

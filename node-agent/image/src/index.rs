@@ -46,6 +46,19 @@ pub struct Record {
     /// Its last tag has moved to another image.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaced: bool,
+    /// The origins of its tags. A tag from a registry or from 0.2.0 has none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub origins: BTreeMap<String, Origin>,
+}
+
+/// How a tag came into the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Origin {
+    /// It is a copy of the cluster's tag, which may have moved since.
+    Cluster,
+    /// It was imported for this machine alone, at this time.
+    Imported(SystemTime),
 }
 
 impl Record {
@@ -56,8 +69,9 @@ impl Record {
 }
 
 /// The names that a pull or an import gives to an image; see [`Record`].
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Names {
+    pub origin: Option<Origin>,
     pub tags: Vec<String>,
     pub digests: Vec<String>,
     pub inner_digests: Vec<String>,
@@ -190,15 +204,27 @@ impl Index {
         names.tags.iter().for_each(|tag| self.tag(id, tag));
         if let Some(record) = self.images.get_mut(id) {
             record.replaced = false;
+            record.origins.extend(
+                names
+                    .tags
+                    .iter()
+                    .filter_map(|tag| Some((tag.clone(), names.origin?))),
+            );
+        }
+    }
+
+    /// Takes a tag from the image that has it.
+    pub fn untag(&mut self, name: &str) {
+        for record in self.images.values_mut() {
+            record.replaced |= record.tags == [name];
+            record.tags.retain(|t| t != name);
+            record.origins.remove(name);
         }
     }
 
     /// Gives an image a name, taking it from any image that had it.
     pub fn tag(&mut self, id: &str, name: &str) {
-        for record in self.images.values_mut() {
-            record.replaced |= record.tags == [name];
-            record.tags.retain(|t| t != name);
-        }
+        self.untag(name);
         if let Some(record) = self.images.get_mut(id) {
             record.tags.push(name.to_owned());
         }

@@ -4,13 +4,19 @@
 //!
 //! The store's directory: `index.json` (names, images; one file, replaced under a lock), `layers/<hex of the diff id>`
 //! (unpacked, complete as long as it has that name), `tmp/` (being unpacked or removed; what a crash left is removed at the
-//! next open). `layers/<hex>.dirs` is a layer that the store makes itself; see `stack.rs`.
+//! next open). `layers/<hex>.dirs` is a layer that the store makes itself; see `stack.rs`. `blobs/` has what other nodes read.
 
+mod archive;
+mod blobs;
+mod cluster;
 mod credentials;
+mod fetch;
 mod import;
 mod index;
 mod layer;
+mod locks;
 mod manifest;
+mod peers;
 mod platform;
 mod progress;
 mod reference;
@@ -25,7 +31,7 @@ mod tests;
 mod user_files;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     fs::File,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
@@ -36,9 +42,15 @@ use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 
+pub use archive::{Archive, Section, Upload};
+pub use blobs::{BlobKey, BlobReader, BlobWriter, Chunks};
 pub use credentials::{Credentials, Keyring};
+pub use import::Import;
+pub use index::Origin;
 use index::{Index, Names, Record};
 use layer::Options;
+use locks::{Hold, Locks};
+pub use peers::Peers;
 pub use progress::Progress;
 pub use registry::{check_mirror, check_registry};
 use scratch::Scratch;
@@ -62,8 +74,8 @@ pub struct Config {
     pub user_files: UserFiles,
 }
 
-/// An image in the store, ready to run. While a value that was found, pulled or imported lives, this process removes none of
-/// its layers.
+/// An image in the store, ready to run. While a value that was found, pulled or imported lives, no garbage collection
+/// removes its layers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
     /// Digest of the config, `sha256:…`: the image id.
@@ -78,8 +90,16 @@ pub struct Image {
     pub process: ImageProcess,
     /// The lower directories of an overlay mount, lowest first. None comes twice.
     pub layers: Vec<PathBuf>,
-    /// A shared copy of the layers, which tells the store that they are in use.
-    hold: Arc<Vec<PathBuf>>,
+    /// The origins of those tags that no registry set.
+    pub origins: BTreeMap<String, Origin>,
+    hold: Option<Arc<Hold>>,
+}
+
+impl Image {
+    /// Whether it came from the manifest or index with this digest.
+    pub fn has_digest(&self, digest: &str) -> bool {
+        self.digests.iter().any(|name| name.ends_with(digest))
+    }
 }
 
 /// The parts of the OCI image config that describe the process (image-spec, config.md).
@@ -184,6 +204,7 @@ impl Error {
 #[derive(Clone)]
 pub struct ImageStore {
     inner: Arc<Inner>,
+    peers: Option<Arc<dyn Peers>>,
 }
 
 struct Inner {
@@ -195,14 +216,16 @@ struct Inner {
     _tmp_lock: File,
     /// One lock per layer or image that is being fetched, so that a concurrent pull finds the work done.
     busy: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// The layers of images that callers hold, or that are being fetched.
-    held: Mutex<Vec<Weak<Vec<PathBuf>>>>,
+    locks: Arc<Locks>,
+    /// The blobs that peers may read while they arrive.
+    growing: Mutex<HashMap<BlobKey, Weak<BlobReader>>>,
 }
 
 impl ImageStore {
     /// Opens or creates the store. Half-written files of a crash are removed.
     pub fn open(config: Config) -> Result<Self, Error> {
-        for dir in [&config.dir, &config.dir.join("layers"), &config.dir.join("tmp")] {
+        for dir in ["layers", "tmp"].into_iter().chain(blobs::DIRECTORIES) {
+            let dir = &config.dir.join(dir);
             std::fs::DirBuilder::new()
                 .recursive(true)
                 .mode(0o711)
@@ -215,16 +238,27 @@ impl ImageStore {
             squash_owners: has_single_id(),
         };
         let inner = Inner {
+            locks: Locks::open(&config.dir).map_err(|e| Error::store("lock", &config.dir, e))?,
             config,
             options,
             _tmp_lock: tmp_lock,
             tmp,
             busy: Mutex::default(),
-            held: Mutex::default(),
+            growing: Mutex::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),
+            peers: None,
         })
+    }
+
+    /// Makes pulls share their blobs with other nodes.
+    #[must_use]
+    pub fn with_peers(self, peers: Arc<dyn Peers>) -> Self {
+        Self {
+            peers: Some(peers),
+            ..self
+        }
     }
 
     /// Finds an image that is here already, by the name a pod would use.
@@ -261,28 +295,6 @@ impl ImageStore {
         registry::pull(self, &parse(reference)?, keyring, progress).await
     }
 
-    /// Imports an OCI layout directory or tar, or a `docker save` archive; `name` overrides its names. The returned images have only
-    /// the names that this import gave them.
-    pub async fn import(&self, source: &Path, name: Option<&str>) -> Result<Vec<Image>, Error> {
-        self.import_with(source, None, name, &Progress::default()).await
-    }
-
-    /// Like [`Self::import`], and reports its progress. With a `stream`, it reads the archive from there, and `source` only
-    /// names it in errors.
-    pub async fn import_with(
-        &self,
-        source: &Path,
-        stream: Option<File>,
-        name: Option<&str>,
-        progress: &Progress,
-    ) -> Result<Vec<Image>, Error> {
-        let name = name.map(parse).transpose()?;
-        let (store, source, progress) = (self.clone(), source.to_owned(), progress.clone());
-        tokio::task::spawn_blocking(move || import::import(&store, &source, stream, name.as_ref(), &progress))
-            .await
-            .map_err(|e| Error::store("import into", &self.inner.config.dir, e))?
-    }
-
     /// All images.
     pub fn list(&self) -> Result<Vec<Image>, Error> {
         let index = Index::read(&self.inner.config.dir)?;
@@ -301,23 +313,19 @@ impl ImageStore {
             size: record.size,
             process: record.process.clone(),
             layers: stack::mountable(&self.layer_dirs(&record.layers)),
-            hold: Arc::default(),
+            origins: record.origins.clone(),
+            hold: None,
         }
     }
 
     fn held_image(&self, id: &str, record: &Record) -> Image {
         let mut image = self.image(id, record);
-        image.hold = self.hold(self.layer_dirs(&record.layers));
+        image.hold = Some(self.hold(self.layer_dirs(&record.layers)).into());
         image
     }
 
-    /// Protects layers from removal, including those not yet unpacked, while the returned value lives.
-    fn hold(&self, layers: Vec<PathBuf>) -> Arc<Vec<PathBuf>> {
-        let hold = Arc::new(layers);
-        let mut held = self.inner.held.lock();
-        held.retain(|layers| layers.strong_count() > 0);
-        held.push(Arc::downgrade(&hold));
-        hold
+    fn hold(&self, layers: Vec<PathBuf>) -> Hold {
+        self.inner.locks.hold(layers)
     }
 
     fn layer_dir(&self, diff_id: &str) -> PathBuf {
@@ -353,7 +361,7 @@ impl ImageStore {
 
     /// Unpacks a layer whose diff id is known beforehand; blocks. The layer has its name only once it is complete and
     /// its digest is right.
-    fn unpack_layer(&self, diff_id: &str, compressed: impl std::io::Read) -> Result<(), Error> {
+    fn unpack_layer(&self, diff_id: &str, compressed: impl std::io::Read + Send) -> Result<(), Error> {
         let target = self.layer_dir(diff_id);
         let dir = self.scratch("layer-")?;
         let (digest, _) = layer::unpack(compressed, dir.path(), self.inner.options)
@@ -444,35 +452,36 @@ fn parse(reference: &str) -> Result<Reference, Error> {
 }
 
 /// Returns an image's lookup key: its id, or a name. A digest overrides any tag beside it.
-fn name(reference: &str) -> Result<String, Error> {
+pub fn name(reference: &str) -> Result<String, Error> {
     if reference.starts_with("sha256:") {
         return Ok(reference.to_owned());
     }
-    let reference = parse(reference)?;
-    Ok(match reference.digest() {
-        Some(digest) => format!("{}@{digest}", repository(&reference)),
-        None => reference.whole(),
-    })
+    Ok(full_name(&parse(reference)?))
 }
 
-/// Removes the leftovers of dead processes below `tmp/`, and returns how many processes have the store open. The caller has
-/// locked it.
-fn sweep(dir: &Path) -> Result<usize, Error> {
+fn full_name(reference: &Reference) -> String {
+    match reference.digest() {
+        Some(digest) => format!("{}@{digest}", repository(reference)),
+        None => reference.whole(),
+    }
+}
+
+/// Removes the leftovers of dead processes below `tmp/`. The caller has locked the store.
+fn sweep(dir: &Path) -> Result<(), Error> {
     let tmp = dir.join("tmp");
-    let mut open = 0;
     for entry in std::fs::read_dir(&tmp)
         .map_err(|e| Error::store("read", &tmp, e))?
         .flatten()
     {
         let path = entry.path();
         match File::open(path.join("lock")) {
-            Ok(marker) if flock(&marker, FlockOperation::NonBlockingLockExclusive).is_err() => open += 1,
+            Ok(marker) if flock(&marker, FlockOperation::NonBlockingLockExclusive).is_err() => {}
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {}
             // Without a marker it is the leftover of a failed removal.
             _ => scratch::discard(&path),
         }
     }
-    Ok(open)
+    Ok(())
 }
 
 /// A directory below `tmp/` for this process.

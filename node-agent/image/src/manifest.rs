@@ -35,9 +35,9 @@ pub struct Manifest {
 /// A manifest or an index. The fields tell them apart, because media types are optional.
 #[derive(Deserialize)]
 pub struct Document {
-    config: Option<Descriptor>,
+    pub config: Option<Descriptor>,
     #[serde(default, deserialize_with = "nullable")]
-    layers: Vec<Descriptor>,
+    pub layers: Vec<Descriptor>,
     pub manifests: Option<Vec<Descriptor>>,
     #[serde(rename = "fsLayers")]
     schema1_layers: Option<IgnoredAny>,
@@ -61,8 +61,12 @@ pub enum Step {
 
 impl Search {
     pub fn new() -> Self {
+        Self::on(Host::current())
+    }
+
+    pub fn on(host: Host) -> Self {
         Self {
-            host: Host::current(),
+            host,
             pending: Vec::new(),
             other_platforms: BTreeSet::new(),
             indexes: 0,

@@ -14,11 +14,24 @@ pub struct Platform {
 }
 
 /// The architectures and variants that a machine runs, best first, in Go's names.
+#[derive(Clone)]
 pub struct Host(Vec<(&'static str, &'static str)>);
 
 impl Host {
     pub fn current() -> Self {
         Self::new(std::env::consts::ARCH, x86_level())
+    }
+
+    /// This machine first, and then the others that skiff runs on.
+    pub fn any() -> Self {
+        Self(
+            [
+                Self::current().0,
+                Self::new("x86_64", 4).0,
+                Self::new("aarch64", 1).0,
+            ]
+            .concat(),
+        )
     }
 
     /// The baseline variant comes first, as in containerd, so that all nodes of an architecture run the same image.

@@ -17,11 +17,13 @@ impl Progress {
         *self.0.lock()
     }
 
-    pub(crate) fn start(&self, total: u64) {
+    /// Starts a phase of `total` bytes.
+    pub fn start(&self, total: u64) {
         *self.0.lock() = (0, total);
     }
 
-    pub(crate) fn advance(&self, bytes: u64) {
+    /// Counts bytes.
+    pub fn advance(&self, bytes: u64) {
         let (done, total) = &mut *self.0.lock();
         *done = done.saturating_add(bytes).min(*total);
     }

@@ -1,15 +1,26 @@
 //! Removing images: by name, and to free the disk.
 
-use std::{collections::HashSet, fs::File, io::ErrorKind, path::PathBuf, sync::Weak, time::SystemTime};
+use std::{collections::HashSet, fs::File, io::ErrorKind, path::PathBuf, time::SystemTime};
+
+use skiff_image_protocol::Pruned;
 
 use crate::{
-    Error, Image, ImageStore,
+    Error, Image, ImageStore, Origin,
     index::{self, Index},
+    locks::Purpose,
     name, size_of, sweep,
 };
 
 /// Length of the prefix of a layer's name that identifies it.
 const SHORT_NAME: usize = 12;
+
+/// Whose holds stop a removal, beside the mounts of containers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Holders {
+    All,
+    /// For a removal by name. An agent also holds the images of pods that have ended.
+    ThisProcess,
+}
 
 impl ImageStore {
     /// Removes a name; the image and layers nothing refers to any more go too.
@@ -26,14 +37,26 @@ impl ImageStore {
         let id = id.clone();
         let is_by_id = name == id || index.find(&name).is_none();
         if is_by_id || record.tags.iter().all(|t| *t == name) {
-            return self.remove_image(lock, index, &id).map(drop);
+            return self
+                .remove_image(lock, index, &id, Holders::ThisProcess)
+                .map(drop);
         }
+        index.untag(&name);
         if let Some(record) = index.images.get_mut(&id) {
-            record.tags.retain(|t| *t != name);
             record.digests.retain(|d| *d != name);
             record.inner_digests.retain(|d| *d != name);
         }
         index.write(dir)
+    }
+
+    /// Takes a tag that the cluster has moved or removed from the image `id`, unless it was imported again; blocks.
+    pub fn forget_cluster_tag(&self, id: &str, tag: &str) -> Result<(), Error> {
+        Index::update(&self.inner.config.dir, |index| {
+            if index.images.get(id).and_then(|record| record.origins.get(tag)) == Some(&Origin::Cluster) {
+                index.untag(tag);
+            }
+            Ok(())
+        })
     }
 
     /// Returns the number of images whose tags have all moved to other images.
@@ -47,10 +70,13 @@ impl ImageStore {
     }
 
     /// Removes the images whose tags have all moved to other images and, with `pulled`, all that came from a registry; blocks. Those
-    /// that `keep` names stay, and so do those in use. Returns the number of removed images and the bytes freed.
-    pub fn prune(&self, pulled: bool, keep: &[String]) -> Result<(usize, u64), Error> {
+    /// that `keep` names stay, and so do those in use.
+    pub fn prune(&self, pulled: bool, keep: &[String]) -> Result<Pruned, Error> {
         let dir = &self.inner.config.dir;
-        let (mut count, mut bytes) = (0, self.remove_left()?);
+        let mut pruned = Pruned {
+            bytes: self.remove_blobs(pulled) + self.remove_left()?,
+            ..Pruned::default()
+        };
         for id in Index::read(dir)?.images.keys() {
             let lock = index::lock(dir)?;
             let index = Index::read(dir)?;
@@ -61,13 +87,16 @@ impl ImageStore {
             if !is_due || keep.iter().any(is_named) {
                 continue;
             }
-            match self.remove_image(lock, index, id) {
-                Ok(freed) => (count, bytes) = (count + 1, bytes + freed),
+            match self.remove_image(lock, index, id, Holders::All) {
+                Ok(freed) => {
+                    pruned.images.insert(id.clone());
+                    pruned.bytes += freed;
+                }
                 Err(Error::InUse { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok((count, bytes))
+        Ok(pruned)
     }
 
     /// Notes that these images are in use now.
@@ -93,10 +122,14 @@ impl ImageStore {
     }
 
     /// Removes images unused since `before`, least recently used first, until `bytes` are freed or no such image is left; blocks. The
-    /// layers of unfinished pulls are removed first. Returns the bytes freed. Imported images stay, and so do those in use.
+    /// blob cache and the layers of unfinished pulls are removed first. Returns the bytes freed. Imported images stay, and so do those in use.
     pub fn free(&self, bytes: u64, before: SystemTime) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
-        let mut freed = if bytes > 0 { self.remove_left()? } else { 0 };
+        let mut freed = if bytes > 0 {
+            self.remove_blobs(true) + self.remove_left()?
+        } else {
+            0
+        };
         for id in Index::read(dir)?.unused(before) {
             if freed >= bytes {
                 break;
@@ -107,7 +140,7 @@ impl ImageStore {
             if !index.unused(before).contains(&id) {
                 continue;
             }
-            match self.remove_image(lock, index, &id) {
+            match self.remove_image(lock, index, &id, Holders::All) {
                 Ok(more) => {
                     tracing::info!(id, bytes = more, "removed an unused image to free disk space");
                     freed += more;
@@ -119,14 +152,21 @@ impl ImageStore {
         Ok(freed)
     }
 
+    /// Removes abandoned uploads and stale or all cached blobs; returns their bytes. A failure must not stop the removal of images.
+    fn remove_blobs(&self, all_cached: bool) -> u64 {
+        let warn = |error: &std::io::Error| tracing::warn!(%error, "failed to remove unused blobs");
+        let results = [self.evict_blobs(all_cached), self.remove_abandoned(None)];
+        results
+            .into_iter()
+            .flat_map(|freed| freed.inspect_err(warn))
+            .sum()
+    }
+
     /// Removes layers that no image has; returns their bytes.
     fn remove_left(&self) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
         let lock = index::lock(dir)?;
-        // Another process may be importing their image.
-        if sweep(dir)? > 1 {
-            return Ok(0);
-        }
+        sweep(dir)?;
         let index = Index::read(dir)?;
         let recorded = index.images.values().flat_map(|record| &record.layers);
         let recorded: HashSet<PathBuf> = recorded.map(|layer| self.layer_dir(layer)).collect();
@@ -136,7 +176,7 @@ impl ImageStore {
         for layer in all.flatten().map(|entry| entry.path()) {
             let layer = std::slice::from_ref(&layer);
             if !recorded.contains(&layer[0]) && user_of(layer).is_none() {
-                gone.extend(self.move_to_tmp(layer)?.unwrap_or_default());
+                gone.extend(self.move_to_tmp(layer, Holders::All)?.unwrap_or_default());
             }
         }
         drop(lock);
@@ -148,7 +188,7 @@ impl ImageStore {
     }
 
     /// Removes an image and the layers that no other has; returns their bytes.
-    fn remove_image(&self, lock: File, mut index: Index, id: &str) -> Result<u64, Error> {
+    fn remove_image(&self, lock: File, mut index: Index, id: &str, holders: Holders) -> Result<u64, Error> {
         let record = index.images.remove(id).unwrap_or_default();
         let is_shared = |layer: &String| index.images.values().any(|r| r.layers.contains(layer));
         let unused: Vec<PathBuf> = record
@@ -165,12 +205,12 @@ impl ImageStore {
             return Err(in_use(pid));
         }
         let gone = self
-            .move_to_tmp(&unused)?
+            .move_to_tmp(&unused, holders)?
             .ok_or_else(|| in_use(nix::unistd::getpid().as_raw()))?;
         // A full disk has no room for the index before the layers are gone; until then it is locked.
         let dir = &self.inner.config.dir;
         let still_locked = index.write(dir).is_err().then_some(lock);
-        let bytes = delete(gone)?;
+        let bytes = delete(gone)? + self.evict_blobs(false).unwrap_or(0);
         if still_locked.is_some() {
             index.write(dir)?;
         }
@@ -178,10 +218,13 @@ impl ImageStore {
     }
 
     /// Moves layers to where they can be deleted gradually; `None` if one of them is held.
-    fn move_to_tmp(&self, layers: &[PathBuf]) -> Result<Option<Vec<PathBuf>>, Error> {
-        let held = self.inner.held.lock();
-        let mut held = held.iter().filter_map(Weak::upgrade);
-        if held.any(|held| layers.iter().any(|layer| held.contains(layer))) {
+    fn move_to_tmp(&self, layers: &[PathBuf], holders: Holders) -> Result<Option<Vec<PathBuf>>, Error> {
+        let own = self.inner.locks.holds.lock();
+        let exclusive = self.inner.locks.try_exclusive(layers, Purpose::Use);
+        let exclusive = exclusive.map_err(|e| Error::store("lock", &self.inner.config.dir, e))?;
+        if layers.iter().any(|layer| own.contains_key(layer))
+            || exclusive.is_none() && holders == Holders::All
+        {
             return Ok(None);
         }
         let mut gone = Vec::new();
@@ -318,8 +361,10 @@ mod tests {
         };
         let (left, coming) = (unpacked("test-left"), unpacked("test-coming"));
         let hold = store.hold(vec![coming.clone()]);
-        // Another process that has the store open may be importing.
-        let other = ImageStore::open(store.inner.config.clone()).unwrap();
+        // As another process that is importing.
+        let other = ImageStore::open(store.inner.config.clone())
+            .unwrap()
+            .hold(vec![left.clone()]);
         assert_eq!(store.free(1, SystemTime::UNIX_EPOCH).unwrap(), 0);
         drop(other);
         assert_eq!(store.free(1, SystemTime::now()).unwrap(), 100);

@@ -2,6 +2,8 @@
 //!
 //! The main path starts at [`Puller::ensure`].
 
+mod plan;
+
 use std::{
     path::PathBuf,
     sync::Arc,
@@ -11,14 +13,23 @@ use std::{
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use kube::Api;
 use skiff_error_chain::chain;
-use skiff_image::{Image, ImageStore, Keyring, Progress};
+use skiff_image::{Image, ImageStore, Keyring, Origin, Progress};
+use skiff_image_protocol::Resolution;
+use skiff_image_share::Cluster;
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{NodeDirs, pod};
 use skiff_tasks::offload::{on_host_path, on_path};
 
+use self::plan::{Local, Plan, plan};
+
 /// Scheme of images that are directories on this node with a `config.json` and a root file system. Pod Security treats images
 /// that start with `bundle:` as hostPath, so no other spelling may lead to a path of the node.
 const BUNDLE: &str = "bundle://";
+
+/// How long a container's first start waits for the cluster to resolve its image.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for a restart, which must not depend on the control plane.
+const RESTART_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The source of a container's root filesystem.
 #[derive(Clone, Debug)]
@@ -88,71 +99,147 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     }
     let field = Some(pod::field_path(container, pod));
     let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
+    let event = |is_warning, reason, text| {
+        puller
+            .node
+            .events
+            .pod(pod, field.clone(), is_warning, reason, text)
+    };
+    let fail =
+        |error: &skiff_image::Error, hint: &str| failed(puller, pod, field.clone(), &name, error, hint);
+    let full_name = skiff_image::name(&name).map_err(|error| fail(&error, ""))?;
     // Under any policy: while the disk hangs, the pod waits in its lane, and retried pulls add no threads.
     let (store, reference) = (puller.images.clone(), name.clone());
-    let dir = puller.dirs.pod(pod).containers();
-    let (found, hint) = on_path(&dir, move || {
-        let found = store.find(&reference);
-        let hint = match &found {
-            Ok(Some(_)) => Some("; this node has the image, but imagePullPolicy is Always".to_owned()),
-            _ => store
-                .find_with_local_prefix(&reference)
-                .map(|name| format!("; this node has \"{name}\"")),
-        };
-        (found, hint.unwrap_or_default())
-    })
-    .await;
-    if policy != "Always" {
-        match found {
-            Ok(Some(image)) => {
-                let text = format!(
-                    "Container image \"{name}\" already present on machine and can be accessed by the pod"
+    let found = on_path(&puller.dirs.pod(pod).containers(), move || store.find(&reference)).await;
+    let found = found.map_err(|error| fail(&error, ""))?;
+    let limit = if found.is_some() && has_run(pod, container) {
+        RESTART_RESOLVE_TIMEOUT
+    } else {
+        RESOLVE_TIMEOUT
+    };
+    let resolution = Cluster(puller.node.clone()).resolve(&full_name, limit).await;
+    let is_current = matches!((&found, &resolution), (Some(image), Ok(Resolution::Found { id, digest, .. })) if image.id == *id || image.has_digest(digest));
+    let local = found
+        .as_ref()
+        .map_or(Local::Absent, |image| match image.origins.get(&full_name) {
+            None => Local::Pulled,
+            Some(Origin::Cluster) => Local::Cached,
+            Some(Origin::Imported(time)) => Local::Imported(time.elapsed().unwrap_or(Duration::MAX)),
+        });
+    let resolution = match (
+        plan(policy, local, resolution.as_ref().ok(), is_current),
+        found,
+        resolution,
+    ) {
+        (plan @ (Plan::Present | Plan::Override | Plan::Unconfirmed), Some(image), _) => {
+            if plan == Plan::Override {
+                event(
+                    true,
+                    "LocalImage",
+                    format!("Image \"{name}\" was imported on this node, and differs from the cluster's"),
                 );
-                puller.node.events.pod(pod, field, false, "Pulled", text);
-                return Ok(Source::Image(Box::new(image)));
+            } else if plan == Plan::Unconfirmed {
+                event(
+                    true,
+                    "ImageNotResolved",
+                    format!("No server answered; using this node's copy of image \"{name}\""),
+                );
             }
-            Ok(None) => {}
-            Err(error) => return Err(failed(puller, pod, field, &name, &error, &hint)),
+            event(
+                false,
+                "Pulled",
+                format!(
+                    "Container image \"{name}\" already present on machine and can be accessed by the pod"
+                ),
+            );
+            return Ok(Source::Image(Box::new(image)));
         }
-        if policy == "Never" {
+        (Plan::Missing, ..) => {
+            let hint = hint(puller, &name).await;
             let message =
                 format!("Container image \"{name}\" is not present with pull policy of Never{hint}");
-            puller
-                .node
-                .events
-                .pod(pod, field.clone(), true, "ErrImageNeverPull", message.clone());
-            record_failure(puller, pod, field, "ErrImageNeverPull");
+            event(true, "ErrImageNeverPull", message.clone());
+            record_failure(puller, pod, field.clone(), "ErrImageNeverPull");
             return Err(PullFailure {
                 reason: "ErrImageNeverPull",
                 message,
             });
         }
-    }
-    puller.node.events.pod(
-        pod,
-        field.clone(),
-        false,
-        "Pulling",
-        format!("Pulling image \"{name}\""),
-    );
+        (Plan::Undecided, _, Err(error)) => {
+            let operation = "ask whether the cluster has it".into();
+            return Err(fail(
+                &skiff_image::Error::Pull {
+                    reference: full_name,
+                    operation,
+                    source: error.into(),
+                },
+                "",
+            ));
+        }
+        (_, _, resolution) => resolution,
+    };
+    event(false, "Pulling", format!("Pulling image \"{name}\""));
     let begin = Instant::now();
-    let keyring = pull_secrets(puller, pod).await;
-    match puller
+    let image = if let Ok(Resolution::Found { digest, nodes, .. }) = resolution {
+        puller
+            .images
+            .pull_from_cluster(&name, &digest, nodes)
+            .await
+            .map_err(|error| fail(&error, ""))?
+    } else {
+        let keyring = pull_secrets(puller, pod).await;
+        match puller
+            .images
+            .pull_with(&name, &keyring, &Progress::default())
+            .await
+        {
+            Ok(image) => image,
+            Err(error) if matches!(local, Local::Pulled | Local::Imported(_)) => {
+                return Err(fail(
+                    &error,
+                    "; this node has the image, but imagePullPolicy is Always",
+                ));
+            }
+            Err(error) => return Err(fail(&error, &hint(puller, &name).await)),
+        }
+    };
+    let (took, size) = (format_duration(begin.elapsed()), image.size);
+    event(
+        false,
+        "Pulled",
+        format!(
+            "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {size} bytes."
+        ),
+    );
+    Ok(Source::Image(Box::new(image)))
+}
+
+/// Whether the pod's status shows an earlier start of this container.
+fn has_run(pod: &Pod, container: &Container) -> bool {
+    let lists = pod
+        .status
+        .iter()
+        .flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    lists
+        .flatten()
+        .flatten()
+        .any(|status| status.name == container.name && status.container_id.is_some())
+}
+
+/// Names an image that the user may have meant.
+async fn hint(puller: &Puller, name: &str) -> String {
+    let reference = name.to_owned();
+    if let Some(similar) = puller
         .images
-        .pull_with(&name, &keyring, &Progress::default())
+        .on_disk(move |store| store.find_with_local_prefix(&reference))
         .await
     {
-        Ok(image) => {
-            let took = format_duration(begin.elapsed());
-            let text = format!(
-                "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {} bytes.",
-                image.size
-            );
-            puller.node.events.pod(pod, field, false, "Pulled", text);
-            Ok(Source::Image(Box::new(image)))
-        }
-        Err(error) => Err(failed(puller, pod, field, &name, &error, &hint)),
+        return format!("; this node has \"{similar}\"");
     }
+    let similar = Cluster(puller.node.clone()).similar(name).await;
+    similar
+        .map(|similar| format!("; the cluster has \"{similar}\""))
+        .unwrap_or_default()
 }
 
 /// Formats a duration as Go does, to the millisecond: `203ms`, `1.5s`, `1m45.457s`.

@@ -43,6 +43,13 @@ impl ImageCollector {
         }
     }
 
+    /// Returns the images of the node's pods, once those are known.
+    pub fn in_use(&self) -> Option<Vec<String>> {
+        self.pods
+            .is_synced()
+            .then(|| self.pods.list().iter().flat_map(|pod| names(pod)).collect())
+    }
+
     /// Removes every image that no unfinished pod uses, to relieve disk pressure.
     pub async fn remove_unused(&self) {
         if self.pods.is_synced() {

@@ -7,7 +7,8 @@
 //! and this crate as the server. Paths are the kubelet's: `/containerLogs/{ns}/{pod}/{container}`,
 //! `/exec/{ns}/{pod}/{container}`, `/attach/{ns}/{pod}/{container}`, `/portForward/{ns}/{pod}`, `/healthz`, `/pods`,
 //! `/metrics`, `/metrics/resource`, `/metrics/cadvisor`, `/stats/summary`, `/services`, `/ingress`,
-//! `/packets/{node}` (`Upgrade: skiff-packets/1`). The API server has authorised the request and passes upgrade handshakes through as they came, so
+//! `/packets/{node}` (`Upgrade: skiff-packets/1`), `/transfers[/{node}]` ([`transfer`]).
+//! The API server has authorised the request and passes upgrade handshakes through as they came, so
 //! WebSocket (`v5.channel.k8s.io` … `channel.k8s.io`, base64 forms, `v2.portforward.k8s.io`) and SPDY/3.1 end here.
 
 mod logs;
@@ -18,6 +19,7 @@ mod remote;
 mod response;
 mod server;
 mod spdy;
+pub mod transfer;
 pub mod tunnel;
 
 use std::path::PathBuf;
@@ -138,6 +140,8 @@ pub trait Node: Send + Sync + 'static {
     /// # Errors
     /// 404 when that node is not known here.
     async fn packets(&self, from: &str, stream: Box<dyn Duplex>) -> Result<(), NodeError>;
+    /// Serves a transfer stream to its end.
+    async fn transfer(&self, from: transfer::Caller, stream: Box<dyn Duplex>);
     /// `/pods` as JSON (a PodList).
     async fn pods(&self) -> Result<serde_json::Value, NodeError>;
     /// `/metrics` in Prometheus text format.

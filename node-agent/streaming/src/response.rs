@@ -37,6 +37,7 @@ fn text(text: String) -> Response<Body> {
     response
 }
 
+/// A response with a JSON body.
 pub fn json_response(code: StatusCode, value: &serde_json::Value) -> Response<Body> {
     let mut response = Response::new(full(value.to_string()));
     *response.status_mut() = code;

@@ -118,7 +118,7 @@ pub async fn packets_to(config: &Config, node: &str) -> Result<impl crate::Duple
     .await
 }
 
-async fn upgrade(
+pub(crate) async fn upgrade(
     config: &Config,
     path: &str,
     protocol: &str,

@@ -88,9 +88,14 @@ async fn try_bring_up(
     let kubeconfig = kube::config::Kubeconfig::read_from(context.node.kubeconfig())
         .with_context(|| format!("read kubeconfig {:?}", context.node.kubeconfig()))?;
     let dialer = Arc::new(
-        ClusterDialer::new(Arc::clone(&network), &kubeconfig)
-            .context("set up the tunnel and relay to peer nodes")?,
+        ClusterDialer::new(
+            Arc::clone(&network),
+            &kubeconfig,
+            Arc::clone(&context.node.transfers),
+        )
+        .context("set up the tunnel and relay to peer nodes")?,
     );
+    context.node.transfers.set_dialer(Arc::downgrade(&dialer) as _);
     let proxy = match context.proxy() {
         Some(proxy) => proxy,
         None => {

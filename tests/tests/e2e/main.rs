@@ -5,6 +5,7 @@ mod backups;
 mod clients;
 mod development;
 mod faults;
+mod images;
 mod ingress;
 mod kubectl;
 mod lifecycle;

@@ -13,6 +13,7 @@ use crate::status::Status;
 const STREAMS_PER_NAMESPACE: usize = 256;
 /// A peer needs one. The rest is for those that it has lost, and that are not closed yet.
 const STREAMS_PER_PEER: usize = 8;
+const TRANSFERS_PER_USER: usize = 64;
 
 /// The owner of a share.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -21,6 +22,8 @@ pub(crate) enum Holder {
     Namespace(String),
     /// Another node, for its packets.
     Peer(String),
+    /// A user or a node, for its transfer streams.
+    Transfers(String),
 }
 
 /// The shares in use, by node and holder. Only its permits keep a share alive.
@@ -37,6 +40,7 @@ impl Shares {
             let share = Arc::new(Semaphore::new(match holder {
                 Holder::Namespace(_) => STREAMS_PER_NAMESPACE,
                 Holder::Peer(_) => STREAMS_PER_PEER,
+                Holder::Transfers(_) => TRANSFERS_PER_USER,
             }));
             shares.insert(key, Arc::downgrade(&share));
             share
@@ -46,6 +50,7 @@ impl Shares {
                 Holder::Namespace(namespace) => {
                     format!("too many streams to pods of namespace \"{namespace}\" on node \"{node}\"")
                 }
+                Holder::Transfers(_) => format!("too many transfers to node \"{node}\""),
                 Holder::Peer(peer) => format!("too many streams from node \"{peer}\" to node \"{node}\""),
             };
             Status::new(429, "TooManyRequests", message).retry_after(1)

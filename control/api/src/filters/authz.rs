@@ -53,10 +53,14 @@ pub(super) fn authorize(
             )),
         };
     }
-    if stream::packets_node(info).is_some() {
+    if stream::peer_stream(info).is_some() {
         return match user.node() {
             Some(_) => Ok(()),
-            None => Err(authz::refusal(user, info, "only nodes may relay packets")),
+            None => Err(authz::refusal(
+                user,
+                info,
+                "only nodes may relay packets and transfers",
+            )),
         };
     }
     if join::is_renewal(info) && user.node().is_some() {

@@ -24,6 +24,7 @@ use crate::{
     audit::Trail,
     budget::{Pool, backlog},
     handlers::{join, members, stream::leader},
+    images,
     listener::timeouts::Hold,
     members::{Certificate, Revocation},
     request::{
@@ -141,7 +142,10 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
         Ok(response) => response,
         Err(status) => {
             let headers = accept.into_iter().map(|value| (header::ACCEPT, value));
-            let mut response = response::failure(&status, &headers.collect());
+            let mut response = match images::is_distribution(&info.path) {
+                true => images::failure(&status),
+                false => response::failure(&status, &headers.collect()),
+            };
             // hyper closes the connection unless the rest of the body has arrived, and a client must not reuse it.
             if has_http1_body && !is_read.load(Ordering::Relaxed) {
                 response
@@ -198,6 +202,7 @@ async fn admit(
         request.extensions_mut().insert(revocation);
     }
     let member = peer.member(app);
+    images::prepare(app, &info.path, peer.address.ip(), request.headers_mut())?;
     authn::take_websocket_token(request.headers_mut());
     let user = authn::authenticate(app, request.headers(), certificate.as_ref()).await?;
     record_user(&user.name);
@@ -216,7 +221,9 @@ async fn admit(
     let user = acting_as;
     // A joining node has no identity yet: the join token in the body authenticates it.
     let is_open = join::is_open(&info) || members::is_open(&info);
-    if !is_open {
+    if images::is_ours(&info.path) {
+        images::authorize(app, &user, &request)?;
+    } else if !is_open {
         authz::authorize(app, &user, &info, member)?;
     }
     if is_open {

@@ -162,6 +162,7 @@ fn is_always_exempt(call: &Call) -> bool {
         // Raft, joins and node tunnels.
         || call.info.path.starts_with("/skiff/")
         // These last as long as their client wants.
+        || crate::images::is_distribution(&call.info.path)
         || matches!(&*call.info.subresource, "log" | "exec" | "attach" | "portforward" | "proxy")
 }
 

@@ -151,6 +151,17 @@ pub(crate) fn is_sent_as_it_is(headers: &HeaderMap, query: &Query) -> bool {
     !takes_gzip(headers) && !wants_pretty(headers, query)
 }
 
+/// Answers with plain JSON, for paths that negotiate no format.
+pub(crate) fn json(value: &impl serde::Serialize) -> Result<Response<Body>, Status> {
+    let bytes = serde_json::to_vec(value).map_err(Status::internal)?;
+    Ok(with_type(
+        200,
+        bytes.into(),
+        "application/json",
+        &HeaderMap::new(),
+    ))
+}
+
 pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
     headers
         .get(header::ACCEPT_ENCODING)

@@ -160,6 +160,7 @@ impl Cluster {
             audit: None,
             oidc: None,
             disabled: Vec::new(),
+            exposes_registry: false,
             timeouts: Timeouts::default(),
         };
         configure(&mut config);

@@ -5,7 +5,7 @@
 
 use std::{
     fs::File,
-    io::{self, Read, Seek, SeekFrom},
+    io::{self, BufRead, Read, Seek, SeekFrom},
 };
 
 use rustix::fs::Timespec;
@@ -47,7 +47,7 @@ pub struct Archive<R> {
     padding: u64,
 }
 
-impl<R: Read> Archive<R> {
+impl<R: BufRead> Archive<R> {
     pub fn new(stream: R) -> Self {
         Self {
             stream: stream.take(0),
@@ -303,9 +303,16 @@ fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-fn copy_exact(from: impl Read, to: &mut impl io::Write, length: u64) -> io::Result<()> {
-    if io::copy(&mut from.take(length), to)? < length {
-        return Err(truncated());
+fn copy_exact(from: impl BufRead, to: &mut impl io::Write, length: u64) -> io::Result<()> {
+    let mut rest = from.take(length);
+    while rest.limit() > 0 {
+        let chunk = rest.fill_buf()?;
+        let length = chunk.len();
+        if length == 0 {
+            return Err(truncated());
+        }
+        to.write_all(chunk)?;
+        rest.consume(length);
     }
     Ok(())
 }

@@ -4,11 +4,12 @@
 //! `openat2(RESOLVE_IN_ROOT)`, so that a symbolic link made by an earlier entry stays within the layer.
 
 mod archive;
+mod stream;
 
 use std::{
     collections::BTreeMap,
     ffi::OsStr,
-    io::{self, Read},
+    io::{self, BufRead, Read},
     os::{
         fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
         unix::ffi::OsStrExt,
@@ -24,10 +25,10 @@ use rustix::{
     },
     io::Errno,
 };
-use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 use self::archive::{Archive, Entry};
+pub use self::stream::{GZIP_MAGIC, Hashing, decompress, is_compressed};
 
 /// The id that the kernel shows for owners that a user namespace does not map.
 const NOBODY: u32 = 65534;
@@ -46,31 +47,30 @@ pub struct Options {
 ///
 /// # Errors
 /// I/O errors with the entry's path; `InvalidData` for what is not a layer.
-pub fn unpack(compressed: impl Read, dir: &Path, options: Options) -> io::Result<(String, u64)> {
+pub fn unpack(compressed: impl Read + Send, dir: &Path, options: Options) -> io::Result<(String, u64)> {
     let root = openat(
         CWD,
         dir,
         OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
         Mode::empty(),
     )?;
-    let mut tar = Hashing::new(decompress(compressed)?);
     let mut unpacker = Unpacker {
         root: root.as_fd(),
         options,
         directory_times: BTreeMap::new(),
         replaced_owners: 0,
     };
-    let mut archive = Archive::new(&mut tar);
-    while let Some(entry) = archive.next_entry()? {
-        let path = relative(&entry.path);
-        unpacker
-            .entry(&mut archive, &entry, &path)
-            .map_err(|e| io::Error::new(e.kind(), format!("layer entry {}: {e}", path.display())))?;
-    }
-    unpacker.finish();
-    // The archive ends before the stream does: the rest (padding) belongs to the digest too.
-    io::copy(&mut tar, &mut io::sink())?;
-    Ok(tar.finish())
+    stream::read_ahead(compressed, |tar| {
+        let mut archive = Archive::new(tar);
+        while let Some(entry) = archive.next_entry()? {
+            let path = relative(&entry.path);
+            unpacker
+                .entry(&mut archive, &entry, &path)
+                .map_err(|e| io::Error::new(e.kind(), format!("layer entry {}: {e}", path.display())))?;
+        }
+        unpacker.finish();
+        Ok(())
+    })
 }
 
 /// Whether an unpacked directory had no entry in its layer, and exists only as the parent of other entries.
@@ -95,7 +95,7 @@ struct Unpacker<'a> {
 }
 
 impl Unpacker<'_> {
-    fn entry(&mut self, archive: &mut Archive<impl Read>, entry: &Entry, path: &Path) -> io::Result<()> {
+    fn entry(&mut self, archive: &mut Archive<impl BufRead>, entry: &Entry, path: &Path) -> io::Result<()> {
         if path.as_os_str().is_empty() {
             return self.owner_and_mode(self.root, OsStr::new("."), entry);
         }
@@ -390,57 +390,6 @@ pub fn set_time(parent: impl AsFd, name: &OsStr, time: Timespec) -> Result<(), E
 
 fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
-}
-
-/// A reader of the uncompressed bytes.
-pub fn decompress<'r>(mut reader: impl Read + 'r) -> io::Result<Box<dyn Read + 'r>> {
-    let mut magic = Vec::with_capacity(4);
-    reader.by_ref().take(4).read_to_end(&mut magic)?;
-    let is_gzip = magic.starts_with(&[0x1f, 0x8b]);
-    let is_zstd = magic == [0x28, 0xb5, 0x2f, 0xfd];
-    let whole = io::BufReader::with_capacity(1 << 16, io::Cursor::new(magic).chain(reader));
-    Ok(if is_gzip {
-        Box::new(flate2::bufread::MultiGzDecoder::new(whole))
-    } else if is_zstd {
-        Box::new(zstd::stream::read::Decoder::with_buffer(whole)?)
-    } else {
-        Box::new(whole)
-    })
-}
-
-/// A reader that hashes and counts the bytes read.
-pub struct Hashing<R> {
-    inner: R,
-    hash: Sha256,
-    length: u64,
-}
-
-impl<R: Read> Hashing<R> {
-    /// Wraps a reader.
-    pub fn new(inner: R) -> Self {
-        Self {
-            inner,
-            hash: Sha256::new(),
-            length: 0,
-        }
-    }
-
-    /// Returns the `sha256:…` digest and the length of the bytes read.
-    pub fn finish(self) -> (String, u64) {
-        (
-            format!("sha256:{}", hex::encode(self.hash.finalize())),
-            self.length,
-        )
-    }
-}
-
-impl<R: Read> Read for Hashing<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.inner.read(buffer)?;
-        self.hash.update(&buffer[..length]);
-        self.length += length as u64;
-        Ok(length)
-    }
 }
 
 #[cfg(test)]

@@ -179,7 +179,7 @@ fn devices_are_made_and_not_opened() {
 fn the_digest_is_of_the_uncompressed_bytes_whatever_the_compression() {
     use std::io::Write;
     let plain = Layer::new().file("a", "hello").bytes();
-    let expected = format!("sha256:{}", hex::encode(Sha256::digest(&plain)));
+    let expected = crate::manifest::sha256(&plain);
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
     let zstd = zstd::encode_all(&plain[..], 1).unwrap();

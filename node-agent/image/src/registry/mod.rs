@@ -13,12 +13,7 @@ mod session;
 mod tests;
 mod tls;
 
-use std::{io, time::SystemTime};
-
-use futures::{StreamExt, TryStreamExt, stream};
 use reqwest::StatusCode;
-use tokio::sync::{mpsc, oneshot};
-use tokio_util::io::{StreamReader, SyncIoBridge};
 
 pub use self::endpoint::{check_mirror, check_registry};
 use self::{
@@ -27,17 +22,14 @@ use self::{
     session::Session,
 };
 use crate::{
-    Credentials, Error, Image, ImageStore, Keyring, Progress, Reference,
+    BlobKey, Credentials, Error, Image, ImageStore, Keyring, Progress, Reference,
     credentials::node_logins,
-    index::{Index, Names, Record},
+    fetch::LayerSource,
+    index::Names,
     manifest::{self, Descriptor, ImageConfig, Manifest, Search, Step},
+    peers::Share,
     reference::canonical_host,
 };
-
-/// Layers fetched and unpacked at once.
-const PARALLEL_LAYERS: usize = 4;
-/// Chunks of a layer that may wait for the unpacking thread.
-const QUEUED_CHUNKS: usize = 4;
 
 /// Tries the mirrors of the registry, then the registry itself.
 pub async fn pull(
@@ -214,71 +206,96 @@ struct Puller<'a> {
     session: Session<'a>,
 }
 
-impl Puller<'_> {
-    async fn pull(&self) -> Result<Image, Error> {
-        let Pull { store, reference, .. } = *self.pull;
-        let name = reference.digest().or(reference.tag()).unwrap_or("latest");
-        let digest = self.session.manifest_digest(name).await;
-        if let Some(digest) = digest.map_err(|e| self.failed(FETCH_MANIFEST, e))?
-            && let Some(image) = self.reuse(reference.digest().unwrap_or(&digest)).await?
-        {
-            return Ok(image);
-        }
-        let (manifest, digests) = self.manifest(name).await?;
-        let config = self.config(&manifest).await?;
-        let _hold = store.hold(store.layer_dirs(&config.diff_ids));
-        let record = Record {
-            layers: config.diff_ids,
-            process: config.process,
-            ..Record::default()
-        };
-        // Another process may remove a layer that was here.
+impl LayerSource for Puller<'_> {
+    async fn layer(&self, blob: &Descriptor, diff_id: &str) -> Result<(), Error> {
+        let Pull { store, progress, .. } = *self.pull;
+        let mut share = self.share(&blob.digest, blob.size, Some(diff_id)).await;
         loop {
-            self.layers(&manifest, &record.layers).await?;
-            if let Some(image) = self.add(&manifest.config.digest, &record, &digests).await? {
-                return Ok(image);
+            let (chunks, unpacked) =
+                store.unpacker(diff_id, share.as_mut().and_then(|share| share.cache.take()));
+            let from_peers = match &mut share {
+                Some(share) => share.layer(blob.size, &chunks, progress).await,
+                None => 0,
+            };
+            let downloaded = if from_peers >= blob.size.max(1) || chunks.is_closed() {
+                drop(chunks);
+                Ok(())
+            } else {
+                self.session.download(blob, from_peers, chunks, progress).await
+            };
+            let unpacked = unpacked.await;
+            // A failed download also makes the unpacking fail, but is the cause.
+            downloaded.map_err(|e| self.failed("fetch a layer", e))?;
+            match (unpacked, share.take()) {
+                (Err(error), Some(mut share)) if from_peers > 0 => share.fail(&error).await,
+                (unpacked, _) => return unpacked,
             }
         }
     }
+}
 
-    /// Names the image with this digest, if the store has all of it.
-    async fn reuse(&self, digest: &str) -> Result<Option<Image>, Error> {
-        let index = self
-            .on_disk(|store| Index::read(&store.inner.config.dir))
-            .await??;
-        match index.find(&format!("{}@{digest}", crate::repository(self.pull.reference))) {
-            Some((id, record)) => self.add(id, record, &[digest.to_owned()]).await,
-            None => Ok(None),
+impl Puller<'_> {
+    /// The registry itself always resolves the name, with the pod's credentials. Peers deliver only what that digest leads to.
+    async fn pull(&self) -> Result<Image, Error> {
+        let Pull {
+            store,
+            reference,
+            progress,
+            ..
+        } = *self.pull;
+        let names = |digests: &[String]| Names::new(std::slice::from_ref(reference), digests);
+        let name = reference.digest().or(reference.tag()).unwrap_or("latest");
+        let digest = self
+            .session
+            .manifest_digest(name)
+            .await
+            .map_err(|e| self.failed(FETCH_MANIFEST, e))?;
+        let digest = digest.map(|told| reference.digest().map_or(told, str::to_owned));
+        if digest.is_some()
+            && let Some(image) = store.reuse(names(digest.as_slice())).await?
+        {
+            return Ok(image);
         }
+        let (manifest, digests) = self.manifest(name, digest).await?;
+        let config = self.config(&manifest).await?;
+        store
+            .assemble(self, &manifest, config, &names(&digests), progress)
+            .await
     }
 
-    async fn add(&self, id: &str, record: &Record, digests: &[String]) -> Result<Option<Image>, Error> {
-        let names = Names::new(std::slice::from_ref(self.pull.reference), digests);
-        let record = Record {
-            used: Some(SystemTime::now()),
-            ..record.clone()
+    async fn share(&self, digest: &str, size: u64, diff_id: Option<&str>) -> Option<Share<'_>> {
+        let key = BlobKey::pulled(&crate::repository(self.pull.reference), digest, diff_id);
+        Share::join(self.pull.store, key, digest, size).await
+    }
+
+    /// Fetches a manifest or config. It may come from a peer if the registry has `granted` its digest.
+    async fn document(&self, kind: &str, name: &str, granted: Option<&str>) -> Result<Vec<u8>, RequestError> {
+        let from_registry = self.session.document(kind, name);
+        let Some(digest) = granted else {
+            return from_registry.await;
         };
-        let id = id.to_owned();
-        self.on_disk(move |store| store.add(&id, record, &names)).await?
-    }
-
-    /// Runs `work` on a blocking thread, because the store's filesystem may hang.
-    async fn on_disk<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&ImageStore) -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        let store = self.pull.store.clone();
-        let done = tokio::task::spawn_blocking(move || work(&store)).await;
-        done.map_err(|e| self.pull.broken("use the image store", e))
+        let Some(mut share) = self.share(digest, 0, None).await else {
+            return from_registry.await;
+        };
+        let bytes = match share.document(digest).await {
+            Some(bytes) => bytes,
+            None => from_registry.await?,
+        };
+        share.keep(bytes.clone()).await;
+        Ok(bytes)
     }
 
     /// Fetches the manifest for this platform. Also returns the digests that lead to it, outermost first.
-    async fn manifest(&self, tag_or_digest: &str) -> Result<(Box<Manifest>, Vec<String>), Error> {
+    async fn manifest(
+        &self,
+        tag_or_digest: &str,
+        mut granted: Option<String>,
+    ) -> Result<(Box<Manifest>, Vec<String>), Error> {
         let (mut search, mut digests) = (Search::new(), Vec::new());
         let mut name = tag_or_digest.to_owned();
         let invalid = |error| self.pull.broken("read the manifest", error);
         loop {
-            let bytes = self.session.document("manifests", &name).await;
+            let bytes = self.document("manifests", &name, granted.as_deref()).await;
             let bytes = bytes.map_err(|e| self.failed(FETCH_MANIFEST, e))?;
             if name.contains(':') {
                 manifest::verify(&bytes, &name).map_err(invalid)?;
@@ -288,73 +305,18 @@ impl Puller<'_> {
             }
             match search.visit(&bytes).map_err(invalid)? {
                 Step::Found(manifest) => return Ok((manifest, digests)),
-                Step::Read(digest) => name = digest,
+                Step::Read(digest) => (name, granted) = (digest.clone(), Some(digest)),
             }
         }
     }
 
     async fn config(&self, manifest: &Manifest) -> Result<ImageConfig, Error> {
-        let bytes = self.session.document("blobs", &manifest.config.digest).await;
+        let digest = &manifest.config.digest;
+        let bytes = self.document("blobs", digest, Some(digest)).await;
         let bytes = bytes.map_err(|e| self.failed("fetch the config", e))?;
-        manifest::verify(&bytes, &manifest.config.digest)
+        manifest::verify(&bytes, digest)
             .and_then(|()| ImageConfig::parse(&bytes, manifest.layers.len()))
             .map_err(|e| self.pull.broken("read the config", e))
-    }
-
-    /// Fetches and unpacks the layers that are missing, several at once, each while it arrives.
-    async fn layers(&self, manifest: &Manifest, diff_ids: &[String]) -> Result<(), Error> {
-        let (diff_ids, blobs) = (diff_ids.to_vec(), manifest.layers.clone());
-        let find_missing = move |store: &ImageStore| -> Vec<_> {
-            let missing = store.missing_layers(&diff_ids, &blobs).into_iter();
-            missing
-                .map(|(diff_id, blob)| (diff_id.to_owned(), blob.clone()))
-                .collect()
-        };
-        let missing = self.on_disk(find_missing).await?;
-        let sizes = missing.iter().map(|(_, blob)| blob.size);
-        self.pull.progress.start(sizes.fold(0, u64::saturating_add));
-        // Collected, because a stream over the closure is not `Send` in the compiler's eyes.
-        let layers: Vec<_> = missing
-            .iter()
-            .map(|(diff_id, blob)| self.layer(blob, diff_id))
-            .collect();
-        stream::iter(layers)
-            .buffer_unordered(PARALLEL_LAYERS)
-            .try_collect()
-            .await
-    }
-
-    async fn layer(&self, blob: &Descriptor, diff_id: &str) -> Result<(), Error> {
-        let Pull { store, progress, .. } = *self.pull;
-        let busy = store.busy(diff_id);
-        let _alone = busy.lock().await;
-        let wanted = diff_id.to_owned();
-        if self.on_disk(move |store| store.has_layer(&wanted)).await? {
-            progress.advance(blob.size);
-            return Ok(());
-        }
-        let (chunks, mut queue) = mpsc::channel(QUEUED_CHUNKS);
-        let queue = stream::poll_fn(move |context| queue.poll_recv(context)).map(io::Result::Ok);
-        let reader = SyncIoBridge::new(StreamReader::new(queue));
-        let (done, unpacked) = oneshot::channel();
-        let (store, diff_id) = (store.clone(), diff_id.to_owned());
-        // Not in the blocking pool: downloads resolve host names there, and would wait behind the threads that wait for them.
-        std::thread::Builder::new()
-            .name("unpack".into())
-            .spawn(move || {
-                let result = store.unpack_layer(&diff_id, reader);
-                drop(store);
-                let _ = done.send(result);
-            })
-            .map_err(|e| self.pull.broken("unpack a layer", e))?;
-        let downloaded = self.session.download(blob, chunks, progress).await;
-        let unpacked = unpacked
-            .await
-            .map_err(|e| self.pull.broken("unpack a layer", e))?;
-        // A failed download also makes the unpacking fail, but is the cause.
-        downloaded
-            .map_err(|e| self.failed("fetch a layer", e))
-            .and(unpacked)
     }
 
     fn failed(&self, operation: &str, error: RequestError) -> Error {

@@ -63,15 +63,16 @@ impl Session<'_> {
         }
     }
 
-    /// Sends a blob to `chunks`, resuming when the connection breaks, for as long as each few tries bring more bytes. Returns
+    /// Sends a blob from `offset` on to `chunks`, resuming when the connection breaks, for as long as each few tries bring more bytes. Returns
     /// early if the receiver is dropped.
     pub async fn download(
         &self,
         blob: &Descriptor,
+        offset: u64,
         chunks: mpsc::Sender<Bytes>,
         progress: &Progress,
     ) -> Result<(), RequestError> {
-        let (mut received, mut backoff) = (0, Backoff::default());
+        let (mut received, mut backoff) = (offset, Backoff::default());
         loop {
             let mut response = self.get("blobs", &blob.digest, received).await?;
             // A server may ignore `Range` and start again.

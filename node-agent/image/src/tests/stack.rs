@@ -29,9 +29,13 @@ fn import(store: &ImageStore, dir: &Path, layers: &[Vec<Entry>]) -> Image {
         "sh",
         &layers.iter().map(|entries| layer(entries)).collect::<Vec<_>>(),
     );
-    let (layout, name) = (dir.join("layout"), crate::parse("r.test/app:v1").unwrap());
+    let (layout, progress) = (dir.join("layout"), Progress::default());
     blobs.write_layout(&layout, &top);
-    crate::import::import(store, &layout, None, Some(&name), &Progress::default())
+    let archive = crate::Archive::open(&layout, None, Some("r.test/app:v1"), dir, &progress).unwrap();
+    store
+        .unpack(&archive, &progress)
+        .unwrap()
+        .commit(&[])
         .unwrap()
         .remove(0)
 }

@@ -273,6 +273,10 @@ impl Node for Streams {
             })
     }
 
+    async fn transfer(&self, from: skiff_streaming::transfer::Caller, stream: Box<dyn Duplex>) {
+        self.node.transfers.serve(from, stream).await;
+    }
+
     async fn pods(&self) -> Result<serde_json::Value, NodeError> {
         let items: Vec<_> = self
             .pods

@@ -5,6 +5,7 @@ use std::{convert::Infallible, sync::Arc};
 use http::{Method, Request, Response, StatusCode, header};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
+use skiff_names::peer::TRANSFER_PROTOCOL;
 
 use crate::{
     Duplex, Node, NodeError, logs,
@@ -13,6 +14,7 @@ use crate::{
     query::Query,
     remote,
     response::{Body, bad_request, full, json_response, plain, status},
+    transfer::Caller,
 };
 
 /// The `Upgrade` protocol name of a packet stream to another node.
@@ -71,7 +73,21 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
             }
         }
         ["portForward", ns, pod] => portforward::upgrade(request, &query, ns, pod, node),
-        ["packets", from] if is_read => packets(request, from, node),
+        ["packets", from] if is_read => {
+            let from = from.to_owned();
+            switch(request, PACKETS, |stream| async move {
+                let ended = node.packets(&from, stream).await;
+                tracing::debug!(from, ?ended, "a stream of packets ended");
+            })
+        }
+        ["transfers"] | ["transfers", _] if is_read => {
+            let from = segments
+                .get(1)
+                .map_or(Caller::Server, |&from| Caller::Node(from.into()));
+            switch(request, TRANSFER_PROTOCOL, |stream| async move {
+                node.transfer(from, stream).await
+            })
+        }
         _ => Err(NodeError {
             code: 404,
             message: format!("the node does not serve {path}"),
@@ -79,21 +95,21 @@ async fn answer(request: Request<Incoming>, node: Arc<dyn Node>) -> Result<Respo
     }
 }
 
-/// Serves a stream of packets from another node.
-fn packets(request: Request<Incoming>, from: &str, node: Arc<dyn Node>) -> Result<Response<Body>, NodeError> {
+/// Upgrades a request to `protocol`, and serves the stream in a task.
+fn switch<F: Future<Output = ()> + Send>(
+    request: Request<Incoming>,
+    protocol: &'static str,
+    serve: impl FnOnce(Box<dyn Duplex>) -> F + Send + 'static,
+) -> Result<Response<Body>, NodeError> {
     let upgrade = request.headers().get(header::UPGRADE);
-    if upgrade.is_none_or(|value| value != PACKETS) {
-        return Err(bad_request(format!("this path needs an upgrade to {PACKETS}")));
+    if upgrade.is_none_or(|value| value != protocol) {
+        return Err(bad_request(format!("this path needs an upgrade to {protocol}")));
     }
-    let response = remote::switching(&[(header::UPGRADE, PACKETS), (header::CONNECTION, "Upgrade")])?;
-    let from = from.to_owned();
+    let response = remote::switching(&[(header::UPGRADE, protocol), (header::CONNECTION, "Upgrade")])?;
     tokio::spawn(async move {
         match hyper::upgrade::on(request).await {
-            Ok(io) => {
-                let ended = node.packets(&from, Box::new(TokioIo::new(io))).await;
-                tracing::debug!(from, ?ended, "a stream of packets ended");
-            }
-            Err(error) => tracing::debug!(%error, "a stream of packets was not opened"),
+            Ok(io) => serve(Box::new(TokioIo::new(io))).await,
+            Err(error) => tracing::debug!(%error, protocol, "an upgrade failed"),
         }
     });
     Ok(response)

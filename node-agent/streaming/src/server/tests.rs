@@ -31,6 +31,10 @@ impl Node for Untouched {
         unreachable!("dial")
     }
 
+    async fn transfer(&self, _: Caller, _: Box<dyn Duplex>) {
+        unreachable!("transfer")
+    }
+
     async fn packets(&self, _: &str, _: Box<dyn Duplex>) -> Result<(), NodeError> {
         unreachable!("packets")
     }

@@ -12,6 +12,7 @@ mod predial;
 #[path = "../../../../control/socket/src/testing.rs"]
 mod testing;
 mod tls;
+mod transfer;
 mod version;
 mod wire;
 
@@ -35,6 +36,7 @@ use skiff_netns_proxy::{
 };
 use skiff_pod_network::{DualRange, PodNetwork, policy::Flow};
 use skiff_socket::{BufferedSocket, settle};
+use skiff_streaming::transfer::Transfers;
 use tokio::{
     io::AsyncReadExt as _,
     net::{TcpListener, TcpStream},
@@ -92,6 +94,7 @@ pub(crate) struct ClusterDialer {
     peers: RwLock<Peers>,
     pub keys: keys::NodeKeys,
     predials: Predials,
+    transfers: Arc<Transfers>,
     /// The backends of served Ingresses.
     ingress_backends: RwLock<HashSet<SocketAddr>>,
 }
@@ -122,13 +125,18 @@ impl Peers {
 
 impl ClusterDialer {
     /// Creates a dialer without peers. `kubeconfig` holds the node's certificate.
-    pub fn new(network: Arc<PodNetwork>, kubeconfig: &kube::config::Kubeconfig) -> anyhow::Result<Self> {
+    pub fn new(
+        network: Arc<PodNetwork>,
+        kubeconfig: &kube::config::Kubeconfig,
+        transfers: Arc<Transfers>,
+    ) -> anyhow::Result<Self> {
         Ok(Self {
             network,
             identity: RwLock::new(Arc::new(Identity::of(kubeconfig)?)),
             peers: RwLock::default(),
             keys: keys::NodeKeys::default(),
             predials: Predials::default(),
+            transfers,
             ingress_backends: RwLock::default(),
         })
     }
@@ -239,6 +247,9 @@ impl ClusterDialer {
         let server = Arc::clone(&self.identity().server);
         let (node, mut connection) = authenticate(server, stream).await?;
         let key = tls::peer_key(connection.get_ref().1);
+        if transfer::is_transfer(&connection) {
+            return self.serve_transfer(&node, &key, connection).await;
+        }
         let (home, mut returned) = mpsc::unbounded_channel();
         loop {
             let read_request = timeout(IDLE_TIMEOUT, wire::read_request(&mut connection)).await;

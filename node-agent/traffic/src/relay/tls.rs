@@ -73,6 +73,9 @@ impl Identity {
         // No session resumption: connections are pooled instead.
         server.send_tls13_tickets = 0;
         server.alpn_protocols = Version::protocols();
+        server
+            .alpn_protocols
+            .push(skiff_names::peer::TRANSFER_PROTOCOL.into());
         Ok(Self {
             server: Arc::new(server),
             certificates,

@@ -59,7 +59,7 @@ fn a_replaced_image_is_listed_and_pruned_once_no_pod_needs_it(user: User) -> Res
         "imported localhost/example/web:v1\n",
     )?;
     has(&host.skiff("image prune").ok()?, &["images: 0"])?;
-    has(&host.skiff("image list").ok()?, &["<none>"])?;
+    has(&host.skiff("image list").ok()?, &["(replaced)"])?;
     ns.kubectl("delete pod done").ok()?;
     has(&host.skiff("image prune --all").ok()?, &["images: 1"])?;
     same(host.skiff("image list").ok()?.lines().count(), 3)

@@ -58,6 +58,11 @@ pub(super) async fn send(
 ) -> Result<Response<Body>, Status> {
     let stream = match (&*call.info.namespace, call.user.node()) {
         ("", None) => app.dialer.node(node).await?,
+        ("", Some(_)) if path.starts_with("/transfers/") => {
+            app.dialer
+                .node_for(node, &Holder::Transfers(call.user.name.clone()))
+                .await?
+        }
         ("", Some(peer)) => app.dialer.node_for(node, &Holder::Peer(peer.to_owned())).await?,
         (namespace, _) => {
             app.dialer

@@ -5,7 +5,7 @@ pub(crate) mod aggregated;
 mod forward;
 pub(crate) mod leader;
 mod links;
-mod packets;
+mod peer;
 mod proxy;
 mod tunnel;
 
@@ -22,7 +22,7 @@ use skiff_resources::{FieldError, Resource};
 use tokio_tungstenite::tungstenite::Message;
 
 pub(crate) use forward::relay;
-pub(crate) use packets::{answer as carry_packets, packets_node};
+pub(crate) use peer::{answer as carry_peer_stream, peer_stream};
 pub(crate) use tunnel::{accept_tunnel, tunnel_node};
 
 use crate::{
@@ -83,7 +83,7 @@ pub(crate) async fn answer(
         let row = app.registry.peek("", "nodes", "", node);
         row.ok_or_else(|| Status::not_found(resource, node))?;
         let to = percent_decode(info.rest.split('/').next().unwrap_or_default(), false);
-        if to == "packets" {
+        if peer::KINDS.contains(&to.as_str()) {
             return Err(Status::no_such_path());
         }
         // Read access to metrics and logs must not give access to every pod.

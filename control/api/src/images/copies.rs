@@ -1,0 +1,199 @@
+//! Keeps each cluster image on two nodes. Copies are only ever added here: the surplus one of a node that returns stays.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use http::Method;
+use prometheus_client::metrics::gauge::Gauge;
+use skiff_image_protocol::Pin;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::{
+    catalog::{self, Image, Record as _, Trash},
+    holders::{self, MAX_TRIED, ask},
+};
+use crate::{app::App, status::Status};
+
+const WANTED: usize = 2;
+const INTERVAL: Duration = Duration::from_secs(5);
+/// How often holders are asked whether they still have their blobs, and a failed copy is tried again.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Returns the ready nodes with a whole copy.
+pub(super) fn available(app: &App, image: &Image) -> Vec<String> {
+    let copies = image
+        .copies
+        .iter()
+        .filter(|(node, is_whole)| **is_whole && holders::is_ready(app, node));
+    copies.map(|(node, _)| node.clone()).collect()
+}
+
+/// Returns the nodes where any of these images is available, best first.
+pub(super) fn holders_of<'a>(app: &App, images: impl IntoIterator<Item = &'a Image>) -> Vec<String> {
+    let mut nodes: Vec<_> = images
+        .into_iter()
+        .flat_map(|image| available(app, image))
+        .collect();
+    nodes.sort_by_cached_key(|node| (app.unreachable_holders.contains(node), node.clone()));
+    nodes.dedup();
+    nodes
+}
+
+pub(super) fn is_at_risk(app: &App, image: &Image) -> bool {
+    !image.is_dangling() && available(app, image).len() < holders::node_count(app).clamp(1, WANTED)
+}
+
+/// Pins an image on one more node, and returns that node.
+pub(super) async fn add(app: &App, image: &Image) -> Option<String> {
+    let sources = available(app, image);
+    let mut targets = holders::candidates(app).ok()?;
+    targets.retain(|node| !sources.is_empty() && !sources.contains(node));
+    let pin = Pin {
+        blobs: image.blobs.iter().cloned().collect(),
+        sources,
+    };
+    let path = format!("/images/pins/{}", image.pin);
+    for node in targets.into_iter().take(MAX_TRIED) {
+        match ask(app, &node, (Method::PUT, &path), &pin, COPY_TIMEOUT).await {
+            Ok(()) => return Some(node),
+            Err(error) => warn!(%error, node, digest = image.digest, "cannot copy an image"),
+        }
+    }
+    None
+}
+
+/// Repairs the copies while this member leads. It has no timer in a cluster without images.
+pub(crate) async fn maintain(app: Arc<App>) {
+    let (store, at_risk) = (app.registry.store(), Gauge::<i64>::default());
+    app.registry.register_metrics(|metrics| {
+        let help = "Cluster images with too few copies on ready nodes; 0 on followers";
+        metrics.register("skiff_images_at_risk", help, at_risk.clone());
+    });
+    let (mut audited, mut failed) = (Instant::now(), BTreeSet::new());
+    loop {
+        if let Ok(mut changes) = store.watch(catalog::PREFIX.as_bytes(), store.revision())
+            && store.count(Image::PREFIX.as_bytes()) + store.count(Trash::PREFIX.as_bytes()) == 0
+        {
+            at_risk.set(0);
+            let _ = changes.next().await;
+        }
+        sleep(INTERVAL).await;
+        if !store.leadership().borrow().is_leader {
+            at_risk.set(0);
+            continue;
+        }
+        let pass = async {
+            if audited.elapsed() >= AUDIT_INTERVAL {
+                audited = Instant::now();
+                failed.clear();
+                audit(&app).await?;
+                empty_trash(&app).await?;
+            }
+            repair(&app, &at_risk, &mut failed).await
+        };
+        if let Err(error) = pass.await {
+            warn!(%error, "cannot check the copies of cluster images");
+        }
+    }
+}
+
+/// Copies the images at risk. `failed` has the attempts not to repeat, each with the number of nodes that were ready.
+async fn repair(app: &App, at_risk: &Gauge, failed: &mut BTreeSet<(String, usize)>) -> Result<(), Status> {
+    let mut images = catalog::images(app.registry.store())?;
+    images.retain(|image| is_at_risk(app, image));
+    at_risk.set(images.len() as i64);
+    for image in images {
+        let attempt = (image.pin.clone(), holders::candidates(app)?.len());
+        if failed.contains(&attempt) {
+            continue;
+        }
+        if let Some(node) = add(app, &image).await {
+            note(app, &image, &node, true).await?;
+            info!(node, digest = image.digest, "copied an image");
+        } else {
+            failed.insert(attempt);
+        }
+    }
+    Ok(())
+}
+
+/// Records the state of a copy, unless the image has changed.
+async fn note(app: &App, seen: &Image, node: &str, is_whole: bool) -> Result<(), Status> {
+    catalog::update(app.registry.store(), |edit| {
+        let current = edit.get::<Image>(&seen.digest)?;
+        let Some(mut image) = current.filter(|image| image.pin == seen.pin && image.blobs == seen.blobs)
+        else {
+            return Ok(());
+        };
+        image.copies.insert(node.into(), is_whole);
+        // A deleted Node may come back with the last copy.
+        if available(app, &image).len() >= WANTED {
+            image.copies.retain(|node, _| holders::exists(app, node));
+        }
+        edit.put(&image.digest, &image)
+    })
+    .await
+}
+
+/// Compares the records with the holders' pins: a machine may have been replaced under its name.
+async fn audit(app: &App) -> Result<(), Status> {
+    let images = catalog::images(app.registry.store())?;
+    let nodes: BTreeSet<_> = images.iter().flat_map(|image| image.copies.keys()).collect();
+    for node in nodes {
+        if !holders::is_ready(app, node) {
+            continue;
+        }
+        let pins =
+            ask::<BTreeMap<String, usize>>(app, node, (Method::GET, "/images/pins"), &(), REQUEST_TIMEOUT);
+        let Ok(pins) = pins.await else { continue };
+        for image in &images {
+            let is_whole = pins
+                .get(&image.pin)
+                .is_some_and(|blobs| *blobs >= image.blobs.len());
+            if image.copies.get(node) == Some(&!is_whole) {
+                warn!(
+                    node,
+                    digest = image.digest,
+                    is_whole,
+                    "a node's copy of an image has changed"
+                );
+                note(app, image, node, is_whole).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Unpins deleted images on the nodes that answer, and returns the bytes freed.
+pub(super) async fn empty_trash(app: &App) -> Result<u64, Status> {
+    let (store, mut freed) = (app.registry.store(), 0);
+    for (pin, Trash(nodes)) in catalog::list::<Trash>(store, "")? {
+        let (path, mut left) = (format!("/images/pins/{pin}"), BTreeSet::new());
+        for node in &nodes {
+            if holders::is_ready(app, node)
+                && !app.unreachable_holders.contains(node)
+                && let Ok(bytes) = ask::<u64>(app, node, (Method::DELETE, &path), &(), REQUEST_TIMEOUT).await
+            {
+                freed = bytes.saturating_add(freed);
+            } else if holders::exists(app, node) {
+                left.insert(node.clone());
+            }
+        }
+        let update = catalog::update(store, |edit| {
+            if left.is_empty() {
+                edit.delete::<Trash>(&pin);
+            } else if left != nodes {
+                edit.put(&pin, &Trash(left.clone()))?;
+            }
+            Ok(())
+        });
+        update.await?;
+    }
+    Ok(freed)
+}

@@ -1,0 +1,236 @@
+//! The nodes that hold blobs: which to use, and requests to them over transfer streams.
+
+use std::{collections::HashMap, time::Duration};
+
+use http::{Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::{body::Incoming, client::conn::http1};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
+use skiff_names::peer::TRANSFER_PROTOCOL;
+use skiff_store::key;
+use tokio::time::{Instant, timeout};
+
+use super::catalog;
+use crate::{
+    app::App,
+    dialer::{Holder, unreachable},
+    response::Body,
+    status::Status,
+    storage::meta,
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node that did not answer is tried last.
+const PENALTY: Duration = Duration::from_secs(30);
+/// The most nodes that one request tries.
+pub(super) const MAX_TRIED: usize = 8;
+/// An agent's tunnel opens a moment after its start.
+const TUNNEL_GRACE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+
+/// The nodes that did not answer lately. They stay Ready for a while, and each request would wait for them.
+#[derive(Default)]
+pub(crate) struct Unreachable(Mutex<HashMap<String, Instant>>);
+
+impl Unreachable {
+    fn note(&self, node: &str, has_failed: bool) {
+        let mut nodes = self.0.lock();
+        nodes.retain(|name, since| name != node && since.elapsed() < PENALTY);
+        nodes.extend(has_failed.then(|| (node.to_owned(), Instant::now())));
+    }
+
+    pub(super) fn contains(&self, node: &str) -> bool {
+        self.0
+            .lock()
+            .get(node)
+            .is_some_and(|since| since.elapsed() < PENALTY)
+    }
+}
+
+fn has_condition(node: &Value, kind: &str, status: &str) -> bool {
+    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.any(|condition| condition["type"] == kind && condition["status"] == status)
+}
+
+pub(super) fn exists(app: &App, node: &str) -> bool {
+    app.registry
+        .store()
+        .get(&key::object("", "nodes", "", node))
+        .is_some()
+}
+
+pub(super) fn is_ready(app: &App, node: &str) -> bool {
+    app.registry
+        .peek("", "nodes", "", node)
+        .is_some_and(|node| has_condition(&node, "Ready", "True"))
+}
+
+/// Whether a node is deleted or silent. One that is not ready yet may already pull.
+pub(super) fn is_lost(app: &App, node: &str) -> bool {
+    app.registry
+        .peek("", "nodes", "", node)
+        .is_none_or(|node| has_condition(&node, "Ready", "Unknown"))
+}
+
+pub(super) fn node_count(app: &App) -> usize {
+    app.registry.store().count(&key::prefix("", "nodes", None))
+}
+
+/// Returns the ready nodes, best first. The order is stable, so that an image lands where its base layers are.
+pub(super) fn candidates(app: &App) -> Result<Vec<String>, Status> {
+    let entries = catalog::entries(app.registry.store(), key::prefix("", "nodes", None))?;
+    let nodes = entries.iter().filter_map(|entry| app.registry.parse(entry).ok());
+    let mut nodes: Vec<_> = nodes
+        .filter(|node| has_condition(node, "Ready", "True"))
+        .collect();
+    nodes.sort_by_cached_key(|node| {
+        (
+            app.unreachable_holders.contains(meta::name(node)),
+            has_condition(node, "DiskPressure", "True"),
+            node["spec"]["unschedulable"] == true,
+            meta::text(node, "metadata.creationTimestamp").to_owned(),
+        )
+    });
+    Ok(nodes.iter().map(|node| meta::name(node).to_owned()).collect())
+}
+
+/// A transfer stream to a node.
+pub(super) struct Link {
+    pub node: String,
+    sender: http1::SendRequest<Body>,
+}
+
+impl Link {
+    /// Connects within the share of `user`, which is empty for the server's own work.
+    pub async fn open(app: &App, node: &str, user: &str) -> Result<Self, Status> {
+        let connect = async {
+            let stream = app.dialer.node_for(node, &Holder::Transfers(user.into())).await?;
+            upgrade(stream)
+                .await
+                .map_err(|error| failed(node, &error))?
+                .ok_or_else(|| failed(node, &"it runs an earlier release"))
+        };
+        let sender = timeout(CONNECT_TIMEOUT, connect)
+            .await
+            .unwrap_or_else(|late| Err(failed(node, &late)));
+        app.unreachable_holders
+            .note(node, sender.as_ref().is_err_and(|status| status.code != 429));
+        Ok(Self {
+            node: node.into(),
+            sender: sender?,
+        })
+    }
+
+    /// Connects to the best node that answers.
+    pub async fn to_best(app: &App, user: &str) -> Result<Self, Status> {
+        let deadline = Instant::now() + TUNNEL_GRACE;
+        loop {
+            let mut failure = None;
+            for node in candidates(app)?.iter().take(MAX_TRIED) {
+                match Self::open(app, node, user).await {
+                    Err(status) if status.code != 429 => failure = failure.or(Some(status.message)),
+                    result => return result,
+                }
+            }
+            if failure.is_none() || Instant::now() >= deadline {
+                let reason = failure.unwrap_or_else(|| "none is ready".into());
+                return Err(Status::unavailable(format!("no node can hold images: {reason}")));
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Sends a request. The node's refusal becomes an error with its code.
+    pub async fn send(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Body,
+    ) -> Result<Response<Incoming>, Status> {
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .body(body)
+            .map_err(Status::internal)?;
+        let broken = |error: hyper::Error| failed(&self.node, &error);
+        self.sender.ready().await.map_err(broken)?;
+        let response = self.sender.send_request(request).await.map_err(broken)?;
+        let code = response.status();
+        if code.is_success() {
+            return Ok(response);
+        }
+        let reason: String = read_json(&self.node, response)
+            .await
+            .unwrap_or_else(|_| code.to_string());
+        Err(Status::new(
+            code.as_u16(),
+            "",
+            format!("node \"{}\": {reason}", self.node),
+        ))
+    }
+
+    /// Sends a request, and parses the response.
+    pub async fn call<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Body,
+    ) -> Result<T, Status> {
+        let response = self.send(method, path, body).await?;
+        read_json(&self.node, response).await
+    }
+}
+
+/// Makes one request of the server's own, with a JSON body.
+pub(super) async fn ask<T: DeserializeOwned>(
+    app: &App,
+    node: &str,
+    (method, path): (Method, &str),
+    body: &impl Serialize,
+    limit: Duration,
+) -> Result<T, Status> {
+    let body = Body::full(serde_json::to_vec(body).map_err(Status::internal)?);
+    let mut link = Link::open(app, node, "").await?;
+    timeout(limit, link.call(method, path, body))
+        .await
+        .map_err(|late| failed(node, &late))?
+}
+
+fn failed(node: &str, cause: &dyn std::fmt::Display) -> Status {
+    unreachable(&format!("node \"{node}\""), cause)
+}
+
+async fn read_json<T: DeserializeOwned>(node: &str, response: Response<Incoming>) -> Result<T, Status> {
+    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+        .collect()
+        .await;
+    let bytes = body.map_err(|error| failed(node, &error))?.to_bytes();
+    serde_json::from_slice(&bytes).map_err(|error| failed(node, &error))
+}
+
+/// Turns a stream of a tunnel into a transfer stream; `None` if the agent refuses.
+async fn upgrade(stream: crate::members::BoxStream) -> hyper::Result<Option<http1::SendRequest<Body>>> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection.with_upgrades());
+    let mut request = Request::new(Body::empty());
+    *request.uri_mut() = http::Uri::from_static("/transfers");
+    for (name, value) in [
+        (header::CONNECTION, "Upgrade"),
+        (header::UPGRADE, TRANSFER_PROTOCOL),
+    ] {
+        request
+            .headers_mut()
+            .insert(name, http::HeaderValue::from_static(value));
+    }
+    let response = sender.send_request(request).await?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(None);
+    }
+    let (sender, connection) = http1::handshake(hyper::upgrade::on(response).await?).await?;
+    tokio::spawn(connection);
+    Ok(Some(sender))
+}

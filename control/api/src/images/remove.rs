@@ -1,0 +1,166 @@
+//! Removing names and images. Both happen only at a user's request.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures::{StreamExt as _, stream};
+use http::Method;
+use skiff_image_protocol::{Prune, Pruned, repository};
+use skiff_store::{Store, key};
+
+use super::{
+    catalog::{self, Image, Name, Trash},
+    copies, holders,
+};
+use crate::{app::App, status::Status};
+
+/// How long a removed tag is remembered, for the nodes that have cached it.
+const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
+const PRUNE_TIMEOUT: Duration = Duration::from_secs(240);
+const PARALLEL_NODES: usize = 16;
+/// The kinds whose objects keep an image by naming its digest. Old revisions count, for rollbacks.
+const USERS: [(&str, &str); 9] = [
+    ("", "pods"),
+    ("", "replicationcontrollers"),
+    ("apps", "deployments"),
+    ("apps", "replicasets"),
+    ("apps", "statefulsets"),
+    ("apps", "daemonsets"),
+    ("apps", "controllerrevisions"),
+    ("batch", "jobs"),
+    ("batch", "cronjobs"),
+];
+
+pub(super) fn unknown(name: &str) -> Status {
+    Status::new(404, "MANIFEST_UNKNOWN", format!("{name}: not found"))
+}
+
+/// Removes a tag or, for a name with a digest, the repository's tags of that digest. The image goes too unless something needs it.
+pub(super) async fn name(app: &App, name: &str) -> Result<(), Status> {
+    let store = app.registry.store();
+    let untag = catalog::update(store, |edit| {
+        let digest = edit
+            .get::<Name>(name)?
+            .and_then(|name| name.digest)
+            .ok_or_else(|| unknown(name))?;
+        let mut image = edit.get::<Image>(&digest)?.ok_or_else(|| unknown(name))?;
+        let mut tags = vec![name.to_owned()];
+        if name.contains('@') {
+            tags = image
+                .tags()
+                .filter(|tag| repository(tag) == repository(name))
+                .cloned()
+                .collect();
+            image.kept_in.remove(repository(name));
+        }
+        for tag in tags {
+            image.names.remove(&tag);
+            edit.put(&tag, &Name::new(None))?;
+        }
+        edit.put(&digest, &image).map(|()| image)
+    });
+    let image = untag.await?;
+    tracing::info!(name, digest = image.digest, "an image name was removed");
+    delete_unused(store, |other| {
+        image.blobs.iter().any(|blob| blob.digest == other.digest)
+    })
+    .await?;
+    copies::empty_trash(app).await.map(drop)
+}
+
+/// Deletes the images that have lost their tags, from the catalog and from all ready nodes.
+pub(super) async fn prune(app: &App, all: bool) -> Result<Pruned, Status> {
+    let store = app.registry.store();
+    app.registry.fresh(None).await?;
+    let mut pruned = Pruned {
+        images: delete_unused(store, |_| true).await?,
+        bytes: copies::empty_trash(app).await?,
+        failures: Vec::new(),
+    };
+    let request = &Prune {
+        all,
+        pins: catalog::images(store)?
+            .into_iter()
+            .map(|image| image.pin)
+            .collect(),
+    };
+    let on_node = |node: String| async move {
+        holders::ask::<Pruned>(
+            app,
+            &node,
+            (Method::POST, "/images/prune"),
+            request,
+            PRUNE_TIMEOUT,
+        )
+        .await
+    };
+    let mut results = stream::iter(holders::candidates(app)?)
+        .map(on_node)
+        .buffer_unordered(PARALLEL_NODES);
+    while let Some(result) = results.next().await {
+        match result {
+            Ok(more) => {
+                pruned.images.extend(more.images);
+                pruned.bytes = pruned.bytes.saturating_add(more.bytes);
+            }
+            Err(status) => pruned.failures.push(status.message),
+        }
+    }
+    expire_tombstones(store).await.map(|()| pruned)
+}
+
+async fn expire_tombstones(store: &Store) -> Result<(), Status> {
+    let is_expired = |name: &Name| name.digest.is_none() && name.age() > TOMBSTONE_LIFETIME;
+    let mut names = catalog::list::<Name>(store, "")?;
+    names.retain(|(_, record)| is_expired(record));
+    for (name, _) in names {
+        let delete = catalog::update(store, |edit| {
+            if edit.get(&name)?.as_ref().is_some_and(is_expired) {
+                edit.delete::<Name>(&name);
+            }
+            Ok(())
+        });
+        delete.await?;
+    }
+    Ok(())
+}
+
+/// Deletes the selected images that no tag, index or workload refers to, and returns their IDs.
+async fn delete_unused(
+    store: &Store,
+    is_selected: impl Fn(&Image) -> bool,
+) -> Result<BTreeSet<String>, Status> {
+    let images = catalog::images(store)?;
+    let mut unused: BTreeSet<_> = images
+        .iter()
+        .filter(|image| image.is_dangling() && is_selected(image))
+        .map(|image| image.digest.as_str())
+        .collect();
+    let prefix = memchr::memmem::Finder::new("sha256:");
+    for (group, plural) in USERS {
+        for entry in catalog::entries(store, key::prefix(group, plural, None))? {
+            for start in prefix.find_iter(&entry.value) {
+                let digest = entry
+                    .value
+                    .get(start..start + prefix.needle().len() + 64)
+                    .unwrap_or_default();
+                unused.remove(str::from_utf8(digest).unwrap_or_default());
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+    let parts = catalog::parts(images.iter().filter(|image| !unused.contains(&*image.digest)));
+    let mut deleted = BTreeSet::new();
+    for digest in &unused - &parts {
+        let delete = catalog::update(store, |edit| {
+            let Some(image) = edit.get::<Image>(digest)?.filter(Image::is_dangling) else {
+                return Ok(None);
+            };
+            image.names.iter().for_each(|name| edit.delete::<Name>(name));
+            edit.delete::<Image>(digest);
+            edit.put(&image.pin, &Trash(image.copies.into_keys().collect()))?;
+            Ok(Some(image.id))
+        });
+        deleted.extend(delete.await?);
+    }
+    Ok(deleted)
+}

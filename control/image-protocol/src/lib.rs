@@ -1,0 +1,133 @@
+//! The messages about cluster images between servers, agents and commands. docs/internals/images.md lists the requests.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+/// The API group in RBAC rules.
+pub const GROUP: &str = "skiff.dev";
+/// The resource in RBAC rules. Its names are repositories.
+pub const RESOURCE: &str = "images";
+/// The root of the servers' image API.
+pub const IMAGES: &str = "/skiff/v1/images";
+/// The root of the distribution API for commands. Unlike below `/v2`, repositories start with their registry.
+pub const REGISTRY: &str = "/skiff/v1/registry";
+/// The response header of a manifest push that lists the nodes with a copy, separated by commas.
+pub const NODES_HEADER: &str = "skiff-nodes";
+/// The media type of an OCI manifest.
+pub const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+/// The media type of an OCI index.
+pub const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
+
+/// Whether the text is a SHA-256 digest, the only kind that cluster images have.
+pub fn is_digest(text: &str) -> bool {
+    let hex = text.strip_prefix("sha256:").unwrap_or_default();
+    hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// Whether the text may name an upload, a pin or a cached blob. Such a name is safe in a path and in a URL.
+pub fn is_id(text: &str) -> bool {
+    (1..=160).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+}
+
+/// Returns the repository of `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+pub fn repository(name: &str) -> &str {
+    let parts = name.split_once('@').or(name.rsplit_once(':'));
+    parts.map_or(name, |(repository, _)| repository)
+}
+
+/// A manifest, config or layer.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Blob {
+    /// `sha256:…`.
+    pub digest: String,
+    /// In bytes.
+    pub size: u64,
+}
+
+/// The meaning of an image name in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Resolution {
+    /// The cluster has no such image.
+    Unknown,
+    /// A user has removed the name.
+    Removed,
+    /// The name belongs to a cluster image.
+    Found {
+        /// See [`Listed::id`].
+        id: String,
+        /// The digest of its manifest or index.
+        digest: String,
+        /// The nodes that hold it, in the order to try them.
+        nodes: Vec<String>,
+        /// The time since the name was set. It is no timestamp, because clocks differ.
+        age: Duration,
+    },
+}
+
+/// Where a node gets a blob of a registry from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Turn {
+    /// From the registry. No peer will ask for it.
+    Alone,
+    /// From the registry, for all nodes.
+    First,
+    /// From a peer, which may still be receiving it.
+    After {
+        /// The peer.
+        node: String,
+        /// The number of nodes between that peer and the registry.
+        depth: u32,
+    },
+}
+
+/// Asks a node to keep blobs until the pin is deleted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Pin {
+    /// All blobs of an image.
+    pub blobs: Vec<Blob>,
+    /// The nodes to copy missing blobs from.
+    pub sources: Vec<String>,
+}
+
+/// Asks a node to remove the images that it does not need.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Prune {
+    /// Whether pulled images go too.
+    pub all: bool,
+    /// The pins of all cluster images.
+    pub pins: BTreeSet<String>,
+}
+
+/// The result of pruning.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Pruned {
+    /// The IDs of the removed images.
+    pub images: BTreeSet<String>,
+    /// The disk space that was freed.
+    pub bytes: u64,
+    /// One line for each node that was not pruned.
+    pub failures: Vec<String>,
+}
+
+/// An entry of the list of cluster images.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Listed {
+    /// The digest of its config; for an index, that of the first platform.
+    pub id: String,
+    /// The digest of its manifest or index.
+    pub digest: String,
+    /// Its tags or, if it has none, its names with a digest.
+    pub names: Vec<String>,
+    /// Whether it has lost its last tag.
+    pub is_dangling: bool,
+    /// The bytes of its blobs.
+    pub size: u64,
+    /// The ready nodes that hold it.
+    pub nodes: Vec<String>,
+    /// Whether it has fewer copies than the cluster's size allows.
+    pub is_at_risk: bool,
+}

@@ -1,0 +1,223 @@
+//! Reads an OCI layout (directory or tar, image-spec image-layout.md) or a `docker save` archive.
+
+mod files;
+mod upload;
+
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Result, bail, ensure};
+use serde::Deserialize;
+use serde_json::Value;
+
+use self::files::{Files, blob_path};
+pub use self::{files::Section, upload::Upload};
+use crate::{
+    Error, Progress, Reference,
+    manifest::{self, Descriptor, Document, ImageConfig, NoPlatform, Search, Step},
+    parse,
+    platform::Host,
+};
+
+/// An open image directory or archive.
+pub struct Archive {
+    source: PathBuf,
+    /// Replaces the names inside.
+    name: Option<Reference>,
+    pub(crate) files: Files,
+}
+
+impl Archive {
+    /// Opens `source`, or reads `stream`, which `source` then names in errors; blocks. `name` overrides the names inside. A stream
+    /// or a compressed archive needs room in the directory `spool`.
+    pub fn open(
+        source: &Path,
+        stream: Option<File>,
+        name: Option<&str>,
+        spool: &Path,
+        progress: &Progress,
+    ) -> Result<Self, Error> {
+        let name = name.map(parse).transpose()?;
+        let open = || match stream {
+            None if source.is_dir() => Ok(Files::Directory(source.into())),
+            None => Files::of_archive(File::open(source)?, spool, progress),
+            Some(stream) => Files::of_archive(stream, spool, progress),
+        };
+        let files = open().map_err(|error| Error::store("import", source, error))?;
+        Ok(Self {
+            source: source.into(),
+            name,
+            files,
+        })
+    }
+
+    /// Returns the images for this machine or, with `any_platform`, for some machine.
+    pub(crate) fn images(&self, any_platform: bool) -> Result<Vec<LocalImage>> {
+        let host = if any_platform {
+            Host::any()
+        } else {
+            Host::current()
+        };
+        images(&self.files, &host, self.name.as_ref())
+    }
+
+    pub(crate) fn failed(&self, error: anyhow::Error) -> Error {
+        Error::store("import", &self.source, error)
+    }
+}
+
+fn images(files: &Files, host: &Host, name: Option<&Reference>) -> Result<Vec<LocalImage>> {
+    let mut found = if files.has("manifest.json") {
+        docker_archive(files, host)?
+    } else if files.has("index.json") {
+        oci_layout(files, host)?
+    } else {
+        bail!(
+            "this is neither an OCI layout (no index.json) nor an archive of `docker save` (no manifest.json)"
+        );
+    };
+    ensure!(!found.is_empty(), "it contains no image");
+    if let Some(name) = name {
+        let images = found.iter().map(|image| &image.id).collect::<BTreeSet<_>>().len();
+        ensure!(
+            images == 1,
+            "it contains {images} images, and --name applies to only one"
+        );
+        found.truncate(1);
+        found[0].names = vec![name.clone()];
+    }
+    // An image may be listed once more without a name.
+    let named: BTreeSet<_> = found
+        .iter()
+        .filter(|image| !image.names.is_empty())
+        .map(|image| image.id.clone())
+        .collect();
+    ensure!(
+        found.iter().all(|image| named.contains(&image.id)),
+        "the image has no name; pass --name"
+    );
+    Ok(found)
+}
+
+/// An image of an archive, for one platform.
+pub struct LocalImage {
+    pub names: Vec<Reference>,
+    /// Digests of the indexes that lead to it and of its manifest, outermost first. Empty for old `docker save` archives.
+    pub digests: Vec<String>,
+    /// The entries of `index.json` that have its name and a platform.
+    platforms: Vec<Value>,
+    /// Digest of the config.
+    pub id: String,
+    config_path: String,
+    pub config: ImageConfig,
+    /// Paths in the archive.
+    pub layers: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct DockerImage {
+    config: String,
+    #[serde(default, deserialize_with = "manifest::nullable")]
+    repo_tags: Vec<String>,
+    #[serde(deserialize_with = "manifest::nullable")]
+    layers: Vec<String>,
+}
+
+fn docker_archive(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
+    let images: Vec<DockerImage> = files.json("manifest.json")?;
+    // Since Docker 25 the archive is an OCI layout too, and only that has the digests.
+    let layout = oci_layout(files, host).unwrap_or_default();
+    let mut found = Vec::new();
+    for image in images {
+        let config = files.document(&image.config)?;
+        let id = manifest::sha256(&config);
+        let in_layout = layout.iter().find(|other| other.id == id);
+        let mut names: Vec<_> = image.repo_tags.iter().filter_map(|tag| parse(tag).ok()).collect();
+        if let Some(other) = in_layout.filter(|_| names.is_empty()) {
+            names.clone_from(&other.names);
+        }
+        found.push(LocalImage {
+            names,
+            digests: in_layout.map(|other| other.digests.clone()).unwrap_or_default(),
+            id,
+            platforms: in_layout.map(|other| other.platforms.clone()).unwrap_or_default(),
+            config: ImageConfig::parse(&config, image.layers.len())?,
+            config_path: image.config,
+            layers: image.layers,
+        });
+    }
+    Ok(found)
+}
+
+fn oci_layout(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
+    let (index, raw): (Document, Value) = (files.json("index.json")?, files.json("index.json")?);
+    let entries = index.manifests.unwrap_or_default();
+    let rank = |entry: &Descriptor| host.rank(entry.platform.as_ref());
+    let (mut found, mut no_platform) = (Vec::new(), None);
+    for entry in &entries {
+        // Entries with one name are the platforms of one image.
+        let rivals = entries.iter().filter(|other| label(other) == label(entry));
+        if rank(entry).is_none() || rank(entry) != rivals.filter_map(rank).min() {
+            continue;
+        }
+        let is_platform =
+            |at: &usize| label(&entries[*at]) == label(entry) && entries[*at].platform.is_some();
+        let platforms = (0..entries.len())
+            .filter(is_platform)
+            .map(|at| raw["manifests"][at].clone());
+        match resolve(files, host, entry, platforms.collect()) {
+            Ok(image) => found.push(image),
+            Err(error) if error.is::<NoPlatform>() => no_platform = Some(error),
+            Err(error) => return Err(error),
+        }
+    }
+    if found.is_empty() && !entries.is_empty() {
+        let platforms = entries
+            .iter()
+            .filter_map(|entry| Some(entry.platform.as_ref()?.to_string()));
+        return Err(no_platform.unwrap_or_else(|| NoPlatform::new(host, platforms.collect()).into()));
+    }
+    Ok(found)
+}
+
+const FULL_NAME: &str = "io.containerd.image.name";
+const REF_NAME: &str = "org.opencontainers.image.ref.name";
+
+fn label(entry: &Descriptor) -> Option<&String> {
+    entry
+        .annotations
+        .get(FULL_NAME)
+        .or(entry.annotations.get(REF_NAME))
+}
+
+/// Follows an entry of `index.json` to the manifest for this platform.
+fn resolve(files: &Files, host: &Host, entry: &Descriptor, platforms: Vec<Value>) -> Result<LocalImage> {
+    let (mut search, mut digests) = (Search::on(host.clone()), vec![entry.digest.clone()]);
+    let mut step = search.visit(&files.blob(&entry.digest)?)?;
+    let manifest = loop {
+        match step {
+            Step::Found(manifest) => break manifest,
+            Step::Read(digest) => {
+                step = search.visit(&files.blob(&digest)?)?;
+                digests.push(digest);
+            }
+        }
+    };
+    // `ref.name` alone may be a bare tag, which names nothing.
+    let name =
+        label(entry).filter(|name| entry.annotations.contains_key(FULL_NAME) || name.contains(['/', ':']));
+    let layers = manifest.layers.iter().map(|layer| blob_path(&layer.digest));
+    Ok(LocalImage {
+        names: name.and_then(|name| parse(name).ok()).into_iter().collect(),
+        digests,
+        platforms,
+        config_path: blob_path(&manifest.config.digest)?,
+        config: ImageConfig::parse(&files.blob(&manifest.config.digest)?, manifest.layers.len())?,
+        layers: layers.collect::<Result<_>>()?,
+        id: manifest.config.digest,
+    })
+}

@@ -1,0 +1,268 @@
+//! Blobs as they were received, for other nodes: packing a layer again would not reproduce its digest.
+//!
+//! `blobs/pulled` is a cache of what came from registries. `blobs/pushed` has the blobs of cluster images, which `pins.rs` protects.
+
+mod pins;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    fs::File,
+    io::{self, Write as _},
+    os::unix::fs::FileExt as _,
+    path::PathBuf,
+    sync::{Arc, Weak},
+    time::SystemTime,
+};
+
+use bytes::Bytes;
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use sha2::{Digest as _, Sha256};
+use skiff_image_protocol::{is_digest, is_id};
+use tempfile::NamedTempFile;
+use tokio::sync::watch;
+
+use crate::{ImageStore, manifest::sha256};
+
+pub(crate) const DIRECTORIES: [&str; 3] = [PULLED, PUSHED, pins::PINS];
+const PULLED: &str = "blobs/pulled";
+const PUSHED: &str = "blobs/pushed";
+const CHUNK_BYTES: u64 = 256 << 10;
+/// Blobs leave this much of the disk free, or a twentieth of it if that is less. A server may share the disk.
+const RESERVE_BYTES: u64 = 1 << 30;
+
+/// The bytes of a blob.
+pub type Chunks = BoxStream<'static, io::Result<Bytes>>;
+
+/// The name of a blob, the same on all nodes. It is displayed as `KIND/ID`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct BlobKey {
+    is_pushed: bool,
+    id: String,
+}
+
+impl BlobKey {
+    /// Names a blob of cluster images.
+    pub fn pushed(digest: &str) -> io::Result<Self> {
+        Self::parse("pushed", digest)
+    }
+
+    /// Names a blob of a registry. The repository is part of the name: otherwise a manifest from anybody's registry could refer to a
+    /// private layer, and a peer would deliver it. The name starts with the layer's diff id, whose removal takes the blob along.
+    pub(crate) fn pulled(repository: &str, digest: &str, diff_id: Option<&str>) -> Self {
+        let source = sha256(format!("{repository}@{digest}").as_bytes());
+        let id = format!("{}-{source}", diff_id.unwrap_or("0")).replace("sha256:", "");
+        Self { is_pushed: false, id }
+    }
+
+    /// Checks the two parts of a name.
+    pub fn parse(kind: &str, id: &str) -> io::Result<Self> {
+        let is_pushed = kind == "pushed";
+        if !(is_pushed && is_digest(id) || kind == "pulled" && is_id(id)) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid blob name"));
+        }
+        Ok(Self {
+            is_pushed,
+            id: id.into(),
+        })
+    }
+
+    /// Returns the name without its kind.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+}
+
+impl std::fmt::Display for BlobKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "{}/{}",
+            if self.is_pushed { "pushed" } else { "pulled" },
+            self.id
+        )
+    }
+}
+
+/// How much of a blob's file may be read.
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    length: u64,
+    is_complete: bool,
+}
+
+/// An open blob, which may still grow.
+pub struct BlobReader {
+    file: File,
+    extent: watch::Receiver<Extent>,
+}
+
+impl BlobReader {
+    /// Returns the size, if the blob is complete.
+    pub fn size(&self) -> Option<u64> {
+        let extent = *self.extent.borrow();
+        extent.is_complete.then_some(extent.length)
+    }
+
+    /// Streams the blob from `offset` as it arrives. The stream fails if the writer gives up.
+    pub fn chunks(self: Arc<Self>, offset: u64) -> Chunks {
+        let chunks = stream::try_unfold((self, offset), |(blob, offset)| async move {
+            let mut extent = blob.extent.clone();
+            let grown = extent.wait_for(|extent| extent.is_complete || extent.length > offset);
+            let length = grown
+                .await
+                .map_err(|_| io::Error::other("the blob's download failed"))?
+                .length;
+            if length <= offset {
+                return Ok(None);
+            }
+            let read = tokio::task::spawn_blocking(move || {
+                let length = CHUNK_BYTES.min(length - offset);
+                let mut chunk = vec![0; length as usize];
+                blob.file.read_exact_at(&mut chunk, offset)?;
+                Ok(Some((chunk.into(), (blob, offset + length))))
+            });
+            read.await?
+        });
+        chunks.boxed()
+    }
+}
+
+/// A blob that is being written. Dropping it deletes the file. All methods block.
+pub struct BlobWriter {
+    store: ImageStore,
+    file: NamedTempFile,
+    hash: Sha256,
+    extent: watch::Sender<Extent>,
+    /// Keeps the entry in the store's table of growing blobs alive.
+    reader: Option<Arc<BlobReader>>,
+}
+
+impl BlobWriter {
+    /// Returns the bytes written.
+    pub fn length(&self) -> u64 {
+        self.extent.borrow().length
+    }
+
+    /// Appends bytes. After an error the writer must be dropped.
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if !self.has_room(bytes.len() as u64) {
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "the disk is almost full",
+            ));
+        }
+        self.file.write_all(bytes)?;
+        self.hash.update(bytes);
+        self.extent
+            .send_modify(|extent| extent.length += bytes.len() as u64);
+        Ok(())
+    }
+
+    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+        rustix::fs::fstatvfs(&self.file).is_ok_and(|disk| {
+            let reserve = RESERVE_BYTES.min(disk.f_blocks / 20 * disk.f_frsize);
+            disk.f_bavail * disk.f_frsize >= bytes.saturating_add(reserve)
+        })
+    }
+
+    /// Lets [`ImageStore::open_blob`] find the blob before it is complete.
+    pub(crate) fn offer(&mut self, key: &BlobKey) -> io::Result<()> {
+        let (file, extent) = (self.file.as_file().try_clone()?, self.extent.subscribe());
+        let reader = self.reader.insert(Arc::new(BlobReader { file, extent }));
+        let mut growing = self.store.inner.growing.lock();
+        growing.retain(|_, reader| reader.strong_count() > 0);
+        growing.insert(key.clone(), Arc::downgrade(reader));
+        Ok(())
+    }
+
+    /// Stores the blob under `key`.
+    ///
+    /// # Errors
+    /// `InvalidData` if it does not have this digest.
+    pub fn commit(self, key: &BlobKey, digest: &str) -> io::Result<()> {
+        let actual = format!("sha256:{}", hex::encode(self.hash.finalize()));
+        if actual != digest {
+            let text = format!("the content has the digest {actual}, not {digest}");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        // A cached blob that a crash truncates fails its reader's check.
+        if key.is_pushed {
+            self.file.as_file().sync_all()?;
+        }
+        self.file.persist(self.store.blob_path(key))?;
+        self.extent.send_modify(|extent| extent.is_complete = true);
+        Ok(())
+    }
+}
+
+impl ImageStore {
+    /// Starts a blob; blocks.
+    pub fn create_blob(&self) -> io::Result<BlobWriter> {
+        Ok(BlobWriter {
+            file: NamedTempFile::new_in(self.inner.tmp.path())?,
+            store: self.clone(),
+            hash: Sha256::new(),
+            extent: watch::Sender::default(),
+            reader: None,
+        })
+    }
+
+    /// Opens a blob; blocks.
+    pub fn open_blob(&self, key: &BlobKey) -> io::Result<Arc<BlobReader>> {
+        if let Some(growing) = self.inner.growing.lock().get(key).and_then(Weak::upgrade) {
+            return Ok(growing);
+        }
+        let file = File::open(self.blob_path(key))?;
+        let (_, extent) = watch::channel(Extent {
+            length: file.metadata()?.len(),
+            is_complete: true,
+        });
+        Ok(Arc::new(BlobReader { file, extent }))
+    }
+
+    /// Keeps a blob for the push that has found it here, as if it had been uploaded now; blocks. Returns its size.
+    pub fn touch_blob(&self, key: &BlobKey) -> io::Result<u64> {
+        let file = File::open(self.blob_path(key))?;
+        file.set_modified(SystemTime::now())?;
+        Ok(file.metadata()?.len())
+    }
+
+    fn blob_path(&self, key: &BlobKey) -> PathBuf {
+        let dir = self
+            .inner
+            .config
+            .dir
+            .join(if key.is_pushed { PUSHED } else { PULLED });
+        dir.join(key.id.trim_start_matches("sha256:"))
+    }
+
+    /// Removes the cached blobs whose layers are gone or, with `all`, every one. Returns their bytes.
+    pub(crate) fn evict_blobs(&self, all: bool) -> io::Result<u64> {
+        self.remove_files(PULLED, |name, _| {
+            all || !self.has_layer(name.split('-').next().unwrap_or(name))
+        })
+    }
+
+    /// Removes the files that `is_due` selects by name and mtime. Returns their bytes.
+    fn remove_files(&self, dir: &str, is_due: impl Fn(&str, SystemTime) -> bool) -> io::Result<u64> {
+        let mut bytes = 0;
+        for entry in self.entries(dir)? {
+            // Another process may be removing it.
+            if let Ok(metadata) = entry.metadata()
+                && is_due(&entry.file_name().to_string_lossy(), metadata.modified()?)
+                && std::fs::remove_file(entry.path()).is_ok()
+            {
+                bytes += metadata.len();
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn entries(&self, dir: &str) -> io::Result<Vec<std::fs::DirEntry>> {
+        std::fs::read_dir(self.inner.config.dir.join(dir))?.collect()
+    }
+}

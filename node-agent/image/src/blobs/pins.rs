@@ -1,0 +1,121 @@
+//! Pins: `blobs/pins/<id>` lists the blobs of a cluster image that this node holds. No garbage collection removes a pin or its blobs.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use serde::{Deserialize, Serialize};
+use skiff_atomic_file::AtomicFile;
+use skiff_image_protocol::{Blob, is_id};
+
+use super::{BlobKey, PUSHED};
+use crate::{ImageStore, index};
+
+pub(super) const PINS: &str = "blobs/pins";
+/// How long a blob without a pin, or a pin without a record, is taken for part of a push under way.
+const PUSH_GRACE: Duration = Duration::from_secs(3600);
+
+#[derive(Default, Serialize, Deserialize)]
+struct PinFile {
+    blobs: BTreeSet<Blob>,
+}
+
+fn read(path: &Path) -> io::Result<PinFile> {
+    let corrupt = |error| io::Error::other(format!("the pin {path:?} is corrupt: {error}"));
+    serde_json::from_slice(&std::fs::read(path)?).map_err(corrupt)
+}
+
+fn is_old(time: SystemTime) -> bool {
+    time.elapsed().is_ok_and(|age| age > PUSH_GRACE)
+}
+
+/// All of these block.
+impl ImageStore {
+    /// Creates a pin, or adds blobs to it. The blobs and the pin are on disk when it returns.
+    ///
+    /// # Errors
+    /// `NotFound` if a blob is not here.
+    pub fn pin(&self, id: &str, blobs: &[Blob]) -> io::Result<()> {
+        let (path, _lock) = (self.pin_path(id)?, self.lock_pins()?);
+        if let Some(Blob { digest, size }) = blobs.iter().find(|blob| !self.has_blob(blob)) {
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                format!("no blob {digest} of {size} bytes"),
+            ));
+        }
+        File::open(self.inner.config.dir.join(PUSHED))?.sync_all()?;
+        let mut pin = read(&path).unwrap_or_default();
+        pin.blobs.extend(blobs.iter().cloned());
+        AtomicFile::new(&path).private().write_with(|file| {
+            io::Write::write_all(file, &serde_json::to_vec(&pin)?)?;
+            // The kernel's own timestamps lag behind those that `touch_blob` sets.
+            file.set_modified(SystemTime::now())
+        })
+    }
+
+    /// Removes a pin, and those of its blobs that no other pin has and no push has asked for since. Returns the bytes freed.
+    pub fn unpin(&self, id: &str) -> io::Result<u64> {
+        let (path, _lock) = (self.pin_path(id)?, self.lock_pins()?);
+        let pinned_at = match path.metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+            metadata => metadata?.modified()?,
+        };
+        let own = read(&path).unwrap_or_default().blobs;
+        std::fs::remove_file(path)?;
+        self.remove_unpinned(|hex, used| {
+            is_old(used) || used <= pinned_at && own.iter().any(|blob| blob.digest.ends_with(hex))
+        })
+    }
+
+    /// Returns the pins whose blobs are all here, each with their number.
+    pub fn whole_pins(&self) -> io::Result<BTreeMap<String, usize>> {
+        let pins = self.pins()?.filter_map(|(id, pin)| Some((id, pin.ok()?.blobs)));
+        let whole = pins.filter(|(_, blobs)| blobs.iter().all(|blob| self.has_blob(blob)));
+        Ok(whole.map(|(id, blobs)| (id, blobs.len())).collect())
+    }
+
+    /// Removes what unfinished pushes have left: blobs without a pin and, if the cluster's pins are `known`, all other pins.
+    pub fn remove_abandoned(&self, known: Option<&BTreeSet<String>>) -> io::Result<u64> {
+        let _lock = self.lock_pins()?;
+        if let Some(known) = known {
+            self.remove_files(PINS, |id, pinned_at| !known.contains(id) && is_old(pinned_at))?;
+        }
+        self.remove_unpinned(|_, used| is_old(used))
+    }
+
+    /// Removes nothing if a pin is unreadable.
+    fn remove_unpinned(&self, is_due: impl Fn(&str, SystemTime) -> bool) -> io::Result<u64> {
+        let mut pinned = BTreeSet::new();
+        for (_, pin) in self.pins()? {
+            pinned.extend(pin?.blobs.into_iter().map(|blob| blob.digest));
+        }
+        self.remove_files(PUSHED, |hex, used| {
+            !pinned.contains(&format!("sha256:{hex}")) && is_due(hex, used)
+        })
+    }
+
+    fn pins(&self) -> io::Result<impl Iterator<Item = (String, io::Result<PinFile>)>> {
+        Ok(self.entries(PINS)?.into_iter().filter_map(|entry| {
+            let id = entry.file_name().into_string().ok().filter(|id| is_id(id))?;
+            Some((id, read(&entry.path())))
+        }))
+    }
+
+    fn has_blob(&self, blob: &Blob) -> bool {
+        let metadata = BlobKey::pushed(&blob.digest).and_then(|key| self.blob_path(&key).metadata());
+        metadata.is_ok_and(|metadata| metadata.len() == blob.size)
+    }
+
+    fn pin_path(&self, id: &str) -> io::Result<PathBuf> {
+        let path = is_id(id).then(|| self.inner.config.dir.join(PINS).join(id));
+        path.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "invalid pin"))
+    }
+
+    fn lock_pins(&self) -> io::Result<File> {
+        index::lock(&self.inner.config.dir).map_err(io::Error::other)
+    }
+}

@@ -1,0 +1,74 @@
+use std::collections::BTreeSet;
+
+use skiff_image_protocol::Blob;
+
+use super::*;
+use crate::{Config, testing};
+
+/// Uploads a blob, long ago.
+fn upload(store: &ImageStore, content: &str) -> Blob {
+    let (digest, mut writer) = (sha256(content.as_bytes()), store.create_blob().unwrap());
+    writer.append(content.as_bytes()).unwrap();
+    writer
+        .file
+        .as_file()
+        .set_modified(SystemTime::UNIX_EPOCH)
+        .unwrap();
+    writer
+        .commit(&BlobKey::pushed(&digest).unwrap(), &digest)
+        .unwrap();
+    Blob {
+        digest,
+        size: content.len() as u64,
+    }
+}
+
+#[test]
+fn a_blob_stays_while_a_pin_or_a_push_needs_it() {
+    let (_dir, store) = testing::store(Config::default());
+    let [base, own, asked_for, _abandoned] =
+        ["1", "22", "4444", "88888888"].map(|content| upload(&store, content));
+    store.pin("a", &[base.clone(), own, asked_for.clone()]).unwrap();
+    store.pin("b", &[base]).unwrap();
+    assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 8);
+    assert_eq!(store.remove_abandoned(Some(&BTreeSet::new())).unwrap(), 0);
+    store
+        .touch_blob(&BlobKey::pushed(&asked_for.digest).unwrap())
+        .unwrap();
+    assert_eq!(store.unpin("a").unwrap(), 2);
+    assert_eq!(store.whole_pins().unwrap(), [("b".to_owned(), 1)].into());
+}
+
+#[test]
+fn a_corrupt_pin_protects_all_blobs() {
+    let (_dir, store) = testing::store(Config::default());
+    let blobs = [upload(&store, "only copy")];
+    std::fs::write(store.inner.config.dir.join("blobs/pins/a"), "{").unwrap();
+    assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 0);
+    assert!(store.whole_pins().unwrap().is_empty());
+    store.pin("a", &blobs).unwrap();
+}
+
+#[tokio::test]
+async fn a_reader_follows_a_growing_blob_and_fails_with_its_digest() {
+    let (_dir, store) = testing::store(Config::default());
+    for (content, is_right) in [("abc", true), ("abd", false)] {
+        let digest = sha256(content.as_bytes());
+        let (key, mut writer) = (
+            BlobKey::pulled("r.test/a", &digest, None),
+            store.create_blob().unwrap(),
+        );
+        writer.offer(&key).unwrap();
+        let mut chunks = store.open_blob(&key).unwrap().chunks(1);
+        writer.append(b"abc").unwrap();
+        assert_eq!(chunks.next().await.unwrap().unwrap(), "bc");
+        assert_eq!(writer.commit(&key, &digest).is_ok(), is_right);
+        assert_eq!(chunks.next().await.is_none(), is_right);
+        assert_eq!(store.open_blob(&key).is_ok(), is_right);
+        assert!(
+            store
+                .open_blob(&BlobKey::pulled("r.test/b", &digest, None))
+                .is_err()
+        );
+    }
+}

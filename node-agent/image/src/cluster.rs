@@ -1,0 +1,159 @@
+//! Reads cluster images from the nodes that hold them: to run them, or to hold them too.
+
+use std::{io, time::Duration};
+
+use futures::TryStreamExt as _;
+use skiff_image_protocol::Blob;
+
+use crate::{
+    BlobKey, Chunks, Error, Image, ImageStore, Origin, Progress,
+    fetch::LayerSource,
+    index::Names,
+    manifest::{Descriptor, ImageConfig, Search, Step},
+    parse, peers,
+};
+
+/// The longest silence of a holder, which includes the wait in its queue.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The sources of an image's blobs: this store, and then other nodes.
+struct Holders<'a> {
+    store: &'a ImageStore,
+    /// The image's name, for errors.
+    name: &'a str,
+    /// A node that fails moves to the end.
+    nodes: parking_lot::Mutex<Vec<String>>,
+    progress: Progress,
+}
+
+impl ImageStore {
+    /// Pulls the cluster image `digest` from `nodes`, and gives it the name `reference`.
+    pub async fn pull_from_cluster(
+        &self,
+        reference: &str,
+        digest: &str,
+        nodes: Vec<String>,
+    ) -> Result<Image, Error> {
+        let (parsed, holders) = ([parse(reference)?], Holders::new(self, reference, nodes));
+        let names = |digests: &[String]| Names {
+            origin: Some(Origin::Cluster),
+            ..Names::new(&parsed, digests)
+        };
+        let (mut search, mut digests) = (Search::new(), vec![digest.to_owned()]);
+        let busy = self.busy(&parsed[0].whole());
+        let _alone = busy.lock().await;
+        if let Some(image) = self.reuse(names(&digests)).await? {
+            return Ok(image);
+        }
+        let manifest = loop {
+            let bytes = holders.document(&digests[digests.len() - 1]).await?;
+            match search
+                .visit(&bytes)
+                .map_err(|error| holders.failed("read the manifest", error))?
+            {
+                Step::Found(manifest) => break manifest,
+                Step::Read(digest) => digests.push(digest),
+            }
+        };
+        let config = ImageConfig::parse(
+            &holders.document(&manifest.config.digest).await?,
+            manifest.layers.len(),
+        );
+        let config = config.map_err(|error| holders.failed("read the config", error))?;
+        self.assemble(&holders, &manifest, config, &names(&digests), &holders.progress)
+            .await
+    }
+
+    /// Copies the blobs that are not here from `nodes`.
+    pub async fn copy_blobs(&self, blobs: &[Blob], nodes: Vec<String>) -> io::Result<()> {
+        let holders = Holders::new(self, "", nodes);
+        for blob in blobs {
+            let (key, busy) = (
+                BlobKey::pushed(&blob.digest)?,
+                self.busy(&format!("copy {}", blob.digest)),
+            );
+            let _alone = busy.lock().await;
+            if self.on_disk(move |store| store.touch_blob(&key)).await.ok() != Some(blob.size) {
+                holders
+                    .read(&blob.digest, |chunks| self.save_blob(chunks, blob))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn save_blob(&self, mut chunks: Chunks, blob: &Blob) -> io::Result<()> {
+        let mut writer = self.on_disk(Self::create_blob).await?;
+        while let Some(chunk) = chunks.try_next().await?.filter(|_| writer.length() <= blob.size) {
+            writer = self
+                .on_disk(move |_| writer.append(&chunk).map(|()| writer))
+                .await?;
+        }
+        let key = BlobKey::pushed(&blob.digest)?;
+        self.on_disk(move |_| writer.commit(&key, key.id())).await
+    }
+}
+
+impl<'a> Holders<'a> {
+    fn new(store: &'a ImageStore, name: &'a str, nodes: Vec<String>) -> Self {
+        Self {
+            store,
+            name,
+            nodes: nodes.into(),
+            progress: Progress::default(),
+        }
+    }
+
+    /// Gives each copy of a blob to `consume`, until that succeeds.
+    async fn read<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        digest: &str,
+        consume: impl Fn(Chunks) -> F,
+    ) -> io::Result<T> {
+        let key = BlobKey::pushed(digest)?;
+        let (local, mut text) = (key.clone(), format!("no node delivered {digest}"));
+        if let Ok(blob) = self.store.on_disk(move |store| store.open_blob(&local)).await {
+            match consume(blob.chunks(0)).await {
+                Ok(done) => return Ok(done),
+                Err(error) => text += &format!("; this node: {:#}", anyhow::Error::new(error)),
+            }
+        }
+        let nodes = self.nodes.lock().clone();
+        for node in nodes {
+            let peers = self.store.peers.as_deref().ok_or(io::ErrorKind::NotConnected)?;
+            match async { consume(peers::read(peers, &node, &key, 0, STALL_TIMEOUT).await?).await }.await {
+                Ok(done) => return Ok(done),
+                Err(error) => text += &format!("; {node}: {:#}", anyhow::Error::new(error)),
+            }
+            self.nodes.lock().sort_by_key(|other| *other == node);
+        }
+        Err(io::Error::new(io::ErrorKind::NotFound, text))
+    }
+
+    async fn document(&self, digest: &str) -> Result<Vec<u8>, Error> {
+        let read = self.read(digest, |chunks| peers::document(chunks, digest)).await;
+        read.map_err(|error| self.failed("fetch the cluster's image", error))
+    }
+
+    fn failed(&self, operation: &str, source: impl Into<anyhow::Error>) -> Error {
+        Error::Pull {
+            reference: self.name.into(),
+            operation: operation.into(),
+            source: source.into(),
+        }
+    }
+}
+
+impl LayerSource for Holders<'_> {
+    async fn layer(&self, blob: &Descriptor, diff_id: &str) -> Result<(), Error> {
+        let unpack = |chunks| async move {
+            let (to, unpacked) = self.store.unpacker(diff_id, None);
+            let received = peers::forward(chunks, &to, &mut 0, blob.size, &self.progress).await;
+            drop(to);
+            received.and(unpacked.await.map_err(io::Error::other))
+        };
+        self.read(&blob.digest, unpack)
+            .await
+            .map_err(|error| self.failed("fetch a layer", error))
+    }
+}

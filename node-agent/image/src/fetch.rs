@@ -1,0 +1,207 @@
+//! The steps of a pull that do not depend on where the blobs come from.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+    time::{Duration, SystemTime},
+};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+use crate::{
+    BlobKey, BlobWriter, Error, Image, ImageStore, Progress,
+    index::{Index, Names, Record},
+    locks::Purpose,
+    manifest::{Descriptor, ImageConfig, Manifest},
+};
+
+/// Layers fetched and unpacked at once.
+const PARALLEL_LAYERS: usize = 4;
+/// Chunks of a layer that may wait for the thread that consumes them.
+const QUEUED_CHUNKS: usize = 4;
+/// How long a pull waits for another process that fetches the same layer, and may be stopped.
+const FETCH_LOCK_TIMEOUT: Duration = Duration::from_secs(120);
+const FETCH_LOCK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Delivers layers.
+pub trait LayerSource: Sync {
+    /// Fetches a layer and unpacks it, with [`ImageStore::unpacker`].
+    fn layer(&self, blob: &Descriptor, diff_id: &str) -> impl Future<Output = Result<(), Error>> + Send;
+}
+
+/// The copy of a blob that a pull keeps for peers.
+pub struct CacheEntry {
+    pub writer: BlobWriter,
+    pub key: BlobKey,
+    pub digest: String,
+}
+
+impl CacheEntry {
+    /// Blocks. A failure costs peers a download, and no more.
+    pub fn commit(self) {
+        if let Err(error) = self.writer.commit(&self.key, &self.digest) {
+            tracing::debug!(%error, "a blob was not cached");
+        }
+    }
+}
+
+/// Copies what is read into a cache entry, until that fails.
+struct Tee<R>(R, Option<CacheEntry>);
+
+impl<R: Read> Read for Tee<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.0.read(buffer)?;
+        self.1
+            .take_if(|entry| entry.writer.append(&buffer[..length]).is_err());
+        Ok(length)
+    }
+}
+
+impl ImageStore {
+    /// Runs `work` on a blocking thread, because the store's filesystem may hang.
+    pub async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+        let store = self.clone();
+        match tokio::task::spawn_blocking(move || work(&store))
+            .await
+            .map_err(|error| error.try_into_panic())
+        {
+            Ok(done) => done,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down, and drops the caller next.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
+
+    /// Gives `names` to the image that has their first digest, if the store has all of it.
+    pub(crate) async fn reuse(&self, names: Names) -> Result<Option<Image>, Error> {
+        self.on_disk(move |store| {
+            let index = Index::read(&store.inner.config.dir)?;
+            let Some((id, record)) = names.digests.first().and_then(|name| index.find(name)) else {
+                return Ok(None);
+            };
+            store.add(
+                id,
+                Record {
+                    used: Some(SystemTime::now()),
+                    ..record.clone()
+                },
+                &names,
+            )
+        })
+        .await
+    }
+
+    /// Fetches the missing layers of an image, several at once, and records it.
+    pub(crate) async fn assemble(
+        &self,
+        source: &impl LayerSource,
+        manifest: &Manifest,
+        config: ImageConfig,
+        names: &Names,
+        progress: &Progress,
+    ) -> Result<Image, Error> {
+        let _hold = self.hold(self.layer_dirs(&config.diff_ids));
+        // `skiff image remove` may take a layer that was here.
+        loop {
+            let (diff_ids, blobs) = (config.diff_ids.clone(), manifest.layers.clone());
+            let find_missing = move |store: &Self| -> Vec<_> {
+                let missing = store.missing_layers(&diff_ids, &blobs).into_iter();
+                missing
+                    .map(|(diff_id, blob)| (diff_id.to_owned(), blob.clone()))
+                    .collect()
+            };
+            let missing = self.on_disk(find_missing).await;
+            progress.start(
+                missing
+                    .iter()
+                    .map(|(_, blob)| blob.size)
+                    .fold(0, u64::saturating_add),
+            );
+            // Collected, because a stream over the closure is not `Send` in the compiler's eyes.
+            let layers: Vec<_> = missing
+                .iter()
+                .map(|(diff_id, blob)| self.fetch_once(source, blob, diff_id, progress))
+                .collect();
+            stream::iter(layers)
+                .buffer_unordered(PARALLEL_LAYERS)
+                .try_collect::<()>()
+                .await?;
+            let record = Record {
+                layers: config.diff_ids.clone(),
+                process: config.process.clone(),
+                used: Some(SystemTime::now()),
+                ..Record::default()
+            };
+            let (id, names) = (manifest.config.digest.clone(), names.clone());
+            if let Some(image) = self.on_disk(move |store| store.add(&id, record, &names)).await? {
+                return Ok(image);
+            }
+        }
+    }
+
+    async fn fetch_once(
+        &self,
+        source: &impl LayerSource,
+        blob: &Descriptor,
+        diff_id: &str,
+        progress: &Progress,
+    ) -> Result<(), Error> {
+        let busy = self.busy(diff_id);
+        let _alone = (busy.lock().await, self.lock_fetch(diff_id).await);
+        let wanted = diff_id.to_owned();
+        if self.on_disk(move |store| store.has_layer(&wanted)).await {
+            progress.advance(blob.size);
+            return Ok(());
+        }
+        source.layer(blob, diff_id).await
+    }
+
+    async fn lock_fetch(&self, diff_id: &str) -> Option<File> {
+        let deadline = Instant::now() + FETCH_LOCK_TIMEOUT;
+        loop {
+            let layer = [self.layer_dir(diff_id)];
+            match self
+                .on_disk(move |store| store.inner.locks.try_exclusive(&layer, Purpose::Fetch))
+                .await
+            {
+                Ok(None) if Instant::now() < deadline => tokio::time::sleep(FETCH_LOCK_INTERVAL).await,
+                lock => return lock.ok().flatten(),
+            }
+        }
+    }
+
+    /// Starts to unpack a layer from the chunks that are sent. The future resolves after the sender is dropped.
+    pub(crate) fn unpacker(
+        &self,
+        diff_id: &str,
+        cache: Option<CacheEntry>,
+    ) -> (mpsc::Sender<Bytes>, impl Future<Output = Result<(), Error>>) {
+        let (chunks, mut queue) = mpsc::channel::<Bytes>(QUEUED_CHUNKS);
+        let queue = stream::poll_fn(move |context| queue.poll_recv(context)).map(io::Result::Ok);
+        let mut reader = Tee(SyncIoBridge::new(StreamReader::new(queue)), cache);
+        let (done, unpacked) = oneshot::channel();
+        let (store, target, diff_id) = (self.clone(), self.layer_dir(diff_id), diff_id.to_owned());
+        // Not in the blocking pool: downloads resolve host names there, and would wait behind the threads that wait for them.
+        let started = std::thread::Builder::new().name("unpack".into()).spawn(move || {
+            let result = store.unpack_layer(&diff_id, &mut reader);
+            if let Some(entry) = reader.1.take().filter(|_| result.is_ok()) {
+                entry.commit();
+            }
+            drop((store, reader));
+            let _ = done.send(result);
+        });
+        let unpacked = async move {
+            started.map_err(|error| Error::store("unpack", &target, error))?;
+            unpacked
+                .await
+                .map_err(|error| Error::store("unpack", &target, error))?
+        };
+        (chunks, unpacked)
+    }
+}

@@ -1,0 +1,104 @@
+//! Decides between the node's image, the cluster's and the registry's. No I/O.
+
+use std::time::Duration;
+
+use skiff_image_protocol::Resolution;
+
+/// The image that the node has under the requested name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Local {
+    Absent,
+    /// From a registry, or stored by an earlier release.
+    Pulled,
+    /// A copy of the cluster's.
+    Cached,
+    /// Imported for this machine alone, this long ago.
+    Imported(Duration),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Plan {
+    /// Run the node's image.
+    Present,
+    /// Run the node's image, which a user has imported over the cluster's.
+    Override,
+    /// Run the node's copy, although the cluster's tag may have moved.
+    Unconfirmed,
+    Cluster,
+    Registry,
+    /// The policy forbids a pull.
+    Missing,
+    /// Only a server can tell. A registry may have a stranger's image of that name.
+    Undecided,
+}
+
+/// `resolution` is `None` if no server answered. `is_current` says that the node's image is the one that it names.
+pub fn plan(policy: &str, local: Local, resolution: Option<&Resolution>, is_current: bool) -> Plan {
+    let without_cluster = |is_present| match policy {
+        "Always" => Plan::Registry,
+        _ if is_present => Plan::Present,
+        "Never" => Plan::Missing,
+        _ => Plan::Registry,
+    };
+    match (resolution, local) {
+        (Some(Resolution::Found { .. }), _) if is_current && policy != "Always" => Plan::Present,
+        (Some(Resolution::Found { age, .. }), Local::Imported(own)) if own < *age && !is_current => {
+            Plan::Override
+        }
+        (Some(Resolution::Found { .. }), _) => Plan::Cluster,
+        (Some(Resolution::Removed), Local::Cached) => without_cluster(false),
+        // The cluster was restored from an earlier backup, or this server runs an earlier release.
+        (Some(Resolution::Unknown), Local::Cached) => Plan::Present,
+        (None, Local::Cached) => Plan::Unconfirmed,
+        (None, Local::Absent) => Plan::Undecided,
+        _ => without_cluster(local != Local::Absent),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_later_local_import_overrides_the_clusters_tag() {
+        let age = Duration::from_secs(10);
+        let found = Resolution::Found {
+            id: String::new(),
+            digest: String::new(),
+            nodes: Vec::new(),
+            age,
+        };
+        for policy in ["Always", "IfNotPresent", "Never"] {
+            for local in [
+                Local::Absent,
+                Local::Pulled,
+                Local::Cached,
+                Local::Imported(age * 2),
+            ] {
+                assert_eq!(plan(policy, local, Some(&found), false), Plan::Cluster);
+            }
+            assert_eq!(
+                plan(policy, Local::Imported(age / 2), Some(&found), false),
+                Plan::Override
+            );
+        }
+    }
+
+    #[test]
+    fn an_outage_or_a_restore_never_sends_a_cluster_image_to_a_registry() {
+        assert_eq!(plan("Always", Local::Cached, None, false), Plan::Unconfirmed);
+        assert_eq!(plan("Always", Local::Absent, None, false), Plan::Undecided);
+        assert_eq!(
+            plan("Always", Local::Cached, Some(&Resolution::Unknown), false),
+            Plan::Present
+        );
+        assert_eq!(plan("IfNotPresent", Local::Pulled, None, false), Plan::Present);
+    }
+
+    #[test]
+    fn a_removed_tag_takes_only_the_clusters_copies_along() {
+        let removed = |local| plan("Never", local, Some(&Resolution::Removed), false);
+        assert_eq!(removed(Local::Cached), Plan::Missing);
+        assert_eq!(removed(Local::Imported(Duration::MAX)), Plan::Present);
+    }
+}

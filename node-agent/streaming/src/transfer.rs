@@ -1,0 +1,132 @@
+//! Transfer streams: authenticated HTTP/1.1 connections for bulk data, from a server or another node to this agent.
+//!
+//! A node dials its peer's relay port, or else goes through a server. The first segment of a request's path selects the [`Handler`].
+
+use std::{collections::HashMap, convert::Infallible, io, sync::Weak, time::Duration};
+
+use async_trait::async_trait;
+use http::{Request, Response, StatusCode};
+use hyper::{body::Incoming, client, server, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use skiff_names::peer::TRANSFER_PROTOCOL;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
+
+pub use crate::response::{Body, empty, json_response};
+use crate::{Duplex, tunnel};
+
+/// The most streams of other nodes that are served at once. More wait.
+const MAX_PEER_STREAMS: usize = 64;
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long streams to a node go through a server after a direct dial has timed out.
+const DETOUR_PERIOD: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The authenticated opener of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// An API server, which has authorized its client.
+    Server,
+    /// The node of this name.
+    Node(String),
+}
+
+/// Serves the requests of one subject, and decides what each caller may do.
+#[async_trait]
+pub trait Handler: Send + Sync {
+    /// Answers a request. The body of an error is a JSON string.
+    async fn answer(&self, from: &Caller, request: Request<Incoming>) -> Response<Body>;
+}
+
+/// Connects straight to other agents.
+#[async_trait]
+pub trait DirectDialer: Send + Sync {
+    /// Returns a stream that the node has accepted.
+    async fn dial_transfer(&self, node: &str) -> io::Result<Box<dyn Duplex>>;
+}
+
+/// Both ends of this node's transfer streams.
+pub struct Transfers {
+    uplink: tunnel::Config,
+    dialer: Mutex<Option<Weak<dyn DirectDialer>>>,
+    detours: Mutex<HashMap<String, Instant>>,
+    handlers: Mutex<HashMap<&'static str, Weak<dyn Handler>>>,
+    room: Semaphore,
+}
+
+impl Transfers {
+    /// Starts without handlers, and with the path through a server only.
+    pub fn new(uplink: tunnel::Config) -> Self {
+        Self {
+            uplink,
+            dialer: Mutex::default(),
+            detours: Mutex::default(),
+            handlers: Mutex::default(),
+            room: Semaphore::new(MAX_PEER_STREAMS),
+        }
+    }
+
+    /// Adds the direct path.
+    pub fn set_dialer(&self, dialer: Weak<dyn DirectDialer>) {
+        *self.dialer.lock() = Some(dialer);
+    }
+
+    /// Routes the paths below `/subject` to a handler, while that lives.
+    pub fn register(&self, subject: &'static str, handler: Weak<dyn Handler>) {
+        self.handlers.lock().insert(subject, handler);
+    }
+
+    /// Sends a request to another node on a new stream. The caller bounds the wait.
+    pub async fn send(&self, node: &str, request: Request<Body>) -> io::Result<Response<Incoming>> {
+        let stream = TokioIo::new(self.open(node).await?);
+        let (mut sender, connection) = client::conn::http1::handshake(stream)
+            .await
+            .map_err(io::Error::other)?;
+        tokio::spawn(connection);
+        sender.send_request(request).await.map_err(io::Error::other)
+    }
+
+    async fn open(&self, node: &str) -> io::Result<Box<dyn Duplex>> {
+        self.detours
+            .lock()
+            .retain(|_, since| since.elapsed() < DETOUR_PERIOD);
+        let dialer = self.dialer.lock().as_ref().and_then(Weak::upgrade);
+        if let Some(dialer) = dialer.filter(|_| !self.detours.lock().contains_key(node)) {
+            match timeout(DIRECT_TIMEOUT, dialer.dial_transfer(node)).await {
+                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Err(error)) => tracing::debug!(node, %error, "no direct transfer stream"),
+                Err(_) => drop(self.detours.lock().insert(node.into(), Instant::now())),
+            }
+        }
+        let path = format!("/skiff/v1/nodes/{node}/transfers");
+        let relayed = tunnel::upgrade(&self.uplink, &path, TRANSFER_PROTOCOL).await;
+        Ok(Box::new(relayed.map_err(io::Error::other)?))
+    }
+
+    /// Serves a stream to its end.
+    pub async fn serve(&self, from: Caller, stream: Box<dyn Duplex>) {
+        let _permit = match from {
+            Caller::Server => None,
+            Caller::Node(_) => self.room.acquire().await.ok(),
+        };
+        let from = &from;
+        let service = service_fn(|request: Request<Incoming>| {
+            let subject = request.uri().path().split('/').nth(1).unwrap_or_default();
+            let handler = self.handlers.lock().get(subject).and_then(Weak::upgrade);
+            async move {
+                Ok::<_, Infallible>(match handler {
+                    Some(handler) => handler.answer(from, request).await,
+                    None => json_response(StatusCode::NOT_IMPLEMENTED, &"unknown subject".into()),
+                })
+            }
+        });
+        let mut http = server::conn::http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+        if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
+            tracing::debug!(?from, %error, "a transfer stream failed");
+        }
+    }
+}

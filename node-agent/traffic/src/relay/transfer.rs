@@ -1,0 +1,67 @@
+//! Transfer streams on the relay's port. They have the relay's TLS and key checks, and their own ALPN name.
+
+use std::{io, sync::Arc};
+
+use rustls::pki_types::ServerName;
+use skiff_names::peer::TRANSFER_PROTOCOL;
+use skiff_socket::settle;
+use skiff_streaming::{
+    Duplex,
+    transfer::{Caller, DirectDialer},
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio_rustls::TlsConnector;
+
+use super::{ClusterDialer, DEAD_PEER_TIMEOUT, wire::Connection};
+
+/// The acceptor's first byte. A node that it does not know yet gets none, and goes through a server.
+const ACCEPTED: u8 = 1;
+
+pub(super) fn is_transfer(connection: &Connection) -> bool {
+    connection.get_ref().1.alpn_protocol() == Some(TRANSFER_PROTOCOL.as_bytes())
+}
+
+impl ClusterDialer {
+    pub(super) async fn serve_transfer(
+        &self,
+        node: &str,
+        key: &str,
+        mut connection: Connection,
+    ) -> io::Result<()> {
+        self.keys.check(node, key)?;
+        connection.write_u8(ACCEPTED).await?;
+        connection.flush().await?;
+        tokio::select! {
+            () = self.transfers.serve(Caller::Node(node.into()), Box::new(connection)) => Ok(()),
+            () = self.keys.replaced(node, key) => Err(io::ErrorKind::PermissionDenied.into()),
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl DirectDialer for ClusterDialer {
+    async fn dial_transfer(&self, node: &str) -> io::Result<Box<dyn Duplex>> {
+        let peer = self
+            .peers
+            .read()
+            .all
+            .iter()
+            .find_map(|(peer, _)| (peer.name == node).then(|| peer.clone()));
+        let peer = peer.ok_or(io::ErrorKind::HostUnreachable)?;
+        let mut tls = self
+            .identity()
+            .client(node, peer.key.as_deref())
+            .map_err(io::Error::other)?;
+        Arc::make_mut(&mut tls).alpn_protocols = vec![TRANSFER_PROTOCOL.into()];
+        let tcp = self.network.host().tcp_connect(peer.address, None).await?;
+        let name = ServerName::IpAddress(peer.address.ip().into());
+        let mut connection: Connection = TlsConnector::from(tls)
+            .connect(name, settle(tcp, DEAD_PEER_TIMEOUT)?)
+            .await?
+            .into();
+        if !is_transfer(&connection) || connection.read_u8().await? != ACCEPTED {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        Ok(Box::new(connection))
+    }
+}

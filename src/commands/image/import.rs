@@ -1,0 +1,112 @@
+//! `skiff image import`: into the cluster, into this machine's store, or both.
+
+use anyhow::{Context as _, Result, ensure};
+use skiff_image::{Archive, Import, Progress, Upload};
+
+use super::{
+    Target,
+    push::push,
+    remote::{self, Remote},
+    source::Source,
+};
+use crate::{
+    output::{amount, error_chain, say},
+    progress,
+};
+
+/// Unpacks first and names last, so that a bad archive or a refused push changes no tag.
+pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<()> {
+    let (name, progress) = (
+        name.map(str::to_owned).or(source.name.clone()),
+        Progress::default(),
+    );
+    let read = {
+        let (store, name, progress) = (target.store.clone(), name.clone(), progress.clone());
+        move || -> Result<(Archive, Option<Import>)> {
+            // /tmp is often in memory.
+            let tmp = std::env::var_os("TMPDIR").unwrap_or("/var/tmp".into());
+            let spool = store.as_ref().map_or(tmp.as_ref(), |store| store.spool());
+            let archive = source.read(name.as_deref(), spool, &progress)?;
+            let import = store.map(|store| store.unpack(&archive, &progress)).transpose()?;
+            Ok((archive, import))
+        }
+    };
+    let (archive, import) =
+        progress::show("importing", &progress, tokio::task::spawn_blocking(read)).await??;
+    let mut pushed = Vec::new();
+    match &target.remote {
+        Ok(remote) => {
+            for upload in archive.uploads()? {
+                match send(target, remote, &upload).await {
+                    Ok(()) => pushed.push(upload),
+                    Err(error) if may_stay(target, &upload, &error) => stays(&error),
+                    Err(error) => return Err(error).context("push the image to the cluster"),
+                }
+            }
+        }
+        Err(reason) => stays(reason),
+    }
+    let names: Vec<String> = match import {
+        Some(import) => {
+            let first_name = |image: skiff_image::Image| {
+                image
+                    .tags
+                    .into_iter()
+                    .chain(image.digests)
+                    .next()
+                    .unwrap_or(image.id)
+            };
+            import.commit(&pushed)?.into_iter().map(first_name).collect()
+        }
+        None => pushed
+            .iter()
+            .filter_map(|upload| upload.names.first().cloned())
+            .collect(),
+    };
+    names
+        .iter()
+        .for_each(|given| say!("imported {}", name.as_ref().unwrap_or(given)));
+    if let Some(store) = &target.store
+        && let count @ 1.. = store.count_dangling()?
+    {
+        eprintln!(
+            "skiff: replaced images: {count}; `{} image prune` removes them",
+            target.command
+        );
+    }
+    Ok(())
+}
+
+async fn send(target: &Target, remote: &Remote, upload: &Upload) -> Result<()> {
+    ensure!(
+        upload.is_verifiable(),
+        "the cluster takes only SHA-256 digests that match the content"
+    );
+    let progress = Progress::default();
+    let pushed = progress::show("pushing", &progress, push(remote, upload, &progress)).await?;
+    let cluster = match target.is_server {
+        true => "the cluster".into(),
+        false => remote.config.cluster_url.to_string(),
+    };
+    eprintln!(
+        "skiff: sent {} to {cluster}; every node can run the image, which is kept on {}",
+        amount(pushed.sent),
+        pushed.nodes
+    );
+    Ok(())
+}
+
+/// Whether a failed push leaves the import on this machine, as releases without cluster images did: the cluster has no quorum or no
+/// node, or a worker's kubeconfig may not push.
+fn may_stay(target: &Target, upload: &Upload, error: &anyhow::Error) -> bool {
+    let status = remote::status(error);
+    target.store.is_some()
+        && (!upload.is_verifiable() || status == Some(503) || status == Some(403) && !target.is_server)
+}
+
+fn stays(reason: &anyhow::Error) {
+    eprintln!(
+        "skiff: the image stays on this machine only: {}",
+        error_chain(reason)
+    );
+}

@@ -1,0 +1,159 @@
+//! `skiff image login`: lets this user's container engines push to the cluster's registry, and advertises it (KEP-1755).
+
+use std::{
+    io::Write as _,
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use http::{Method, Request, header};
+use kube::client::Body;
+use serde_json::{Value, json};
+use skiff_atomic_file::AtomicFile;
+use skiff_image_protocol::{GROUP, RESOURCE};
+
+use super::remote::Remote;
+use crate::{
+    output::{error_chain, say},
+    paths::find_programs,
+};
+
+/// The name of the ServiceAccount in `kube-system`, and of its role and binding.
+const PUSHER: &str = "skiff-image-pusher";
+const ACCOUNTS: &str = "/api/v1/namespaces/kube-system/serviceaccounts";
+const RBAC: &str = "rbac.authorization.k8s.io/v1";
+const TOKEN_DAYS: u64 = 90;
+/// The programs of each group share their logins.
+const ENGINES: [&[&str]; 2] = [&["podman", "buildah", "skopeo"], &["docker"]];
+
+pub async fn run(remote: &Remote, prints_token: bool) -> Result<()> {
+    remote.send(Method::GET, "/v2/", Body::empty()).await?;
+    let host = remote
+        .config
+        .cluster_url
+        .authority()
+        .context("the server's URL has no host")?
+        .as_str();
+    let token = create_token(remote)
+        .await
+        .context("create the account for pushes")?;
+    if prints_token {
+        say!("{token}");
+        return Ok(());
+    }
+    trust(remote, host).context("install the cluster's CA for podman")?;
+    let mut is_logged_in = false;
+    for engine in ENGINES
+        .iter()
+        .filter_map(|group| group.iter().find(|name| !find_programs(name).is_empty()))
+    {
+        match log_in(engine, host, &token) {
+            Ok(()) => {
+                say!("{engine} may push to {host} for {TOKEN_DAYS} days");
+                is_logged_in = true;
+            }
+            Err(error) => eprintln!("skiff: warning: {engine} login: {error:#}"),
+        }
+    }
+    ensure!(
+        is_logged_in,
+        "no container engine has logged in; --print-token gives the password for another client"
+    );
+    let hosting = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"localRegistryHosting.v1": format!("host: {}\n", json!(host))}});
+    // Without force: the user may advertise another registry.
+    if let Err(error) = apply(
+        remote,
+        "/api/v1/namespaces/kube-public/configmaps",
+        "local-registry-hosting",
+        hosting,
+    )
+    .await
+    {
+        eprintln!(
+            "skiff: warning: the registry is not advertised to tools: {}",
+            error_chain(&error)
+        );
+    }
+    Ok(())
+}
+
+async fn apply(remote: &Remote, collection: &str, name: &str, mut object: Value) -> Result<Value> {
+    object["metadata"] = json!({"name": name});
+    let request = Request::patch(format!("{collection}/{name}?fieldManager=skiff-image-login"))
+        .header(header::CONTENT_TYPE, "application/apply-patch+yaml");
+    Ok(remote
+        .client
+        .request(request.body(serde_json::to_vec(&object)?)?)
+        .await?)
+}
+
+async fn create_token(remote: &Remote) -> Result<String> {
+    let rule = json!({"apiGroups": [GROUP], "resources": [RESOURCE], "verbs": ["get", "create"]});
+    let role = json!({"apiVersion": RBAC, "kind": "ClusterRole", "rules": [rule]});
+    let binding = json!({
+        "apiVersion": RBAC,
+        "kind": "ClusterRoleBinding",
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": PUSHER},
+        "subjects": [{"kind": "ServiceAccount", "namespace": "kube-system", "name": PUSHER}],
+    });
+    apply(remote, &format!("/apis/{RBAC}/clusterroles"), PUSHER, role).await?;
+    apply(
+        remote,
+        &format!("/apis/{RBAC}/clusterrolebindings"),
+        PUSHER,
+        binding,
+    )
+    .await?;
+    apply(
+        remote,
+        ACCOUNTS,
+        PUSHER,
+        json!({"apiVersion": "v1", "kind": "ServiceAccount"}),
+    )
+    .await?;
+    let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": TOKEN_DAYS * 86_400}});
+    let request =
+        Request::post(format!("{ACCOUNTS}/{PUSHER}/token")).header(header::CONTENT_TYPE, "application/json");
+    let issued: Value = remote
+        .client
+        .request(request.body(serde_json::to_vec(&body)?)?)
+        .await?;
+    Ok(issued["status"]["token"]
+        .as_str()
+        .context("the response has no token")?
+        .into())
+}
+
+/// Writes the CA where podman, buildah and skopeo look for this one registry. They ignore `XDG_CONFIG_HOME` here.
+fn trust(remote: &Remote, host: &str) -> Result<()> {
+    let home = std::env::home_dir().context("no home directory")?;
+    let dir = home.join(".config/containers/certs.d").join(host);
+    let roots = remote.config.root_cert.iter().flatten();
+    let roots: Vec<_> = roots
+        .map(|der| pem::Pem::new("CERTIFICATE", der.clone()))
+        .collect();
+    std::fs::create_dir_all(&dir)?;
+    Ok(AtomicFile::new(&dir.join("skiff.crt")).write(pem::encode_many(&roots))?)
+}
+
+fn log_in(engine: &str, host: &str, token: &str) -> Result<()> {
+    let mut login = Command::new(engine);
+    login.args(["login", "--username", "skiff", "--password-stdin", "--", host]);
+    let mut child = login
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    // If the engine has exited, its message says more than a broken pipe.
+    let _ = child
+        .stdin
+        .take()
+        .map(|mut input| input.write_all(token.as_bytes()));
+    let output = child.wait_with_output()?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(())
+}

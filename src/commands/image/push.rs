@@ -1,0 +1,98 @@
+//! Pushes the images of an archive to the cluster.
+
+use std::io::Read as _;
+
+use anyhow::{Context as _, Result};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::{Method, header};
+use kube::client::Body;
+use skiff_image::{Progress, Section, Upload};
+use skiff_image_protocol::{NODES_HEADER, REGISTRY, repository};
+
+use super::remote::{Remote, manifest_path};
+
+/// The bytes of one request. The API client takes only bodies that are in memory.
+const CHUNK_BYTES: u64 = 4 << 20;
+const PARALLEL_BLOBS: usize = 4;
+
+/// The result of a push.
+#[derive(Default)]
+pub struct Pushed {
+    /// The bytes of the blobs that the cluster lacked.
+    pub sent: u64,
+    /// The nodes that hold the image.
+    pub nodes: String,
+}
+
+/// Sends the missing blobs, then the manifests, and the names last.
+pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Result<Pushed> {
+    let first = upload.names.first().context("the image has no name")?;
+    let (blobs, mut missing) = (format!("{REGISTRY}/{}/blobs", repository(first)), Vec::new());
+    for (digest, file) in &upload.blobs {
+        // A refused HEAD has no message, so the upload reports the reason.
+        if remote
+            .send(Method::HEAD, &format!("{blobs}/{digest}"), Body::empty())
+            .await
+            .is_err()
+        {
+            missing.push((
+                digest,
+                file.clone()
+                    .with_context(|| format!("the archive lacks {digest}"))?,
+            ));
+        }
+    }
+    let mut pushed = Pushed {
+        sent: missing.iter().map(|(_, file)| file.length()).sum(),
+        ..Pushed::default()
+    };
+    progress.start(pushed.sent);
+    let sends = stream::iter(missing).map(|(digest, file)| send_blob(remote, &blobs, digest, file, progress));
+    sends.buffer_unordered(PARALLEL_BLOBS).try_collect::<()>().await?;
+    for name in &upload.names {
+        for (digest, bytes) in &upload.manifests {
+            let name = if digest == upload.digest() {
+                name
+            } else {
+                &format!("{}@{digest}", repository(name))
+            };
+            let response = remote
+                .send(Method::PUT, &manifest_path(name), bytes.clone().into())
+                .await?;
+            pushed.nodes = response
+                .headers()
+                .get(NODES_HEADER)
+                .context("the server named no node")?
+                .to_str()?
+                .replace(',', ", ");
+        }
+    }
+    Ok(pushed)
+}
+
+async fn send_blob(
+    remote: &Remote,
+    blobs: &str,
+    digest: &str,
+    mut file: Section,
+    progress: &Progress,
+) -> Result<()> {
+    let started = remote
+        .send(Method::POST, &format!("{blobs}/uploads/"), Body::empty())
+        .await?;
+    let location = started
+        .headers()
+        .get(header::LOCATION)
+        .context("the upload has no location")?
+        .to_str()?;
+    while file.length() > 0 {
+        let mut chunk = vec![0; CHUNK_BYTES.min(file.length()) as usize];
+        file.read_exact(&mut chunk)?;
+        progress.advance(chunk.len() as u64);
+        remote.send(Method::PATCH, location, chunk.into()).await?;
+    }
+    remote
+        .send(Method::PUT, &format!("{location}?digest={digest}"), Body::empty())
+        .await
+        .map(drop)
+}

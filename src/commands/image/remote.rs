@@ -1,0 +1,158 @@
+//! Finds the cluster that an image command acts on, and calls its image API.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use http::{Method, Request, Response, StatusCode};
+use kube::{Client, Config, client::Body, config::Kubeconfig};
+use serde_json::Value;
+use skiff_image_protocol::{IMAGES, Listed, Pruned, REGISTRY, repository};
+use tokio::time::timeout;
+
+use crate::{kubeconfig, paths::Paths};
+
+/// The user's current context may be any cluster, and a machine that is off.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const API_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A server's refusal.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Refusal {
+    pub code: StatusCode,
+    message: String,
+}
+
+/// Returns the HTTP status behind an error.
+pub fn status(error: &anyhow::Error) -> Option<u16> {
+    error
+        .downcast_ref::<Refusal>()
+        .map(|refusal| refusal.code.as_u16())
+}
+
+/// A cluster that has images of its own.
+pub struct Remote {
+    pub client: Client,
+    pub config: Config,
+}
+
+impl Remote {
+    /// Connects with a user's credentials: those of `file`, else of this machine's server, else of kubectl's current context.
+    pub async fn connect(paths: &Paths, file: Option<&Path>) -> Result<Self> {
+        let config = match file {
+            Some(file) => current_context(Kubeconfig::read_from(file)?).await?,
+            None if paths.admin_kubeconfig().exists() && !paths.is_node_only() => {
+                kubeconfig::admin_config(paths).await?
+            }
+            None => {
+                let config = Kubeconfig::read()
+                    .ok()
+                    .context("there is no kubeconfig of a user")?;
+                let config = current_context(config).await?;
+                check_is_skiff(&config)
+                    .await
+                    .context("kubectl's current context")?;
+                config
+            }
+        };
+        let remote = Self::new(config)?;
+        let url = &remote.config.cluster_url;
+        match timeout(API_TIMEOUT, remote.send(Method::GET, REGISTRY, Body::empty())).await {
+            Ok(Ok(_)) => Ok(remote),
+            Ok(Err(error)) if status(&error) == Some(404) => {
+                bail!("{url} has no registry; upgrade that server")
+            }
+            Ok(Err(error)) if status(&error) == Some(401) => {
+                bail!("{url} refuses the kubeconfig's credentials")
+            }
+            Ok(Err(error)) if status(&error).is_some() => Err(error),
+            Ok(Err(error)) => bail!("{url} does not answer: {}", error.root_cause()),
+            Err(_) => bail!("{url} does not answer"),
+        }
+    }
+
+    fn new(mut config: Config) -> Result<Self> {
+        // An upload is answered only at its end.
+        (config.read_timeout, config.default_retry) = (None, false);
+        Ok(Self {
+            client: config.clone().try_into()?,
+            config,
+        })
+    }
+
+    /// Sends a request. Any status but success is a [`Refusal`].
+    pub async fn send(&self, method: Method, path: &str, body: Body) -> Result<Response<Body>> {
+        let response = self
+            .client
+            .send(Request::builder().method(method).uri(path).body(body)?)
+            .await?;
+        let code = response.status();
+        if code.is_success() {
+            return Ok(response);
+        }
+        let body: Value =
+            serde_json::from_slice(&response.into_body().collect_bytes().await?).unwrap_or_default();
+        let message = body["errors"][0]["message"].as_str().or(body["message"].as_str());
+        Err(Refusal {
+            code,
+            message: message.map_or(code.to_string(), str::to_owned),
+        }
+        .into())
+    }
+
+    /// Removes a full name, and returns whether the cluster had it.
+    pub async fn remove(&self, name: &str) -> Result<bool> {
+        match self
+            .send(Method::DELETE, &manifest_path(name), Body::empty())
+            .await
+        {
+            Err(error) if matches!(status(&error), Some(400 | 404)) => Ok(false),
+            removed => removed.map(|_| true),
+        }
+    }
+
+    pub async fn prune(&self, all: bool) -> Result<Pruned> {
+        Ok(self
+            .client
+            .request(Request::post(format!("{IMAGES}/prune?all={all}")).body(Vec::new())?)
+            .await?)
+    }
+}
+
+/// Lists the cluster's images. A node may do that too.
+pub async fn list(client: &Client) -> Result<Vec<Listed>> {
+    Ok(timeout(
+        API_TIMEOUT,
+        client.request(Request::get(IMAGES).body(Vec::new())?),
+    )
+    .await??)
+}
+
+/// Returns the path of the manifest with this full name.
+pub fn manifest_path(name: &str) -> String {
+    let repository = repository(name);
+    format!(
+        "{REGISTRY}/{repository}/manifests/{}",
+        name.get(repository.len() + 1..).unwrap_or_default()
+    )
+}
+
+async fn current_context(kubeconfig: Kubeconfig) -> Result<Config> {
+    let context = kubeconfig
+        .current_context
+        .clone()
+        .context("the kubeconfig has no current context")?;
+    kubeconfig::config(&kubeconfig, &context).await
+}
+
+/// Asks without credentials, so that no login plugin of an unrelated cluster runs.
+async fn check_is_skiff(config: &Config) -> Result<()> {
+    let (url, mut anonymous) = (&config.cluster_url, config.clone());
+    anonymous.auth_info = Default::default();
+    let version = timeout(PROBE_TIMEOUT, Client::try_from(anonymous)?.apiserver_version()).await;
+    ensure!(
+        matches!(version, Ok(Ok(version)) if version.git_version.contains("skiff")),
+        "no skiff server answers at {url}"
+    );
+    Ok(())
+}

@@ -1,0 +1,76 @@
+//! The inputs of `skiff image import`: a path, standard input or a container engine.
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _},
+    os::fd::{AsFd as _, OwnedFd},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use rustix::event::{PollFd, PollFlags, poll};
+use skiff_image::{Archive, Progress};
+
+use crate::cli::Engine;
+
+/// The input of an import.
+#[derive(Default)]
+pub struct Source {
+    path: PathBuf,
+    stream: Option<File>,
+    /// The engine that writes the stream.
+    engine: Option<Child>,
+    /// The name as the user knows it. podman's archive has it with `localhost/` in front.
+    pub name: Option<String>,
+}
+
+impl Source {
+    pub fn open(path: &Path, engine: Option<Engine>) -> Result<Self> {
+        let mut source = Self {
+            path: path.to_owned(),
+            ..Self::default()
+        };
+        if let Some(engine) = engine {
+            let mut save = Command::new(engine.program());
+            save.args(["save", "--"])
+                .arg(path)
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped());
+            let mut child = save
+                .spawn()
+                .with_context(|| format!("run {}", engine.program()))?;
+            let pipe = OwnedFd::from(child.stdout.take().context("read the engine's output")?);
+            let mut output = [PollFd::new(&pipe, PollFlags::IN)];
+            poll(&mut output, None)?;
+            if !output[0].revents().contains(PollFlags::IN) {
+                bail!("`{} save` wrote nothing ({})", engine.program(), child.wait()?);
+            }
+            (source.stream, source.engine) = (Some(pipe.into()), Some(child));
+            source.name = path.to_str().filter(|name| !is_id(name)).map(str::to_owned);
+        } else if path == Path::new("-") {
+            ensure!(
+                !io::stdin().is_terminal(),
+                "standard input is a terminal; pipe an archive into this command"
+            );
+            source.stream = Some(io::stdin().as_fd().try_clone_to_owned()?.into());
+        } else {
+            source.path = std::path::absolute(path)?;
+        }
+        Ok(source)
+    }
+
+    /// Reads the archive; blocks.
+    pub fn read(self, name: Option<&str>, spool: &Path, progress: &Progress) -> Result<Archive> {
+        let archive = Archive::open(&self.path, self.stream, name, spool, progress);
+        // The digests show whether its output was complete.
+        let _ = self.engine.map(|mut engine| engine.wait());
+        Ok(archive?)
+    }
+}
+
+/// Whether a name is an image ID, or enough of its start.
+pub fn is_id(name: &str) -> bool {
+    let hex = name.trim_start_matches("sha256:");
+    hex.len() >= 12 && hex.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
