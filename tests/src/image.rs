@@ -39,7 +39,7 @@ impl ImageArchive {
         Ok(Self(archive))
     }
 
-    /// Imports the image into the node of `cluster`.
+    /// Imports the image into `cluster`.
     ///
     /// # Errors
     /// Those of `skiff image import`.
