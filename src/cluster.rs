@@ -290,6 +290,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
         key: String::new(),
         node_name: String::new(),
         node_ip: node.node_ip,
+        lan: crate::local_nodes::attachment(paths),
         labels: node.node_label.clone(),
         taints: node.node_taint.clone(),
         cluster_domain: fixed.cluster_domain.clone(),

@@ -171,6 +171,22 @@ pub fn join_local(paths: &Paths, url: &str, node: &str) -> Result<()> {
     crate::kubeconfig::keep_old_on_full_disk(saved, &paths.node_kubeconfig())
 }
 
+/// Makes the server at `url` the first that a stopped node tries.
+pub fn set_server(paths: &Paths, url: &str) -> Result<()> {
+    let Some(joined) = NodeCredentials::load(paths)?.filter(|joined| !joined.has_server(url)) else {
+        return Ok(());
+    };
+    let key = rcgen::KeyPair::from_pem(&joined.key_pem)?;
+    save(
+        paths,
+        url,
+        &joined.ca_pem,
+        &joined.node,
+        joined.certificate_pem,
+        &key,
+    )
+}
+
 /// Returns the record that this machine's key has lost its node name, if it has.
 pub fn displacement(paths: &Paths) -> Result<Option<Displaced>> {
     match NodeCredentials::load(paths).ok().flatten() {

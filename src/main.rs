@@ -7,6 +7,7 @@ mod config;
 mod https;
 mod join;
 mod kubeconfig;
+mod local_nodes;
 mod local_server;
 mod manifests;
 mod monitor;
@@ -56,6 +57,8 @@ fn main() -> ExitCode {
     let result = match &cli.command {
         Command::Up { args, forget_flags } => up::run(&paths, args, &invocation, *forget_flags),
         Command::Clusters(args) => clusters::run(&paths, args),
+        Command::Node(action) => local_nodes::command::run(&paths, action),
+        Command::Switch => local_nodes::switch::run(&paths),
         Command::With(args) => {
             return with::run(&paths, args, &invocation).map_or_else(|e| failed(&e), exit_code);
         }
@@ -155,6 +158,7 @@ fn check_command(cli: &Cli, paths: &Paths) -> Result<()> {
         cli.command,
         Command::Up { .. }
             | Command::Down(_)
+            | Command::Node(_)
             | Command::Install(_)
             | Command::Uninstall(_)
             | Command::Server(_)
@@ -167,6 +171,14 @@ fn check_command(cli: &Cli, paths: &Paths) -> Result<()> {
     ensure!(
         !(starts_or_stops || enters_namespaces) || std::env::var_os(exec::MARKER).is_none(),
         "this command needs the host's namespaces: run it outside `skiff exec`"
+    );
+    let runs_a_service = match &cli.command {
+        Command::Server(command) => command.action.is_none(),
+        command => matches!(command, Command::Agent(_) | Command::Install(_)),
+    };
+    ensure!(
+        !runs_a_service || process::has_monitor(&paths.run) || local_nodes::attachment(paths).is_none(),
+        "this cluster has several nodes on this machine, which only `skiff up` and `skiff node` can start"
     );
     if starts_or_stops || matches!(cli.command, Command::Status(_)) {
         process::check_records(&paths.run)?;

@@ -34,7 +34,10 @@ pub(crate) fn clean(config: &Config) -> anyhow::Result<()> {
                 .get_or_insert_with(|| anyhow::Error::new(error).context(format!("stop the pod in {dir:?}")));
         }
     }
-    block_on(skiff_traffic::destroy_network(&config.traffic(entered)))??;
+    // The network of one of several nodes ends with its namespace, and this process is in the machine's.
+    if config.lan.is_none() {
+        block_on(skiff_traffic::destroy_network(&config.traffic(entered)))??;
+    }
     let (data, run) = (&config.data_dir, &config.run_dir);
     let parents = [data.join("pods"), data.join("logs"), run.join("pods")];
     let pods: Vec<_> = parents.iter().flat_map(|parent| entries(parent)).collect();

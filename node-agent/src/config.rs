@@ -30,6 +30,8 @@ pub struct Config {
     pub node_name: String,
     /// The node's address; `None`: that of the route to the API server.
     pub node_ip: Option<std::net::IpAddr>,
+    /// Set for one of several nodes on this machine.
+    pub lan: Option<crate::lan::Attachment>,
     /// Labels to register with, beside the well-known ones.
     pub labels: Vec<(String, String)>,
     /// Taints to register with. A Node that exists keeps its own.
@@ -104,7 +106,8 @@ impl Config {
         skiff_traffic::Config {
             data_dir: self.data_dir.clone(),
             run_dir: self.run_dir.clone(),
-            rootless: entered.rootless,
+            // Such a node is root in its own network namespace.
+            rootless: entered.rootless && self.lan.is_none(),
             cluster_domain: self.cluster_domain.clone(),
             cluster_dns: self.cluster_dns,
             cluster_cidr: self.cluster_cidr,

@@ -18,6 +18,7 @@ mod enter;
 mod fatal;
 mod host;
 pub mod host_command;
+pub mod lan;
 mod log;
 mod node;
 mod stats;
@@ -111,6 +112,9 @@ fn start(
     let cgroups = skiff_pod::cgroup::Support::find();
     // Before the user namespace: a spawner executed inside it could be traced by containers with CAP_SYS_PTRACE.
     let spawner = skiff_runtime::spawner::Spawner::launch().context("launch the spawner")?;
+    if let Some(lan) = &config.lan {
+        lan.enter()?;
+    }
     let entered = enter::enter(&config.run_dir)?;
     // The node namespace is destroyed with its last pods, and an inherited socket must not keep it alive.
     let node = skiff_pod_network::mount_point(&config.run_dir.join("network"));

@@ -14,6 +14,7 @@ fn main() {
         key: String::new(),
         node_name: "node".into(),
         node_ip: None,
+        lan: None,
         labels: Vec::new(),
         taints: Vec::new(),
         cluster_domain: "cluster.local".into(),

@@ -20,6 +20,9 @@ pub struct ExecArgs {
     /// Namespace of the Services that short names lead to
     #[arg(long, short, default_value = "default", value_parser = dns_label)]
     pub namespace: String,
+    /// Node of `skiff up --nodes` to attach to [default: the first that runs and is not cut off]
+    #[arg(long)]
+    pub node: Option<crate::local_nodes::NodeId>,
     /// The command and its arguments
     #[arg(last = true, required = true)]
     pub command: Vec<OsString>,

@@ -37,6 +37,13 @@ impl IngressArgs {
         }
     }
 
+    /// Listens on all addresses, with the ports of `config`.
+    pub fn listen_everywhere(&mut self, config: &skiff_node_agent::IngressConfig) {
+        self.ingress_address = None;
+        self.ingress_http_port = config.http_port;
+        self.ingress_https_port = config.https_port;
+    }
+
     /// Returns the flags again, for a child process.
     pub fn arguments(&self) -> Vec<String> {
         let mut out = Vec::new();

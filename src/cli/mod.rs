@@ -8,6 +8,7 @@ mod ingress;
 mod install;
 mod join_token;
 mod kubelet;
+mod node;
 mod oidc;
 mod pod_range;
 mod token;
@@ -33,6 +34,7 @@ pub use self::{
     image::{Engine, ImageArgs, ImageCommand},
     install::{InstallArgs, InstallCommand, UninstallArgs},
     join_token::JoinTokenArgs,
+    node::{NodeAction, SizeArgs},
     pod_range::PodRangeAction,
     token::{TokenAction, TokenArgs, TokenKind},
     values::expand_home,
@@ -83,6 +85,9 @@ pub enum Command {
     Down(DownArgs),
     /// List this user's clusters on this machine
     Clusters(FormatArgs),
+    /// Nodes of `skiff up --nodes`: list, add, start, stop, kill, partition, heal, remove
+    #[command(subcommand)]
+    Node(NodeAction),
     /// Run a command with a throw-away cluster, and print that cluster's state if it fails
     With(WithArgs),
     /// Run a command of this machine with the cluster's network and DNS
@@ -152,6 +157,9 @@ pub enum Command {
     /// Supervise the server and agent of `skiff up`
     #[command(hide = true)]
     Monitor(UpArgs),
+    /// Connect the nodes of `skiff up --nodes`
+    #[command(hide = true)]
+    Switch,
     /// Start the cluster of `skiff with`, and remove it at the end of standard input
     #[command(hide = true)]
     Keep {
@@ -171,6 +179,8 @@ pub enum Command {
 
 #[derive(Args, Clone)]
 pub struct UpArgs {
+    #[command(flatten)]
+    pub size: SizeArgs,
     #[command(flatten)]
     pub server: ServerArgs,
     #[command(flatten)]
@@ -562,6 +572,9 @@ pub struct KubeconfigArgs {
 
 #[derive(Args, Clone)]
 pub struct VolumeArgs {
+    /// Node of `skiff up --nodes` to act on [default: node-1]
+    #[arg(long, global = true)]
+    pub node: Option<crate::local_nodes::NodeId>,
     #[command(subcommand)]
     pub command: VolumeCommand,
 }

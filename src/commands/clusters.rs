@@ -26,7 +26,8 @@ impl Cluster {
     fn of(name: Option<String>, paths: &Paths) -> Self {
         let running = process::ROLES
             .iter()
-            .any(|role| process::running(&paths.run, role).next().is_some());
+            .any(|role| process::running(&paths.run, role).next().is_some())
+            || crate::local_nodes::is_running(paths);
         Self {
             name,
             running,

@@ -15,6 +15,7 @@ use crate::{
         purge::{Consent, Policies},
         volume,
     },
+    local_nodes,
     monitor::{self, process},
     paths::{IN_DATA, IN_RUN, Paths, check_own, named, remove},
 };
@@ -34,12 +35,19 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
         !paths.is_data_in_run_dir() || !volumes.exists(),
         "{volumes:?} would be deleted with the run directory: move it away, and back after `down`. Then use a separate --run-dir"
     );
+    let nodes_lock = local_nodes::Layout::exists(&paths.data)
+        .then(|| local_nodes::lock(paths))
+        .transpose()?;
     let policies = Policies::ask(paths);
     let consent = args
         .purge
         .then(|| Consent::obtain(paths, args.yes, &policies))
         .transpose()?;
+    let other_nodes = local_nodes::Purge::prepare(paths, args, &policies)?;
     paths.secure_run_dir()?;
+    if nodes_lock.is_some() {
+        local_nodes::stop::down(paths)?;
+    }
     install::stop(paths)?;
     // The monitor first, or it would restart the others. Each in turn gets time to drain.
     for role in ["monitor", "agent", "server"] {
@@ -63,15 +71,10 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
     // Still single-threaded: this enters the agent's namespaces, where files of other UIDs can be removed.
     skiff_node_agent::clean(&config).context("clean up after the pods")?;
     remove(&paths.run, IN_RUN)?;
-    if let Err(error) = policies.record(&volume::store(paths)) {
-        eprintln!("skiff: warning: failed to record a volume's reclaim policy: {error:#}");
-    }
+    record_policies(paths, &policies);
+    let others_keep_volumes = other_nodes.finish(paths, &policies)?;
     if let Some(consent) = consent {
-        let purged = consent.purge(&volume::store(paths), &skiff);
-        let keeps_volumes = purged.context("remove the node's data")?;
-        let rest: Vec<_> = IN_DATA.iter().copied().filter(|name| *name != "agent").collect();
-        named::remove_if_empty(&paths.data);
-        remove(&paths.data, &rest)?;
+        let keeps_volumes = purge(paths, &consent, &skiff)? || others_keep_volumes;
         let exception = if keeps_volumes {
             " except for those volumes"
         } else {
@@ -88,6 +91,23 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
         crate::output::say!("The services start again at boot, or with `{start}`.");
     }
     Ok(())
+}
+
+/// Records the reclaim policies with a node's volumes, and only warns of a failure.
+pub fn record_policies(paths: &Paths, policies: &Policies) {
+    if let Err(error) = policies.record(&volume::store(paths)) {
+        eprintln!("skiff: warning: failed to record a volume's reclaim policy: {error:#}");
+    }
+}
+
+/// Removes the data of a stopped node, from within its pods' user namespace. Returns whether volumes are kept.
+pub fn purge(paths: &Paths, consent: &Consent, skiff: &str) -> Result<bool> {
+    let purged = consent.purge(&volume::store(paths), skiff);
+    let keeps_volumes = purged.context("remove the node's data")?;
+    let rest: Vec<_> = IN_DATA.iter().copied().filter(|name| *name != "agent").collect();
+    named::remove_if_empty(&paths.data);
+    remove(&paths.data, &rest)?;
+    Ok(keeps_volumes)
 }
 
 /// Fails if no agent has used the run directory, and yet a process has the files of one of the node's pods mounted.

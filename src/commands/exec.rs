@@ -4,19 +4,25 @@ use std::{ffi::OsStr, io, os::unix::process::CommandExt as _, process::Command};
 
 use anyhow::{Result, ensure};
 
-use crate::{cli::ExecArgs, monitor::process, paths::Paths};
+use crate::{
+    cli::ExecArgs,
+    local_nodes::command::{paths_of, serving_node},
+    monitor::process,
+    paths::Paths,
+};
 
 /// Set for the command. skiff commands that need the host's namespaces refuse to run with it.
 pub const MARKER: &str = "SKIFF_IN_EXEC";
 
 /// Replaces this process with the command. Returns an exit code only if that cannot be executed.
 pub fn run(paths: &Paths, args: &ExecArgs) -> Result<i32> {
+    let node = &paths_of(paths, args.node.or(serving_node(paths)?))?;
     ensure!(
-        process::running(&paths.run, "agent").next().is_some(),
+        process::running(&node.run, "agent").next().is_some(),
         "no node runs here (start one with `{} up`)",
         paths.command()
     );
-    skiff_node_agent::host_command::enter(&paths.run.join("agent"), &args.namespace)?;
+    skiff_node_agent::host_command::enter(&node.run.join("agent"), &args.namespace)?;
     let mut command = Command::new(&args.command[0]);
     command.args(&args.command[1..]).env(MARKER, "1");
     if paths.admin_kubeconfig().exists() {

@@ -13,7 +13,7 @@ use skiff_control::{
 
 use crate::{
     cli::{Format, FormatArgs, ServerArgs},
-    cluster::{self, FixedSettings},
+    cluster::FixedSettings,
     commands::server,
     join::{authority, pin, post},
     kubeconfig,
@@ -29,6 +29,7 @@ pub fn join(
     args: &ServerArgs,
     url: &str,
     token: &str,
+    name: String,
     advertise: SocketAddr,
 ) -> Result<Identity> {
     let pin =
@@ -37,7 +38,7 @@ pub fn join(
     let request = JoinRequest {
         token: token.to_owned(),
         applicant: Applicant {
-            name: cluster::host_name()?,
+            name,
             address: advertise,
             key: pki::prepare_member_key(&unfinished)?,
             version: Version::current(),
@@ -179,7 +180,7 @@ pub fn rotate_keys(paths: &Paths, finish: bool, force: bool) -> Result<()> {
 }
 
 fn send(paths: &Paths, request: Request<Vec<u8>>) -> Result<Value> {
-    server::runtime()?.block_on(async {
+    server::local_runtime()?.block_on(async {
         let client = kubeconfig::client(paths).await?;
         let answer: Result<Value, kube::Error> = client.request(request).await;
         answer.map_err(|error| match error {

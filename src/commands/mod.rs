@@ -14,7 +14,7 @@ pub mod kubectl;
 pub mod manual;
 pub mod members;
 pub mod pod_range;
-mod purge;
+pub mod purge;
 pub mod recover;
 pub mod reset;
 pub mod server;

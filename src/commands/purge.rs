@@ -17,7 +17,7 @@ use skiff_node_agent::volumes::{Owner, Store, Volume};
 
 use super::volume;
 use crate::{
-    kubeconfig,
+    kubeconfig, local_nodes,
     monitor::process,
     output::{self, say},
     paths::Paths,
@@ -41,6 +41,13 @@ pub enum Policies {
 impl Policies {
     /// Asks the server, which must not have been stopped yet. No thread remains.
     pub fn ask(paths: &Paths) -> Self {
+        // All its servers end with this machine, and any of them answers.
+        if local_nodes::Layout::exists(&paths.data) {
+            return match local_nodes::is_running(paths) {
+                true => list(paths).map_or(Self::Unanswered, Self::Live),
+                false => Self::Recorded,
+            };
+        }
         let is_alone = |own: Identity| own.members.iter().all(|member| member.id == own.id);
         if !paths.ca_key().exists() || !Identity::load(&paths.data).ok().flatten().is_some_and(is_alone) {
             return Self::Elsewhere;
@@ -172,10 +179,7 @@ fn list(paths: &Paths) -> Option<BTreeMap<String, String>> {
         let api: Api<PersistentVolume> = Api::all(kubeconfig::client(paths).await.ok()?);
         api.list(&ListParams::default()).await.ok()
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .ok()?;
+    let runtime = super::server::local_runtime().ok()?;
     let volumes = runtime.block_on(async { tokio::time::timeout(API_TIMEOUT, list).await.ok()? })?;
     let policy = |volume: PersistentVolume| {
         Some((

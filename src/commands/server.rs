@@ -38,6 +38,11 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     crate::virtual_ip::check(&command.server, None)?;
     paths.create()?;
     let args = &command.server;
+    if let Some(lan) = crate::local_nodes::attachment(paths) {
+        // A new switch finds the namespaces through the recorded processes.
+        process::register(&paths.run, "server")?;
+        lan.enter()?;
+    }
     let listener = listen(args)?;
     let _lock = lock(paths)?;
     super::reset::check_finished(paths)?;
@@ -56,7 +61,14 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
              run `skiff server reset`",
             paths.data
         ),
-        (_, Some(url)) => members::join(paths, args, url, &command.token.read()?, advertise)?,
+        (_, Some(url)) => members::join(
+            paths,
+            args,
+            url,
+            &command.token.read()?,
+            cluster::host_name()?,
+            advertise,
+        )?,
         (Some(known), ..) if known.joined => {
             bail!(
                 "this server was reset, or its joining was not finished: give --join and --token-file, or restore a backup"
@@ -238,6 +250,14 @@ pub fn start_logging_to<W: std::io::Write + 'static>(writer: fn() -> W) {
 pub fn runtime() -> Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("start the async runtime")
+}
+
+/// Builds an async runtime without worker threads.
+pub fn local_runtime() -> Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("start the async runtime")

@@ -22,9 +22,10 @@ use crate::{
     cli::FormatArgs,
     commands::{backup::BackupStatus, install, members, server},
     kubeconfig::client,
+    local_nodes,
     local_server::LocalServer,
     manifests,
-    monitor::process::{self, ROLES},
+    monitor::process::{self, ALL_ROLES, ROLES},
     output::say,
     paths::Paths,
 };
@@ -136,7 +137,12 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
     let manifests = manifests::Report::load(paths);
     let has_agent = processes.iter().any(|process| process.role == "agent");
     if is_text {
-        print_processes(&processes);
+        if local_nodes::Layout::exists(&paths.data) {
+            print_processes(&processes, &[process::SWITCH]);
+            local_nodes::command::print_status(paths)?;
+        } else {
+            print_processes(&processes, &ROLES);
+        }
         for service in &services {
             say!("service  {}, {}", service.unit, service.state);
         }
@@ -223,7 +229,7 @@ pub(super) fn running(paths: &Paths) -> Vec<ProcessStatus> {
             memory_bytes: memory(process.pid()),
         })
     };
-    ROLES.into_iter().flat_map(of_role).collect()
+    ALL_ROLES.into_iter().flat_map(of_role).collect()
 }
 
 async fn ask(paths: &Paths) -> Result<Cluster> {
@@ -281,8 +287,8 @@ impl NodeState {
     }
 }
 
-fn print_processes(processes: &[ProcessStatus]) {
-    for role in ROLES {
+fn print_processes(processes: &[ProcessStatus], roles: &[&str]) {
+    for &role in roles {
         let mut is_there = false;
         for process in processes.iter().filter(|process| process.role == role) {
             is_there = true;

@@ -22,6 +22,7 @@ const BUFFER: usize = 128 << 10;
 
 /// Runs a subcommand in a user namespace like the agent's, where files have the owners that pods see.
 pub fn run(paths: &Paths, args: &VolumeArgs) -> Result<()> {
+    let paths = &crate::local_nodes::command::paths_of(paths, args.node)?;
     // Before the user namespace, in which this process is UID 0 and would look for root's directories.
     let _pinned = match &args.command {
         VolumeCommand::Import { .. } | VolumeCommand::Delete { .. } => {

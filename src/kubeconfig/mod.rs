@@ -26,7 +26,10 @@ use skiff_control::{
 };
 use tokio::sync::watch;
 
-use crate::{cli::KubeconfigArgs, cluster, commands::server, join, local_server::LocalServer, paths::Paths};
+use crate::{
+    cli::KubeconfigArgs, cluster, commands::server, join, local_nodes, local_server::LocalServer,
+    paths::Paths,
+};
 
 const USER: &str = "kubernetes-admin";
 /// Age at which the administrator's certificate, valid for 90 days, is renewed.
@@ -255,6 +258,10 @@ async fn is_ready(kubeconfig: &Kubeconfig, context: &str) -> bool {
 
 /// Returns the forwarder port of the local agent, whose file is locked while it listens.
 fn forwarder(paths: &Paths) -> Option<u16> {
+    // That of one of several nodes on this machine is in another network namespace.
+    if local_nodes::attachment(paths).is_some() {
+        return None;
+    }
     let path = paths.forwarder();
     let file = File::open(&path).ok()?;
     match file.try_lock_shared() {
@@ -336,6 +343,12 @@ impl Updater {
     }
 
     fn write(&mut self, members: &[Record]) -> Result<()> {
+        // The machine reaches several servers of its own only through the switch, which has the same URL as each.
+        let members = if local_nodes::attachment(&self.paths).is_some() {
+            &[]
+        } else {
+            members
+        };
         let (servers, current) = places(&self.local, self.me, members, forwarder(&self.paths));
         let text = pki::kubeconfig(&self.pki.ca_pem(), &servers, &current, USER, &self.issued.1);
         if text != self.written {

@@ -1,4 +1,4 @@
-//! The supervisor behind `skiff up`: starts server and agent, and restarts them when they exit. [`run`] is the main loop.
+//! The supervisor behind `skiff up`: starts server and agent, and restarts them when they exit. [`supervise`] is the main loop.
 //!
 //! It has no threads and no state of its own. Children are recorded in the run directory, so the next `skiff up` replaces a killed monitor
 //! and adopts the processes that still run. It reports to the waiting `skiff up` on standard output, one line each: `server ready`,
@@ -6,6 +6,7 @@
 //!
 //! It stores the agent's listening sockets for the next agent, as systemd does (`FileDescriptorStoreMax`).
 
+pub mod launch;
 pub mod notify;
 pub mod process;
 pub mod scope;
@@ -39,6 +40,10 @@ use crate::{
 };
 use process::Process;
 
+/// The report that the server or the switch serves.
+const READY: &str = "server ready";
+/// The switch's monitor shares its run directory with the first node's.
+pub const SWITCH_NOTIFY_SOCKET: &str = "switch-notify.sock";
 /// Time for a child to exit before it is killed.
 const CHILD_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for the monitor to stop both children and exit.
@@ -64,18 +69,37 @@ struct Child {
     backoff: Backoff,
 }
 
-/// Runs until SIGTERM.
+/// Supervises a node until SIGTERM.
 pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
+    supervise(paths, "monitor", process::notify_socket(&paths.run), || {
+        // The agent first: if it must exit, it still needs its server.
+        let agent = Child::adopt(paths, "agent", agent_arguments(&args.node, &args.server));
+        let server = || Child::adopt(paths, "server", server_arguments(&args.server));
+        [Some(agent), (!paths.is_node_only()).then(server)]
+    })
+}
+
+/// Supervises the switch of a cluster with several nodes until SIGTERM.
+pub fn run_for_switch(paths: &Paths) -> Result<()> {
+    supervise(
+        paths,
+        process::SWITCH_MONITOR,
+        paths.run.join(SWITCH_NOTIFY_SOCKET),
+        || [None, Some(Child::adopt(paths, process::SWITCH, Vec::new()))],
+    )
+}
+
+/// `adopt` returns the agent, and the child that must serve before the agent starts.
+fn supervise(
+    paths: &Paths,
+    role: &str,
+    notify_path: PathBuf,
+    adopt: impl FnOnce() -> [Option<Child>; 2],
+) -> Result<()> {
     paths.create()?;
     // Leave the session of `skiff up`, so that closing its terminal does not affect the monitor.
     let _ = nix::unistd::setsid();
-    let pid_file = process::file(&paths.run, "monitor");
-    if let Some(other) = Process::load(&pid_file).filter(|p| Some(*p) != Process::current()) {
-        bail!("another monitor is already running (process {})", other.pid());
-    }
-    Process::current()
-        .context("inspect the monitor's own process")?
-        .save(&pid_file)?;
+    Process::record_current(&paths.run, role)?;
 
     let mut signals = SigSet::empty();
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD] {
@@ -83,53 +107,61 @@ pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
     }
     signals.thread_block()?;
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    let notify_path = process::notify_socket(&paths.run);
     let _ = std::fs::remove_file(&notify_path);
     let notify = UnixDatagram::bind(&notify_path).with_context(|| format!("listen on {notify_path:?}"))?;
     notify.set_nonblocking(true)?;
 
-    // The agent first: if it must exit, it still needs its server.
-    let mut agent = Child::adopt(paths, "agent", agent_arguments(&args.node, &args.server));
-    let mut server = Child::adopt(paths, "server", server_arguments(&args.server));
+    let [mut agent, mut server] = adopt();
     let mut kept = FdStore::new();
-    let mut is_serving = server.running.is_some();
+    let mut is_serving = server.as_ref().is_none_or(|server| server.running.is_some());
     if is_serving {
-        say("server ready");
+        say(READY);
     }
     loop {
-        for role in process::ROLES {
+        for role in server.iter().chain(&agent).map(|child| child.role).chain([role]) {
             // It is retried soon, and there is no better place to report the error.
             let _ = rotate_log(&log_file(paths, role), MAX_LOG_BYTES);
         }
-        match server.start_if_due(paths, &notify_path, &FdStore::new()) {
-            Err(error) if is_serving => server.retry_later(&error),
-            started => started?,
+        if let Some(server) = &mut server {
+            match server.start_if_due(paths, &notify_path, &FdStore::new()) {
+                Err(error) if is_serving => server.retry_later(&error),
+                started => started?,
+            }
         }
-        if is_serving && let Err(error) = agent.start_if_due(paths, &notify_path, &kept) {
+        if let Some(agent) = agent.as_mut().filter(|_| is_serving)
+            && let Err(error) = agent.start_if_due(paths, &notify_path, &kept)
+        {
             agent.retry_later(&error);
         }
-        match wait(&signals, &notify, &[&server, &agent], &mut kept)? {
+        // An agent that waits for its server is not due.
+        let children: Vec<_> = server.iter().chain(agent.iter().filter(|_| is_serving)).collect();
+        match wait(&signals, &notify, &children, &mut kept)? {
             WakeReason::Terminate => break,
             WakeReason::Ready => {
                 is_serving = true;
-                say("server ready");
+                say(READY);
             }
             WakeReason::Other => {}
         }
-        if server.has_ended() && !is_serving {
-            say(&format!("failed {}", last_line(paths, "server")));
-            bail!("the server exited before it was ready");
+        if let Some(server) = &mut server
+            && server.has_ended()
+            && !is_serving
+        {
+            say(&format!("failed {}", last_line(paths, server.role)));
+            bail!("the {} exited before it was ready", server.role);
         }
-        agent.has_ended();
+        if let Some(agent) = &mut agent {
+            agent.has_ended();
+        }
     }
-    for child in [&mut agent, &mut server] {
+    for child in agent.iter_mut().chain(&mut server) {
         if let Some((process, _)) = child.running.take() {
             process.end(CHILD_STOP_TIMEOUT);
         }
         let _ = std::fs::remove_file(process::file(&paths.run, child.role));
     }
     let _ = std::fs::remove_file(&notify_path);
-    let _ = std::fs::remove_file(&pid_file);
+    let _ = std::fs::remove_file(process::file(&paths.run, role));
     Ok(())
 }
 

@@ -137,6 +137,15 @@ impl Process {
             .with_context(|| format!("write {path:?}"))
     }
 
+    /// Records the calling process as that of a role of `skiff up`, unless another has it.
+    pub fn record_current(run: &Path, role: &str) -> Result<()> {
+        let (path, current) = (file(run, role), Self::current().context("inspect this process")?);
+        if let Some(other) = Self::load(&path).filter(|other| *other != current) {
+            anyhow::bail!("another {role} is already running (process {})", other.pid());
+        }
+        current.save(&path)
+    }
+
     /// Loads the recorded process, if it is still alive.
     pub fn load(path: &Path) -> Option<Self> {
         // Records are not fsynced, so a power loss can tear one; its process is then gone. See also `check_records`.
@@ -166,9 +175,9 @@ fn is_exiting(stat: &str) -> bool {
 /// Waits until a file descriptor is readable; returns false on timeout.
 pub fn wait_readable(fd: &OwnedFd, timeout: Duration) -> bool {
     use std::os::fd::AsFd;
-    let deadline = Instant::now() + timeout;
+    let begin = Instant::now();
     loop {
-        let left = deadline.saturating_duration_since(Instant::now());
+        let left = timeout.saturating_sub(begin.elapsed());
         let mut fds = [PollFd::new(fd.as_fd(), PollFlags::POLLIN)];
         match nix::poll::poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX)) {
             Ok(0) if left.is_zero() => return false,
@@ -260,6 +269,17 @@ pub fn running(run: &Path, role: &str) -> impl Iterator<Item = Process> {
 
 /// The roles of skiff's processes.
 pub const ROLES: [&str; 3] = ["monitor", "server", "agent"];
+pub const SWITCH: &str = "switch";
+pub const SWITCH_MONITOR: &str = "switch-monitor";
+/// The further roles in a cluster with several nodes on this machine.
+pub const SWITCH_ROLES: [&str; 2] = [SWITCH_MONITOR, SWITCH];
+pub const ALL_ROLES: [&str; 5] = ["monitor", "server", "agent", SWITCH_MONITOR, SWITCH];
+
+/// Returns a process of `skiff up`. One that was just killed does not count, but it must have exited before its replacement can start.
+pub fn surviving(run: &Path, role: &str) -> Option<Process> {
+    Process::load(&file(run, role))
+        .filter(|process| !process.is_dying() || !process.wait(Duration::from_secs(30)))
+}
 
 /// Refuses a run directory with records of a newer release, whose processes would otherwise look stopped.
 pub fn check_records(run: &Path) -> Result<()> {

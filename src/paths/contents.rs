@@ -14,6 +14,7 @@ use super::run_dir;
 use crate::{
     cluster::FixedSettings,
     commands::{backup, reset, up},
+    local_nodes,
     monitor::process,
 };
 
@@ -23,6 +24,7 @@ pub const IN_DATA: &[&str] = &[
     "cluster.json",
     "forwarder",
     "kubeconfig",
+    local_nodes::LAYOUT_FILE,
     "logs",
     "member.json",
     "node.kubeconfig",
@@ -53,6 +55,12 @@ pub const IN_RUN: &[&str] = &[
     crate::local_server::FILE,
     "server.foreground.json",
     "server.json",
+    "switch.json",
+    "switch-monitor.json",
+    crate::monitor::SWITCH_NOTIFY_SOCKET,
+    local_nodes::STATE_FILE,
+    local_nodes::switch::DIR,
+    local_nodes::switch::SOCKET,
 ];
 
 /// Whether a directory has a file that only skiff makes. A common name counts only with skiff's content.
@@ -160,7 +168,8 @@ fn markers(name: &str) -> &'static [&'static str] {
 
 /// Whether skiff made all of the directory with one of its names.
 fn is_made(name: &str, path: &Path) -> bool {
-    name == "agent" || markers(name).iter().any(|marker| path.join(marker).exists())
+    ["agent", local_nodes::switch::DIR].contains(&name)
+        || markers(name).iter().any(|marker| path.join(marker).exists())
 }
 
 /// Whether a filesystem is mounted at `path`, which then can be neither moved nor removed.
@@ -175,7 +184,7 @@ fn is_made_in(parent: &str, name: &str) -> bool {
         "logs" => name
             .trim_end_matches(".1")
             .strip_suffix(".log")
-            .is_some_and(|role| process::ROLES.contains(&role)),
+            .is_some_and(|role| process::ALL_ROLES.contains(&role)),
         "scheduled-backups" => backup::is_scheduled_file(name),
         "snapshots" => {
             let revision = name.strip_prefix("auto-").and_then(|rest| rest.get(..20));

@@ -43,13 +43,23 @@ impl Paths {
         )?;
         let is_default = default.is_some_and(|default| is_same(&default, &data));
         let run = locator().find(&data, is_default, run.map(absolute).transpose()?);
-        let paths = Self { data, run };
-        ensure!(
-            paths.run.as_os_str().len() <= MAX_RUN_DIR_BYTES,
-            "the run directory {:?} is too long for Unix sockets: at most {MAX_RUN_DIR_BYTES} bytes, give a shorter --run-dir",
-            paths.run
-        );
+        let paths = Self::new(data, run);
+        paths.check_run_dir_length()?;
         Ok(paths)
+    }
+
+    /// Takes both directories as they are.
+    pub fn new(data: PathBuf, run: PathBuf) -> Self {
+        Self { data, run }
+    }
+
+    pub fn check_run_dir_length(&self) -> Result<()> {
+        ensure!(
+            self.run.as_os_str().len() <= MAX_RUN_DIR_BYTES,
+            "the run directory {:?} is too long for Unix sockets: at most {MAX_RUN_DIR_BYTES} bytes, give a shorter --run-dir",
+            self.run
+        );
+        Ok(())
     }
 
     /// Returns the directories of a named cluster, where these are the unnamed one's.

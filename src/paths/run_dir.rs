@@ -217,7 +217,9 @@ pub(super) fn has_owner(run: &Path) -> bool {
 }
 
 fn usage(run: &Path, data: &Path) -> Usage {
-    let running = process::ROLES.iter().flat_map(|role| process::running(run, role));
+    let running = process::ALL_ROLES
+        .iter()
+        .flat_map(|role| process::running(run, role));
     let running: Vec<_> = running.collect();
     match running.iter().find_map(|process| data_dir_of(*process)) {
         Some(found) if is_same(&found, data) => return Usage::Active,

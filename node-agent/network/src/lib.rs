@@ -15,6 +15,7 @@ mod announce;
 mod egress;
 mod features;
 mod hold;
+pub mod lan;
 mod link;
 mod log;
 mod netlink;

@@ -10,6 +10,7 @@ mod processes;
 mod prometheus;
 mod rates;
 mod sampler;
+mod share;
 mod snapshot;
 mod summary;
 

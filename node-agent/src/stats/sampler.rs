@@ -22,6 +22,7 @@ use super::{
     ledger::Ledger,
     processes::{self, Processes},
     rates::{MIN_WINDOW, Rates},
+    share::NodeShare,
     snapshot::{ContainerUsage, Counters, Limits, NodeUsage, PodUsage, Snapshot, Usage},
 };
 
@@ -29,6 +30,7 @@ use super::{
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
     rates: Rates,
+    share: NodeShare,
     /// By pod UID.
     ledgers: HashMap<String, PodLedger>,
 }
@@ -62,14 +64,6 @@ impl Sampler {
 
     fn sample(&mut self, node_name: &str, config: &Config, workers: &[PodWorker]) -> io::Result<Snapshot> {
         let time = Timestamp::now();
-        let mut usage = host::usage()?;
-        self.rate(String::new(), &mut usage, Instant::now());
-        let node = NodeUsage {
-            name: node_name.to_owned(),
-            cores: config.capacity.cpu_milli.unsigned_abs() / 1000,
-            usage,
-            interfaces: host::own_interfaces(),
-        };
         let processes = LazyCell::new(|| (Instant::now(), Processes::read()));
         let mut before = std::mem::take(&mut self.ledgers);
         let mut pods = Vec::new();
@@ -79,6 +73,17 @@ impl Sampler {
             pods.extend(self.pod(config, shared, &mut ledger, &|| &*processes));
             self.ledgers.insert(uid, ledger);
         }
+        let mut usage = host::usage()?;
+        if crate::lan::is_entered() {
+            usage.counters = self.share.measure(&pods);
+        }
+        self.rate(String::new(), &mut usage, Instant::now());
+        let node = NodeUsage {
+            name: node_name.to_owned(),
+            cores: config.capacity.cpu_milli.unsigned_abs() / 1000,
+            usage,
+            interfaces: host::own_interfaces(),
+        };
         Ok(Snapshot { time, node, pods })
     }
 

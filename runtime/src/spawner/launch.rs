@@ -32,8 +32,13 @@ use crate::{
 
 const OWN_BINARY: &str = "/proc/self/exe";
 
-/// The namespaces that the spawner joins. The first grants the right to join the second.
-const NAMESPACES: [&str; 2] = ["/proc/self/ns/user", "/proc/self/ns/mnt"];
+/// The namespaces that the spawner joins. The first grants the right to join the others.
+const NAMESPACES: [&str; 4] = [
+    "/proc/self/ns/user",
+    "/proc/self/ns/mnt",
+    "/proc/self/ns/net",
+    "/proc/self/ns/uts",
+];
 
 /// Whether `main` calls [`serve_if_launched`]. Otherwise a launch would run the whole program a second time.
 static CAN_LAUNCH: AtomicBool = AtomicBool::new(false);
@@ -117,8 +122,8 @@ impl Spawner {
 }
 
 impl Launched {
-    /// Moves the spawner into the caller's user and mount namespaces, and waits until it is there. The spawner keeps the
-    /// descriptors in `hold` (at most 14; a lock, for example) open until it exits; supervisors do not.
+    /// Moves the spawner into the caller's user, mount, network and UTS namespaces, and waits until it is there. The spawner keeps the
+    /// descriptors in `hold` (at most 12; a lock, for example) open until it exits; supervisors do not.
     ///
     /// # Errors
     /// If the spawner has exited or cannot join.

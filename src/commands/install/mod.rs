@@ -311,7 +311,14 @@ fn prepare_server(paths: &Paths, server: &ServerArgs, args: &InstallArgs) -> Res
     match &args.join {
         Some(url) if !paths.ca_key().exists() => {
             let address = SocketAddr::new(server::advertised(server, Some(url), None)?, server.port);
-            members::join(paths, server, url, &args.token.read()?, address)?;
+            members::join(
+                paths,
+                server,
+                url,
+                &args.token.read()?,
+                crate::cluster::host_name()?,
+                address,
+            )?;
         }
         Some(url) if !Identity::load(&paths.data)?.is_some_and(|known| known.joined) => {
             let token = args.token.read()?;

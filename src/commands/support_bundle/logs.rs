@@ -14,7 +14,8 @@ use regex::Regex;
 use super::{Bundle, MAX_FILE_BYTES, redact};
 use crate::{
     commands::install::{systemd, units},
-    monitor::process::ROLES,
+    local_nodes::Node,
+    monitor::process::ALL_ROLES,
     paths::Paths,
 };
 
@@ -25,15 +26,22 @@ const ALLOWED: &str = r"^(?:[0-9T:.-]+Z +(?:INFO|WARN|ERROR) (?:.*: )?(?:skiff|r
 const LAST_WORDS: &str =
     r" hook failed|webhook failed and is ignored|or decoded|can't be decoded| \([45][0-9]{2}\):|ApiError:";
 
-pub(super) fn collect(paths: &Paths, bundle: &mut Bundle) {
-    for name in ROLES
+fn collect_files(paths: &Paths, folder: &str, bundle: &mut Bundle) {
+    for name in ALL_ROLES
         .iter()
         .flat_map(|role| [format!("{role}.log"), format!("{role}.log.1")])
     {
         let path = paths.logs().join(&name);
         if path.is_file() {
-            bundle.add(&format!("logs/{name}"), tail(&path));
+            bundle.add(&format!("{folder}/{name}"), tail(&path));
         }
+    }
+}
+
+pub(super) fn collect(paths: &Paths, bundle: &mut Bundle) {
+    collect_files(paths, "logs", bundle);
+    for node in Node::others(paths) {
+        collect_files(&node.paths, &format!("logs/{}", node.id), bundle);
     }
     for unit in systemd::installed(paths)
         .into_iter()

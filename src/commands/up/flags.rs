@@ -143,7 +143,7 @@ impl Flags {
 
     /// Records the flags for the next start, unless `start` fails. It does so first, because the cluster comes up even if this command
     /// is interrupted.
-    pub fn remember(&self, paths: &Paths, start: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub fn remember<T>(&self, paths: &Paths, start: impl FnOnce() -> Result<T>) -> Result<T> {
         self.next.save(&paths.data);
         start().inspect_err(|_| {
             let options = self.last_options.clone();

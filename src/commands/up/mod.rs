@@ -4,9 +4,7 @@ mod flags;
 mod slot;
 
 use std::{
-    io::{BufRead, BufReader},
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    process::{Command, Stdio},
     time::{Duration, Instant, SystemTime},
 };
 
@@ -19,7 +17,7 @@ use crate::{
     cluster,
     commands::{check, server, status},
     config::Invocation,
-    manifests,
+    local_nodes, manifests,
     monitor::{
         self,
         process::{self, Process},
@@ -31,13 +29,10 @@ use crate::{
 /// Starts any process that is not running yet, waits until the node is ready, and prints the next steps.
 pub fn run(paths: &Paths, args: &UpArgs, invocation: &Invocation, forget_flags: bool) -> Result<()> {
     let begin = Instant::now();
-    // A process that was just killed does not count as running, but it must have exited before its replacement can start.
-    let running = |role| {
-        Process::load(&process::file(&paths.run, role))
-            .filter(|process| !process.is_dying() || !process.wait(Duration::from_secs(30)))
-    };
-    let [monitor, server, agent] = process::ROLES.map(running);
-    let is_running = monitor.or(server).or(agent).is_some();
+    let [monitor, server, agent] = process::ROLES.map(|role| process::surviving(&paths.run, role));
+    let layout = local_nodes::Layout::resolve(paths, args.size)?;
+    let has_running_nodes = local_nodes::is_running(paths);
+    let is_running = has_running_nodes || monitor.or(server).or(agent).is_some();
     ensure!(
         !(is_running && forget_flags),
         "skiff is already running: run `{} down` before --forget-flags",
@@ -46,9 +41,12 @@ pub fn run(paths: &Paths, args: &UpArgs, invocation: &Invocation, forget_flags: 
     let flags = Flags::resolve(paths, args, invocation, is_running, forget_flags)?;
     let args = &flags.args;
     // All checks precede the first write: a refused first start must not fix the cluster's settings.
+    if layout.is_some() {
+        local_nodes::options::check(args)?;
+    }
     check_start(paths, args)?;
     let node = cluster::node_name(args.node.node_name.as_deref(), paths)?;
-    if monitor.is_none() && server.is_none() {
+    if monitor.is_none() && server.is_none() && !has_running_nodes {
         ports_are_free(args)?;
         skiff_node_agent::check_overlay(&paths.data.join("agent"))?;
     }
@@ -62,69 +60,18 @@ pub fn run(paths: &Paths, args: &UpArgs, invocation: &Invocation, forget_flags: 
         args
     };
     let timeout = Duration::from_secs(args.timeout);
-    // If the monitor was killed, its options are recovered from the server and the agent that it left.
-    let known = match (monitor, server, agent) {
-        (Some(monitor), ..) => Some(monitor.options("monitor")),
-        (None, Some(server), Some(agent)) => Some(monitor::combined_arguments(
-            server.options("server"),
-            agent.options("agent"),
-        )),
-        _ => None,
+    let started = if let Some(layout) = layout {
+        let start = || local_nodes::start::up(paths, layout, &fixed, monitor::arguments(args), timeout);
+        let count = match local_nodes::running_options(paths)? {
+            Some(running) => check_options_apply(paths, &running, args).and_then(|()| start())?,
+            None => flags.remember(paths, start)?,
+        };
+        format!("{count} nodes")
+    } else {
+        start_single(paths, args, &flags, &node, [monitor, server, agent], begin)?;
+        format!("node {node}")
     };
-    if let Some(known) = &known {
-        check_options_apply(paths, known, args)?;
-    }
-    if let Some(dir) = args.node.volume_dir.as_ref().filter(|_| known.is_none()) {
-        // The agent does this too, but its failure would only show in its log.
-        crate::commands::volume::store(paths).use_dir(dir)?;
-    }
-    let options = known.unwrap_or_else(|| monitor::arguments(args));
-    if !is_running {
-        outwait_last_heartbeat(paths);
-    }
-    let begun = SystemTime::now();
-    match monitor {
-        Some(monitor) if monitor.is_outdated() => {
-            replace(paths, monitor, &options)?;
-            say!("restarted the server and agent with this binary; pods keep running");
-        }
-        Some(monitor) => {
-            say!("skiff is already running (process {})", monitor.pid());
-            if !monitor.has_our_program()
-                && let Some(program) = monitor.program()
-            {
-                say!(
-                    "It runs a different binary, {}: to switch, copy this binary to that path, or run `{} down` first",
-                    program.display(),
-                    paths.command()
-                );
-            }
-        }
-        None => {
-            if server.is_none() {
-                monitor::prepare(paths, args, &node)?;
-            }
-            match server.and(agent) {
-                Some(_) => start_monitor(paths, &options)?,
-                None => flags.remember(paths, || start_monitor(paths, &options))?,
-            }
-            say!("API server ready after {:.2} s", begin.elapsed().as_secs_f64());
-        }
-    }
-    let goes_on = agent.is_some_and(Process::is_alive);
-    let since = (!goes_on).then_some(begun);
-    let waited = server::runtime()?.block_on(async {
-        status::wait_for_node(crate::kubeconfig::client(paths).await?, &node, since, timeout).await
-    });
-    if let Err(error) = waited {
-        bail!(
-            "node {node} is not ready: {}\nEnd of the agent's log: {}\nLogs: {}",
-            crate::output::error_chain(&error),
-            monitor::last_line(paths, "agent"),
-            paths.logs().display()
-        );
-    }
-    say!("node {node} ready after {:.2} s", begin.elapsed().as_secs_f64());
+    say!("{started} ready after {:.2} s", begin.elapsed().as_secs_f64());
     if args.server.manifests.is_some() {
         report_manifests(paths, timeout);
     }
@@ -150,9 +97,94 @@ pub fn run(paths: &Paths, args: &UpArgs, invocation: &Invocation, forget_flags: 
     Ok(())
 }
 
+/// Starts a cluster of one node, of which these processes run already, and waits until it is ready.
+fn start_single(
+    paths: &Paths,
+    args: &UpArgs,
+    flags: &Flags,
+    node: &str,
+    [monitor, server, agent]: [Option<Process>; 3],
+    begin: Instant,
+) -> Result<()> {
+    // If the monitor was killed, its options are recovered from the server and the agent that it left.
+    let known = match (monitor, server, agent) {
+        (Some(monitor), ..) => Some(monitor.options("monitor")),
+        (None, Some(server), Some(agent)) => Some(monitor::combined_arguments(
+            server.options("server"),
+            agent.options("agent"),
+        )),
+        _ => None,
+    };
+    if let Some(known) = &known {
+        check_options_apply(paths, known, args)?;
+    }
+    if let Some(dir) = args.node.volume_dir.as_ref().filter(|_| known.is_none()) {
+        // The agent does this too, but its failure would only show in its log.
+        crate::commands::volume::store(paths).use_dir(dir)?;
+    }
+    let options = known.unwrap_or_else(|| monitor::arguments(args));
+    if monitor.or(server).or(agent).is_none() {
+        outwait_last_heartbeat(paths);
+    }
+    let begun = SystemTime::now();
+    match monitor {
+        Some(monitor) if monitor.is_outdated() => {
+            replace(paths, monitor, &options)?;
+            say!("restarted the server and agent with this binary; pods keep running");
+        }
+        Some(monitor) => {
+            say!("skiff is already running (process {})", monitor.pid());
+            if !monitor.has_our_program()
+                && let Some(program) = monitor.program()
+            {
+                say!(
+                    "It runs a different binary, {}: to switch, copy this binary to that path, or run `{} down` first",
+                    program.display(),
+                    paths.command()
+                );
+            }
+        }
+        None => {
+            if server.is_none() {
+                monitor::prepare(paths, args, node)?;
+            }
+            match server.and(agent) {
+                Some(_) => start_monitor(paths, &options)?,
+                None => flags.remember(paths, || start_monitor(paths, &options))?,
+            }
+            say!("API server ready after {:.2} s", begin.elapsed().as_secs_f64());
+        }
+    }
+    let goes_on = agent.is_some_and(Process::is_alive);
+    let since = (!goes_on).then_some(begun);
+    wait_for_node(paths, paths, node, since, Duration::from_secs(args.timeout))
+}
+
+/// Waits until the node with the directories `own` is ready, as [`status::wait_for_node`] does. The error quotes its log.
+pub fn wait_for_node(
+    cluster: &Paths,
+    own: &Paths,
+    node: &str,
+    since: Option<SystemTime>,
+    timeout: Duration,
+) -> Result<()> {
+    let waited = server::local_runtime()?.block_on(async {
+        status::wait_for_node(crate::kubeconfig::client(cluster).await?, node, since, timeout).await
+    });
+    if let Err(error) = waited {
+        bail!(
+            "node {node} is not ready: {}\nEnd of the agent's log: {}\nLogs: {}",
+            crate::output::error_chain(&error),
+            monitor::last_line(own, "agent"),
+            own.logs().display()
+        );
+    }
+    Ok(())
+}
+
 /// Waits for the next second if the previous agent was still logging in this one. API timestamps have whole seconds, so its last
 /// heartbeat would pass for the new agent's.
-fn outwait_last_heartbeat(paths: &Paths) {
+pub fn outwait_last_heartbeat(paths: &Paths) {
     let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let logged = monitor::log_file(paths, "agent")
         .metadata()
@@ -323,44 +355,13 @@ fn replace(paths: &Paths, monitor: Process, options: &[String]) -> Result<()> {
 
 /// Starts the monitor in a new session and waits until the server is ready.
 fn start_monitor(paths: &Paths, options: &[String]) -> Result<()> {
-    let log_path = monitor::log_file(paths, "monitor");
-    let log = std::fs::OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(&log_path)
-        .with_context(|| format!("open {log_path:?}"))?;
-    let mut child = Command::new(process::own_program())
-        .args([
-            "--data-dir".as_ref(),
-            paths.data.as_os_str(),
-            "--run-dir".as_ref(),
-            paths.run.as_os_str(),
-        ])
-        .arg("monitor")
-        // The options include those of the configuration file. Server and agent inherit this.
-        .env(crate::config::VARIABLE, "/dev/null")
-        .args(options)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(log)
-        .current_dir("/")
-        .spawn()
-        .context("start the monitor")?;
-    let output = child.stdout.take().context("read the monitor's output")?;
-    for line in BufReader::new(output).lines() {
-        let line = line?;
-        if line == "server ready" {
-            return Ok(());
-        }
-        if let Some(reason) = line.strip_prefix("failed ") {
-            bail!("the server did not start: {reason}");
-        }
-    }
-    bail!("the monitor exited: {}", monitor::last_line(paths, "monitor"))
+    monitor::launch::Launch::node(paths, options)?.wait(None)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
     fn options(list: &[&str]) -> Vec<String> {

@@ -39,6 +39,7 @@ pub fn run(base: &Paths, args: &WithArgs, invocation: &Invocation) -> Result<i32
     let mut keeper = Command::new(process::own_program());
     keeper
         .args(["keep", "--", &format!("--timeout={}", args.up.timeout)])
+        .args(args.up.size.arguments())
         .args(up::given_options(&args.up, invocation))
         .env(config::VARIABLE, "/dev/null")
         .stdin(Stdio::piped())

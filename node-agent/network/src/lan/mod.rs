@@ -1,0 +1,116 @@
+//! A network of hosts on one machine, each a network namespace.
+//!
+//! It is a [`PodNetwork`] whose pods are the hosts, and whose node namespace is their router. It changes nothing in the machine's own
+//! namespace, even for root.
+
+mod loopback;
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr},
+    os::fd::{AsFd as _, OwnedFd},
+    sync::Arc,
+};
+
+use skiff_netns_proxy::netns::Namespace;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    Config, Error, PodNetwork,
+    nftables::{self, Chain, Family, Hook, Rule, Table},
+    pod,
+};
+
+const PARTITION_TABLE: &str = "skiff-partition";
+
+/// The router between the hosts, with their egress. Needs a running tokio runtime.
+pub struct Lan(Arc<PodNetwork>);
+
+impl Lan {
+    /// Creates the router. Hosts have addresses of `config.pod_cidr`; the two other ranges never leave the machine.
+    ///
+    /// # Errors
+    /// As [`PodNetwork::start`].
+    pub async fn start(config: Config) -> Result<Self, Error> {
+        PodNetwork::start(config).await.map(Self)
+    }
+
+    /// Returns the router's namespace, from which every host is reachable despite partitions.
+    pub fn router(&self) -> Arc<Namespace> {
+        self.0.node()
+    }
+
+    /// Returns the machine's own namespace.
+    pub fn machine(&self) -> Arc<Namespace> {
+        self.0.host()
+    }
+
+    /// Connects a host at `address`: a new namespace, or an `existing` one, whose link to an earlier router is replaced.
+    ///
+    /// # Errors
+    /// The kernel refused a request. Calling it again is harmless.
+    pub async fn connect(
+        &self,
+        address: Ipv4Addr,
+        existing: Option<OwnedFd>,
+    ) -> Result<Arc<Namespace>, Error> {
+        let network = &self.0;
+        let create = || Namespace::create("host")?.as_fd().try_clone_to_owned();
+        let netns = existing
+            .map_or_else(create, Ok)
+            .map_err(|source| Error::new("create a network namespace", source))?;
+        let host = network.builders.namespace(&address.to_string(), netns);
+        let (address, wire) = (network.config.pod_cidr.pair(address), network.peer_network.wire());
+        pod::connect(&network.node, network.node_address, &host, address, wire).await?;
+        Ok(host)
+    }
+
+    /// Removes a host's link. Idempotent.
+    ///
+    /// # Errors
+    /// The kernel refused the request.
+    pub async fn disconnect(&self, address: Ipv4Addr) -> Result<(), Error> {
+        Ok(pod::disconnect(&self.0.node, address).await?)
+    }
+
+    /// Passes TCP connections to unused ports of a host's IPv4 loopback on to the machine's, until the result is dropped.
+    /// `own_ports` are never passed on.
+    ///
+    /// # Errors
+    /// The kernel lacks `nft_socket` or `nft_tproxy`.
+    pub async fn share_loopback(
+        &self,
+        host: &Namespace,
+        own_ports: Vec<u16>,
+    ) -> Result<AbortOnDropHandle<()>, Error> {
+        loopback::start(host, self.machine(), own_ports).await
+    }
+
+    /// Replaces the pairs of source and destination whose packets are dropped, including those of established connections.
+    ///
+    /// # Errors
+    /// The kernel refused the rules, and the previous ones stay.
+    pub async fn block(&self, pairs: &[(Ipv4Addr, Ipv4Addr)]) -> Result<(), Error> {
+        let rules = pairs
+            .iter()
+            .map(|&(from, to)| Rule::new().from(IpAddr::V4(from)).to(IpAddr::V4(to)).drop());
+        install(
+            &self.0.node,
+            PARTITION_TABLE,
+            Chain::at(Hook::Forward, "forward", rules.collect()),
+        )
+        .await
+    }
+}
+
+/// Replaces a table that has one chain.
+async fn install(namespace: &Namespace, name: &'static str, chain: Chain) -> Result<(), Error> {
+    let table = Table {
+        name,
+        family: Family::V4,
+        sets: Vec::new(),
+        chains: vec![chain],
+    };
+    let replaced: io::Result<_> = namespace.run(move || nftables::replace(&[table])).await;
+    Ok(replaced.map_err(|source| Error::new("enter a namespace", source))??)
+}

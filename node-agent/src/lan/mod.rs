@@ -1,0 +1,37 @@
+//! The network of a cluster whose nodes share one machine. Its process, the switch, owns one user namespace and a network namespace for
+//! each node. `switch` has the main path.
+//!
+//! ```text
+//! a command: edits the Topology, connects to the socket ──► switch: loads the Topology, and applies it
+//! a server or agent: connects to the socket             ◄── Report
+//!                    enters the namespaces in it
+//! ```
+
+mod api;
+mod client;
+mod ports;
+mod switch;
+mod topology;
+
+use std::{collections::BTreeMap, os::fd::RawFd};
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::client::is_entered;
+pub use self::{
+    client::{Attachment, SwitchError, sync},
+    switch::{SwitchConfig, run},
+    topology::{Host, Topology, address},
+};
+
+/// The switch's only message, as JSON. The error is a text for the user.
+type Answer = Result<Report, String>;
+
+/// The state of the switch.
+#[derive(Serialize, Deserialize)]
+pub struct Report {
+    /// The switch's descriptor of each node's network namespace, and its inode.
+    namespaces: BTreeMap<u8, (RawFd, u64)>,
+    /// Ports and features that are unavailable, as texts for the user.
+    pub warnings: Vec<String>,
+}

@@ -1,0 +1,86 @@
+//! Flags and commands for several nodes on one machine.
+
+use clap::{Args, Subcommand};
+
+use super::FormatArgs;
+use crate::local_nodes::{MAX_NODES, NodeId};
+
+#[derive(Args, Clone, Copy)]
+pub struct SizeArgs {
+    /// Number of nodes of a new cluster, all on this machine; see `skiff node` [default: that of --servers]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_NODES)))]
+    pub nodes: Option<u8>,
+    /// How many of these nodes also run a server [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
+    pub servers: Option<u8>,
+}
+
+impl SizeArgs {
+    /// Returns the flags again, for a child process.
+    pub fn arguments(self) -> impl Iterator<Item = String> {
+        let nodes = self.nodes.map(|count| format!("--nodes={count}"));
+        nodes
+            .into_iter()
+            .chain(self.servers.map(|count| format!("--servers={count}")))
+    }
+}
+
+#[derive(Args)]
+pub struct NodeList {
+    /// Names or numbers, such as node-2 or 2
+    #[arg(required = true, value_name = "NODE")]
+    pub nodes: Vec<NodeId>,
+}
+
+#[derive(Subcommand)]
+pub enum NodeAction {
+    /// List the nodes with their addresses and states, without asking the API
+    #[command(alias = "ls")]
+    List(FormatArgs),
+    /// Create a node and wait until it is ready
+    Add {
+        /// Also run a server on it
+        #[arg(long)]
+        server: bool,
+        /// Seconds to wait for the node to be ready
+        #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+        timeout: u64,
+    },
+    /// Start stopped or killed nodes and wait until they are ready
+    Start {
+        #[command(flatten)]
+        list: NodeList,
+        /// Seconds to wait for the nodes to be ready
+        #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+        timeout: u64,
+    },
+    /// Shut nodes down: they become NotReady, and their pods get their grace periods
+    Stop {
+        #[command(flatten)]
+        list: NodeList,
+        /// Seconds after which the remaining pods are killed
+        #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+        timeout: u64,
+    },
+    /// Disconnect nodes and kill their processes, without notice to the cluster
+    Kill(NodeList),
+    /// Drop all packets between these nodes and the others
+    Partition(NodeList),
+    /// End all partitions
+    Heal,
+    /// Shut a node down, take it out of the cluster and delete its data
+    #[command(alias = "rm")]
+    Remove {
+        /// Its name or number
+        node: NodeId,
+        /// Delete its persistent volumes without asking
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Remove the pods of the stopped node with these directories
+    #[command(hide = true)]
+    Clean,
+    /// Supervise the switch
+    #[command(hide = true)]
+    SwitchMonitor,
+}

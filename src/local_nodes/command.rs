@@ -1,0 +1,214 @@
+//! `skiff node`, and the choice of a node for other commands.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use serde::Serialize;
+use skiff_node_agent::lan;
+
+use super::{Layout, Node, NodeId, options, remove, start, state::State, stop, switch};
+use crate::{
+    cli::{FormatArgs, NodeAction, UpArgs},
+    monitor,
+    output::{aligned, say},
+    paths::Paths,
+};
+
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
+    let seconds = |count: &u64| Duration::from_secs(*count);
+    match action {
+        NodeAction::List(format) => list(cluster, format),
+        NodeAction::Add { server, timeout } => change(cluster, |mut layout, state| {
+            require_quorum(cluster, &layout, &state)?;
+            let id = layout.add(cluster, *server)?;
+            layout.save(cluster)?;
+            start_nodes(cluster, &layout, state, &[id], seconds(timeout))
+        }),
+        NodeAction::Start { list, timeout } => change(cluster, |layout, state| {
+            start_nodes(cluster, &layout, state, &list.nodes, seconds(timeout))
+        }),
+        NodeAction::Stop { list, timeout } => change(cluster, |layout, mut state| {
+            let nodes = layout.select(cluster, &list.nodes)?;
+            stop::shut_down(cluster, &mut state, &nodes, seconds(timeout)).map(|()| report(&nodes, "stopped"))
+        }),
+        NodeAction::Kill(list) => change(cluster, |layout, mut state| {
+            let nodes = layout.select(cluster, &list.nodes)?;
+            stop::kill(cluster, &mut state, &nodes).map(|()| report(&nodes, "killed"))
+        }),
+        NodeAction::Partition(list) => change(cluster, |layout, state| {
+            partition(cluster, state, &layout.select(cluster, &list.nodes)?)
+        }),
+        NodeAction::Heal => change(cluster, |_, mut state| {
+            state
+                .topology
+                .hosts
+                .values_mut()
+                .for_each(|host| host.partition = 0);
+            state
+                .apply(cluster)
+                .map(|()| say!("all running nodes reach each other"))
+        }),
+        NodeAction::Remove { node, yes } => change(cluster, |layout, state| {
+            require_quorum(cluster, &layout, &state)?;
+            remove::run(cluster, layout, state, *node, *yes)
+        }),
+        NodeAction::Clean => stop::clean(cluster),
+        NodeAction::SwitchMonitor => monitor::run_for_switch(cluster),
+    }
+}
+
+/// Runs `work` on a running cluster, while no other command changes it.
+fn change(cluster: &Paths, work: impl FnOnce(Layout, State) -> Result<()>) -> Result<()> {
+    // Before the lock, which creates a directory.
+    Layout::load(cluster)?;
+    let _lock = super::lock(cluster)?;
+    let state = State::load(cluster)?
+        .with_context(|| format!("the cluster is down: start it with `{} up`", cluster.command()))?;
+    switch::ensure(cluster, SWITCH_TIMEOUT)?;
+    work(Layout::load(cluster)?, state)
+}
+
+fn require_quorum(cluster: &Paths, layout: &Layout, state: &State) -> Result<()> {
+    ensure!(
+        start::has_quorum(cluster, layout, state),
+        "too many servers are stopped or cut off: run `{} up` first",
+        cluster.command()
+    );
+    Ok(())
+}
+
+fn report(nodes: &[Node], state: &str) {
+    nodes.iter().for_each(|node| say!("{} {state}", node.id));
+}
+
+fn start_nodes(
+    cluster: &Paths,
+    layout: &Layout,
+    state: State,
+    ids: &[NodeId],
+    timeout: Duration,
+) -> Result<()> {
+    let nodes = layout.select(cluster, ids)?;
+    let is_ready = start::start(cluster, layout, state, &nodes, timeout)?;
+    report(&nodes, if is_ready { "ready" } else { "started" });
+    Ok(())
+}
+
+fn partition(cluster: &Paths, mut state: State, nodes: &[Node]) -> Result<()> {
+    let hosts = &mut state.topology.hosts;
+    let new = hosts.values().map(|host| host.partition).max().unwrap_or(0) + 1;
+    for Node { id, .. } in nodes {
+        hosts
+            .get_mut(&id.0)
+            .with_context(|| format!("{id} is stopped"))?
+            .partition = new;
+    }
+    ensure!(
+        nodes.len() < hosts.len(),
+        "these are all running nodes: name only those on one side"
+    );
+    state.apply(cluster)?;
+    report(nodes, &format!("is in partition {new}"));
+    Ok(())
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeStatus {
+    name: String,
+    server: bool,
+    address: Ipv4Addr,
+    state: &'static str,
+    /// `None` unless it was cut off.
+    partition: Option<u32>,
+    data_dir: PathBuf,
+}
+
+fn statuses(cluster: &Paths) -> Result<Vec<NodeStatus>> {
+    let layout = Layout::load(cluster)?;
+    let topology = State::load(cluster)?.unwrap_or_default().topology;
+    let all = layout.members.iter().map(|(id, member)| {
+        let (node, host) = (Node::new(cluster, *id), topology.hosts.get(&id.0));
+        NodeStatus {
+            name: id.to_string(),
+            server: member.is_server,
+            address: layout.address(*id),
+            state: match host {
+                _ if member.is_leaving => "removing",
+                Some(_) if node.is_running() => "running",
+                _ => "stopped",
+            },
+            partition: host
+                .map(|host| host.partition)
+                .filter(|partition| *partition != 0),
+            data_dir: node.paths.data,
+        }
+    });
+    Ok(all.collect())
+}
+
+fn list(cluster: &Paths, format: &FormatArgs) -> Result<()> {
+    let nodes = statuses(cluster)?;
+    if format.output.is_some() {
+        say!("{}", serde_json::to_string_pretty(&nodes)?);
+        return Ok(());
+    }
+    let mut rows = vec![["NAME", "ROLE", "ADDRESS", "STATE", "PARTITION"].map(str::to_owned)];
+    rows.extend(nodes.into_iter().map(|node| {
+        [
+            node.name,
+            if node.server { "server" } else { "worker" }.into(),
+            node.address.to_string(),
+            node.state.into(),
+            node.partition
+                .map_or("-".into(), |partition| partition.to_string()),
+        ]
+    }));
+    say!("{}", aligned(&rows).join("\n"));
+    Ok(())
+}
+
+/// Prints the nodes and the switch's part of `skiff status`.
+pub fn print_status(cluster: &Paths) -> Result<()> {
+    if let Some(state) = State::load(cluster)? {
+        let ingress = options::ingress(&UpArgs::of(&state.options)?);
+        let at = |port| SocketAddr::new(ingress.address.unwrap_or(Ipv4Addr::LOCALHOST.into()), port);
+        if let Some((http, https)) = ingress.http_port.zip(ingress.https_port) {
+            say!(
+                "         Ingresses from this machine: http://{}, https://{}",
+                at(http),
+                at(https)
+            );
+        }
+        let report = lan::sync(&cluster.run.join(switch::SOCKET));
+        let warnings = report.map_or_else(
+            |error| vec![skiff_error_chain::chain(&error)],
+            |report| report.warnings,
+        );
+        warnings.iter().for_each(|warning| say!("         {warning}"));
+    }
+    list(cluster, &FormatArgs { output: None })
+}
+
+/// Returns the directories of the named node, or the cluster's.
+pub fn paths_of(cluster: &Paths, id: Option<NodeId>) -> Result<Paths> {
+    match id {
+        Some(id) => Ok(Layout::load(cluster)?.select(cluster, &[id])?.remove(0).paths),
+        None => Ok(cluster.clone()),
+    }
+}
+
+/// Returns the first node that has an agent and is not cut off; `None` in a cluster of one node.
+pub fn serving_node(cluster: &Paths) -> Result<Option<NodeId>> {
+    let serving = State::load(cluster)?.unwrap_or_default().topology.serving();
+    Ok(serving
+        .into_iter()
+        .map(NodeId)
+        .find(|id| Node::new(cluster, *id).process("agent").is_some()))
+}

@@ -1,0 +1,107 @@
+//! Divides the flags of `skiff up` between the switch and the nodes.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use anyhow::{Result, ensure};
+use skiff_node_agent::IngressConfig;
+
+use super::{Layout, NodeId};
+use crate::{
+    cli::{Egress, UpArgs},
+    monitor,
+};
+
+/// Refuses the flags that cannot apply to several nodes on one machine.
+pub fn check(UpArgs { server, node, .. }: &UpArgs) -> Result<()> {
+    for (flag, is_given) in [
+        ("--node-name", node.node_name.is_some()),
+        ("--node-ip", node.node_ip.is_some()),
+        ("--kubelet-address", node.kubelet.config().address.is_some()),
+        ("--egress masquerade", node.egress == Egress::Masquerade),
+        ("--advertise", server.advertise.is_some()),
+        ("--virtual-ip", server.virtual_ip.is_some()),
+        ("--load-balancer-pool", server.load_balancer_pool.is_some()),
+    ] {
+        ensure!(
+            !is_given,
+            "{flag} does not work with several nodes on one machine, which get their names and addresses in a private network"
+        );
+    }
+    if server.cluster_cidr.is_some_and(|range| range.v6.is_some()) {
+        eprintln!(
+            "skiff: warning: several nodes on one machine have only IPv4 addresses, so IPv6 stays within the cluster"
+        );
+    }
+    Ok(())
+}
+
+/// Returns the machine's addresses of the API. The kubeconfig always names 127.0.0.1.
+pub(super) fn api_addresses(UpArgs { server, node, .. }: &UpArgs) -> Vec<SocketAddr> {
+    let covers_loopback = server.listen.is_unspecified() || server.listen == Ipv4Addr::LOCALHOST;
+    let loopback = [
+        (!covers_loopback).then_some(server.port),
+        node.forwarder_port.filter(|port| *port != 0),
+    ];
+    let loopback = loopback
+        .into_iter()
+        .flatten()
+        .map(|port| (Ipv4Addr::LOCALHOST, port).into());
+    loopback.chain([(server.listen, server.port).into()]).collect()
+}
+
+/// Returns the Ingress settings with the machine's default ports. Nodes use the same, so that redirects lead there.
+pub(super) fn ingress(args: &UpArgs) -> IngressConfig {
+    let lowest = std::fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
+    let lowest = lowest
+        .ok()
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or(1024);
+    let permitted = |port: u16| match nix::unistd::getuid().is_root() || port >= lowest {
+        true => port,
+        false => 8000 + port,
+    };
+    let mut config = args.node.ingress.config();
+    config.http_port.get_or_insert(permitted(80));
+    config.https_port.get_or_insert(permitted(443));
+    config
+}
+
+/// Returns the options of a node's monitor.
+pub(super) fn of_node(cluster: &UpArgs, layout: &Layout, id: NodeId) -> Vec<String> {
+    let mut args = cluster.clone();
+    let UpArgs { server, node, .. } = &mut args;
+    let address = Some(layout.address(id).into());
+    let listen = std::mem::replace(&mut server.listen, Ipv4Addr::UNSPECIFIED.into());
+    server
+        .tls_san
+        .extend((!listen.is_unspecified()).then(|| listen.to_string()));
+    (server.advertise, node.node_ip) = (address, address);
+    node.node_name = Some(id.to_string());
+    node.node_port_address.clear();
+    node.egress = Egress::Auto;
+    node.ingress.listen_everywhere(&ingress(cluster));
+    if let Some(dir) = &mut node.volume_dir {
+        dir.push(id.to_string());
+    }
+    if !layout.members[&id].is_server {
+        // So the kubeconfig also works under `skiff exec` on this node.
+        node.forwarder_port = Some(server.port);
+    }
+    if id != NodeId::FIRST {
+        server.manifests = None;
+        if let Some(dir) = &mut server.backups.backup_dir {
+            dir.push(id.to_string());
+        }
+        if let Some(log) = server
+            .audit_log_path
+            .as_mut()
+            .filter(|log| log.as_os_str() != "-")
+        {
+            log.as_mut_os_string().push(format!(".{id}"));
+        }
+    }
+    let mut options = monitor::arguments(&args);
+    // The usual port is free in a node, and a random one could hide one of the machine's loopback.
+    options.retain(|option| option != "--kubelet-port=0");
+    options
+}

@@ -1,0 +1,151 @@
+//! Deletes nodes with their data: one by `skiff node remove`, or all by `skiff down --purge`.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use k8s_openapi::api::core::v1 as core;
+use kube::{Api, api::DeleteParams};
+
+use super::{DIR, Layout, Node, NodeId, state::State, stop};
+use crate::{
+    cli::DownArgs,
+    commands::{
+        down, members,
+        purge::{Consent, Policies},
+        server, volume,
+    },
+    kubeconfig,
+    output::{self, say},
+    paths::Paths,
+};
+
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+const API_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Removes a node. Repeating it finishes an interrupted removal.
+pub(super) fn run(
+    cluster: &Paths,
+    mut layout: Layout,
+    mut state: State,
+    id: NodeId,
+    yes: bool,
+) -> Result<()> {
+    let nodes = layout.select(cluster, &[id])?;
+    let node = &nodes[0];
+    ensure!(
+        id != NodeId::FIRST,
+        "{id} holds the cluster's kubeconfig and images, so it can be stopped but not removed"
+    );
+    let consent = ask(node, yes)?;
+    let mut mark = |is_leaving| {
+        layout.members.entry(id).or_default().is_leaving = is_leaving;
+        layout.save(cluster)
+    };
+    let member = find_member(cluster, id)?;
+    mark(true)?;
+    // Before it stops, because one of two servers is needed for the vote on its own removal.
+    if let Some(member) = member
+        && let Err(error) = members::remove(cluster, member)
+    {
+        mark(false)?;
+        return Err(error);
+    }
+    stop::shut_down(cluster, &mut state, &nodes, SHUTDOWN_TIMEOUT)?;
+    with_client(cluster, async |client| {
+        match Api::<core::Node>::all(client)
+            .delete(&id.to_string(), &DeleteParams::default())
+            .await
+        {
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+            deleted => deleted.map(drop).context("delete the Node"),
+        }
+    })?;
+    let skiff = node.paths.command();
+    skiff_node_agent::map_ids()?;
+    down::purge(&node.paths, &consent, &skiff)?;
+    layout.members.remove(&id);
+    layout.save(cluster)?;
+    say!("removed {id}");
+    Ok(())
+}
+
+/// Unlike a purge, this never goes by reclaim policies: the claims live on.
+fn ask(node: &Node, yes: bool) -> Result<Consent> {
+    if yes {
+        return Ok(Consent::All);
+    }
+    let volumes = volume::visible(&volume::store(&node.paths))?;
+    if !volumes.is_empty() {
+        eprintln!("{} holds these persistent volumes:", node.id);
+        volumes
+            .iter()
+            .for_each(|found| eprintln!("  {}", volume::describe(found)));
+        ensure!(
+            output::confirm("Delete them with the node?")?,
+            "nothing was changed"
+        );
+    }
+    Ok(Consent::Listed(
+        volumes.into_iter().map(|found| found.name).collect(),
+    ))
+}
+
+/// Returns the ID of the node's server, if it is a member.
+fn find_member(cluster: &Paths, id: NodeId) -> Result<Option<u64>> {
+    let answer = with_client(cluster, async |client| members::ask(&client).await)?;
+    let mut members = answer["members"].as_array().into_iter().flatten();
+    Ok(members
+        .find(|member| member["name"] == id.to_string())
+        .and_then(|member| member["id"].as_u64()))
+}
+
+/// Runs requests without threads, which would keep the process from entering a user namespace.
+fn with_client<T>(cluster: &Paths, work: impl AsyncFnOnce(kube::Client) -> Result<T>) -> Result<T> {
+    server::local_runtime()?.block_on(async {
+        let answered = tokio::time::timeout(API_TIMEOUT, work(kubeconfig::client(cluster).await?)).await;
+        answered.context("the API server does not answer")?
+    })
+}
+
+/// The share of `skiff down` in the data of all nodes but the first.
+pub struct Purge {
+    /// Each with the consent to purge it, and its `skiff` command.
+    nodes: Vec<(Node, Option<Consent>, String)>,
+}
+
+impl Purge {
+    /// Obtains the consent to a purge for each node. Changes nothing.
+    pub fn prepare(cluster: &Paths, args: &DownArgs, policies: &Policies) -> Result<Self> {
+        let prepare = |node: Node| {
+            let consent = args
+                .purge
+                .then(|| Consent::obtain(&node.paths, args.yes, policies))
+                .transpose()?;
+            let skiff = node.paths.command();
+            Ok((node, consent, skiff))
+        };
+        // Without a layout, only volumes that an earlier purge kept are this cluster's.
+        let nodes = Node::others(cluster)
+            .into_iter()
+            .filter(|node| Layout::exists(&cluster.data) || node.is_purged());
+        Ok(Self {
+            nodes: nodes.map(prepare).collect::<Result<_>>()?,
+        })
+    }
+
+    /// Records the reclaim policies, and purges with consent. The nodes must be stopped. Returns whether volumes are kept.
+    pub fn finish(self, cluster: &Paths, policies: &Policies) -> Result<bool> {
+        let mut keeps_volumes = false;
+        for (node, consent, skiff) in &self.nodes {
+            skiff_node_agent::map_ids()?;
+            down::record_policies(&node.paths, policies);
+            if let Some(consent) = consent {
+                keeps_volumes |= down::purge(&node.paths, consent, skiff)?;
+            }
+        }
+        if !self.nodes.is_empty() || Layout::exists(&cluster.data) {
+            let _ = std::fs::remove_dir(cluster.data.join(DIR));
+        }
+        Ok(keeps_volumes)
+    }
+}

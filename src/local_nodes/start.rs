@@ -1,0 +1,297 @@
+//! Starts nodes. Every step skips what is done, so the next start completes an interrupted one.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    time::{Duration, Instant, SystemTime},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use skiff_control::pki::Pki;
+use skiff_node_agent::lan::Host;
+
+use super::{Layout, Node, NodeId, options, state::State, stop, switch};
+use crate::{
+    cli::UpArgs,
+    cluster::FixedSettings,
+    commands::{members, server, up, volume},
+    join, kubeconfig,
+    monitor::{self, launch::Launch, process},
+    output::say,
+    paths::Paths,
+};
+
+/// The members' roles cannot be watched.
+const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. `options` apply unless the cluster runs.
+pub fn up(
+    cluster: &Paths,
+    mut layout: Layout,
+    fixed: &FixedSettings,
+    options: Vec<String>,
+    timeout: Duration,
+) -> Result<usize> {
+    let _lock = super::lock(cluster)?;
+    if Layout::exists(&cluster.data) {
+        // It may have changed before the lock.
+        layout = Layout::load(cluster)?;
+    } else {
+        layout.choose_range(fixed);
+        layout.save(cluster)?;
+    }
+    let running = State::load(cluster)?;
+    let is_fresh = running.is_none();
+    let mut state = running.unwrap_or(State {
+        options,
+        ..State::default()
+    });
+    for host in state.topology.hosts.values_mut() {
+        host.partition = 0;
+    }
+    let mut nodes = Vec::new();
+    for (id, member) in &layout.members {
+        match member.is_leaving {
+            true => eprintln!("skiff: warning: {}", half_removed(cluster, *id)),
+            false => nodes.push(Node::new(cluster, *id)),
+        }
+    }
+    let started = start(cluster, &layout, state, &nodes, timeout);
+    // A lone switch would hold the ports, and keep the user from correcting the flags.
+    if started.is_err() && is_fresh && nodes.iter().all(|node| node.process("server").is_none()) {
+        stop::down(cluster)?;
+    }
+    started.map(|_| nodes.len())
+}
+
+fn half_removed(cluster: &Paths, id: NodeId) -> String {
+    format!(
+        "the removal of {id} was interrupted: finish it with `{} node remove {id}`",
+        cluster.command()
+    )
+}
+
+/// Starts these nodes. Returns whether they are ready, which they cannot be without a quorum or beyond a partition.
+pub(super) fn start(
+    cluster: &Paths,
+    layout: &Layout,
+    mut state: State,
+    nodes: &[Node],
+    timeout: Duration,
+) -> Result<bool> {
+    for node in nodes {
+        let member = layout.members[&node.id];
+        ensure!(!member.is_leaving, "{}", half_removed(cluster, node.id));
+        if !state.topology.hosts.contains_key(&node.id.0) {
+            // An interrupted kill leaves processes in a namespace that has no link.
+            stop::halt(std::slice::from_ref(node))?;
+            state.topology.hosts.insert(
+                node.id.0,
+                Host {
+                    is_server: member.is_server,
+                    partition: 0,
+                },
+            );
+        }
+        create_dirs(cluster, node)?;
+    }
+    let args = UpArgs::of(&state.options)
+        .context("the running cluster has options that this version does not support")?;
+    state.save(cluster)?;
+    let starter = Starter {
+        cluster,
+        layout,
+        state,
+        args,
+        begin: Instant::now(),
+        timeout,
+    };
+    switch::ensure(cluster, timeout)?;
+    starter.state.apply(cluster)?;
+    starter.run(nodes)
+}
+
+fn create_dirs(cluster: &Paths, node: &Node) -> Result<()> {
+    node.paths.create()?;
+    let (agent, images) = (node.paths.data.join("agent"), cluster.data.join("agent/images"));
+    for dir in [&agent, &images] {
+        fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
+    }
+    let link = agent.join("images");
+    if !link.exists() {
+        // Relative, so that the data directory can be moved.
+        std::os::unix::fs::symlink("../../../agent/images", &link)
+            .with_context(|| format!("create {link:?}"))?;
+    }
+    Ok(())
+}
+
+struct Starter<'a> {
+    cluster: &'a Paths,
+    layout: &'a Layout,
+    state: State,
+    args: UpArgs,
+    begin: Instant,
+    timeout: Duration,
+}
+
+impl Starter<'_> {
+    fn run(&self, nodes: &[Node]) -> Result<bool> {
+        let agents: Vec<_> = nodes
+            .iter()
+            .map(|node| process::surviving(&node.paths.run, "agent"))
+            .collect();
+        for node in nodes.iter().filter(|node| !node.is_running()) {
+            up::outwait_last_heartbeat(&node.paths);
+        }
+        let begun = SystemTime::now();
+        let (servers, workers): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| self.is_server(node.id));
+        let (members, newcomers): (Vec<_>, Vec<_>) =
+            servers.into_iter().partition(|node| self.has_joined(node));
+        let has_quorum = has_quorum(self.cluster, self.layout, &self.state);
+        // All before any is awaited, because each needs a quorum.
+        let launches: Vec<_> = members
+            .iter()
+            .map(|node| self.launch(node))
+            .collect::<Result<_>>()?;
+        for (node, launch) in members.iter().zip(launches) {
+            self.wait_for_server(node, launch.filter(|_| has_quorum))?;
+        }
+        for node in workers.iter().chain(&newcomers) {
+            if !self.has_joined(node) {
+                self.join(node)
+                    .with_context(|| format!("add {} to the cluster", node.id))?;
+            }
+            let launch = self.launch(node)?;
+            self.wait_for_server(node, launch.filter(|_| self.is_server(node.id)))?;
+        }
+        let serving = self.state.topology.serving();
+        if !has_quorum || nodes.iter().any(|node| !serving.contains(&node.id.0)) {
+            say!("not waiting for readiness, because too many servers are stopped or cut off");
+            return Ok(false);
+        }
+        for (node, agent) in nodes.iter().zip(agents) {
+            let since = (!agent.is_some_and(|agent| agent.is_alive())).then_some(begun);
+            up::wait_for_node(
+                self.cluster,
+                &node.paths,
+                &node.id.to_string(),
+                since,
+                self.remaining(),
+            )?;
+        }
+        if !newcomers.is_empty() {
+            self.wait_for_voters(&newcomers)?;
+        }
+        Ok(true)
+    }
+
+    fn remaining(&self) -> Duration {
+        self.timeout.saturating_sub(self.begin.elapsed())
+    }
+
+    fn is_server(&self, id: NodeId) -> bool {
+        self.layout.members[&id].is_server
+    }
+
+    fn has_joined(&self, node: &Node) -> bool {
+        match self.is_server(node.id) {
+            true => is_member(node),
+            false => node.paths.node_kubeconfig().exists(),
+        }
+    }
+
+    /// Starts the node's monitor, unless one of this version runs.
+    fn launch(&self, node: &Node) -> Result<Option<Launch>> {
+        match process::surviving(&node.paths.run, "monitor") {
+            Some(monitor) if monitor.is_outdated() => monitor.end(monitor::STOP_TIMEOUT),
+            Some(_) => return Ok(None),
+            None => {}
+        }
+        let options = options::of_node(&self.args, self.layout, node.id);
+        if !node.is_running() {
+            let args = UpArgs::of(&options)?;
+            if let Some(dir) = &args.node.volume_dir {
+                volume::store(&node.paths).use_dir(dir)?;
+            }
+            if self.is_server(node.id) {
+                monitor::prepare(&node.paths, &args, &node.id.to_string())?;
+            } else if let Ok(server) = self.live_server() {
+                // The server that it joined may be gone, or have another port now.
+                join::set_server(&node.paths, &self.url(self.layout.address(server)))?;
+            }
+        }
+        Launch::node(&node.paths, &options)?.recorded().map(Some)
+    }
+
+    fn wait_for_server(&self, node: &Node, launch: Option<Launch>) -> Result<()> {
+        let waited = launch.map_or(Ok(()), |launch| launch.wait(Some(self.remaining())));
+        waited.with_context(|| format!("start {}", node.id))
+    }
+
+    fn live_server(&self) -> Result<NodeId> {
+        let mut servers = self.state.topology.serving_servers().into_iter().map(NodeId);
+        servers
+            .find(|id| is_member(&Node::new(self.cluster, *id)))
+            .context("no server runs")
+    }
+
+    fn url(&self, address: Ipv4Addr) -> String {
+        format!("https://{address}:{}", self.args.server.port)
+    }
+
+    /// Joins on the node's behalf, through the switch, so that no token is stored or passed on.
+    fn join(&self, node: &Node) -> Result<()> {
+        let pki = Pki::open(&Node::new(self.cluster, self.live_server()?).paths.pki())?;
+        let (url, name) = (self.url(Ipv4Addr::LOCALHOST), node.id.to_string());
+        let address = SocketAddr::from((self.layout.address(node.id), self.args.server.port));
+        if self.is_server(node.id) {
+            members::join(
+                &node.paths,
+                &self.args.server,
+                &url,
+                &pki.server_token(),
+                name,
+                address,
+            )
+            .map(drop)
+        } else {
+            join::join(&node.paths, &url, &pki.join_token(), &name, Some(address.ip()))
+        }
+    }
+
+    /// Until new servers vote, the cluster does not survive the loss of the first.
+    fn wait_for_voters(&self, nodes: &[&Node]) -> Result<()> {
+        let voting = async {
+            let client = kubeconfig::client(self.cluster).await?;
+            loop {
+                let answer = members::ask(&client).await?;
+                let votes = |node: &&Node| {
+                    let mut members = answer["members"].as_array().into_iter().flatten();
+                    members.any(|member| member["name"] == node.id.to_string() && member["role"] == "voter")
+                };
+                if nodes.iter().all(votes) {
+                    return Ok(());
+                }
+                tokio::time::sleep(MEMBER_POLL_INTERVAL).await;
+            }
+        };
+        let waited =
+            server::runtime()?.block_on(async { tokio::time::timeout(self.remaining(), voting).await });
+        waited.context("the new servers did not become voters")?
+    }
+}
+
+/// Whether a node's server founds the control plane or has joined it.
+fn is_member(node: &Node) -> bool {
+    node.id == NodeId::FIRST || node.paths.ca_key().exists()
+}
+
+/// Whether more than half of the members are connected to each other.
+pub(super) fn has_quorum(cluster: &Paths, layout: &Layout, state: &State) -> bool {
+    let staying = layout.members.iter().filter(|(_, member)| !member.is_leaving);
+    let members = staying.map(|(id, _)| Node::new(cluster, *id)).filter(is_member);
+    let serving = state.topology.serving();
+    let (connected, others): (Vec<_>, Vec<_>) = members.partition(|node| serving.contains(&node.id.0));
+    connected.len() > others.len()
+}

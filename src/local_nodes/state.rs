@@ -1,0 +1,84 @@
+//! The state of a running cluster, which commands write and the switch reads.
+
+use std::{
+    fs::{DirBuilder, File},
+    os::unix::fs::DirBuilderExt as _,
+};
+
+use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
+use skiff_atomic_file::AtomicFile;
+use skiff_control::versioned::Format;
+use skiff_node_agent::lan::{self, Topology};
+
+use super::{DIR, Layout, Node, switch};
+use crate::{monitor::process, paths::Paths};
+
+pub const FILE: &str = "topology.json";
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "stop the cluster and start it again",
+};
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct State {
+    /// Those of `skiff up`, as [`crate::monitor::arguments`] writes them.
+    pub options: Vec<String>,
+    pub topology: Topology,
+}
+
+impl State {
+    /// Returns `None` unless the cluster runs: the file may have outlived a reboot.
+    pub fn load(cluster: &Paths) -> Result<Option<Self>> {
+        match is_running(cluster) {
+            true => Self::read(cluster),
+            false => Ok(None),
+        }
+    }
+
+    pub fn read(cluster: &Paths) -> Result<Option<Self>> {
+        Ok(FORMAT.read(&cluster.run.join(FILE))?)
+    }
+
+    pub fn save(&self, cluster: &Paths) -> Result<()> {
+        let path = cluster.run.join(FILE);
+        let written = AtomicFile::new(&path)
+            .private()
+            .unsynced()
+            .write(FORMAT.encode(self));
+        written.with_context(|| format!("write {path:?}"))
+    }
+
+    /// Saves the state, and waits until the switch has applied it.
+    pub fn apply(&self, cluster: &Paths) -> Result<()> {
+        self.save(cluster)?;
+        for warning in lan::sync(&cluster.run.join(switch::SOCKET))?.warnings {
+            eprintln!("skiff: warning: {warning}");
+        }
+        Ok(())
+    }
+}
+
+/// Whether this is a cluster of several nodes of which any process runs.
+pub fn is_running(cluster: &Paths) -> bool {
+    let runs = |role: &&str| process::running(&cluster.run, role).next().is_some();
+    Layout::exists(&cluster.data)
+        && (process::SWITCH_ROLES.iter().any(runs) || Node::all(cluster).iter().any(Node::is_running))
+}
+
+/// Returns the options of the running cluster.
+pub fn running_options(cluster: &Paths) -> Result<Option<Vec<String>>> {
+    Ok(State::load(cluster)?.map(|state| state.options))
+}
+
+/// Keeps other commands from changing the nodes until the result is dropped.
+pub fn lock(cluster: &Paths) -> Result<File> {
+    let path = cluster.data.join(DIR);
+    let _ = DirBuilder::new().mode(0o700).create(&path);
+    let dir = File::open(&path).with_context(|| format!("open {path:?}"))?;
+    if dir.try_lock().is_err() {
+        eprintln!("skiff: waiting for another command that changes the nodes");
+        dir.lock().with_context(|| format!("lock {path:?}"))?;
+    }
+    Ok(dir)
+}

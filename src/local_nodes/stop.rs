@@ -1,0 +1,98 @@
+//! Stops nodes. Their data stays.
+
+use std::{
+    process::Stdio,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::Signal;
+
+use super::{Node, NodeId, state::State, switch};
+use crate::{
+    cluster::{self, FixedSettings},
+    monitor::{self, launch, process},
+    paths::{self, IN_RUN, Paths},
+};
+
+/// Shuts nodes down as a host would: pods first, then the server, then the link.
+pub(super) fn shut_down(cluster: &Paths, state: &mut State, nodes: &[Node], timeout: Duration) -> Result<()> {
+    // Asked to stop, a monitor would end its agent before the pods.
+    end(nodes, "monitor", Signal::SIGKILL, monitor::STOP_TIMEOUT);
+    end(nodes, "agent", Signal::SIGPWR, timeout);
+    end(nodes, "server", Signal::SIGTERM, monitor::STOP_TIMEOUT);
+    kill(cluster, state, nodes)
+}
+
+/// Kills nodes as a power cut would. The links go first, so that no peer sees a connection close.
+pub(super) fn kill(cluster: &Paths, state: &mut State, nodes: &[Node]) -> Result<()> {
+    for node in nodes {
+        state.topology.hosts.remove(&node.id.0);
+    }
+    state.apply(cluster)?;
+    halt(nodes)
+}
+
+/// Stops all nodes and the switch. Needs neither the layout nor the state, which may be corrupt.
+pub fn down(cluster: &Paths) -> Result<()> {
+    let nodes = Node::all(cluster);
+    end(&nodes, "monitor", Signal::SIGKILL, monitor::STOP_TIMEOUT);
+    for role in ["agent", "server"] {
+        end(&nodes, role, Signal::SIGTERM, monitor::STOP_TIMEOUT);
+    }
+    switch::stop(cluster);
+    halt(&nodes)
+}
+
+/// Kills the nodes' processes and pods, and removes what they leave.
+pub(super) fn halt(nodes: &[Node]) -> Result<()> {
+    for role in process::ROLES {
+        end(nodes, role, Signal::SIGKILL, monitor::STOP_TIMEOUT);
+    }
+    // In children, because each enters the mount namespace of its node's pods.
+    let used = nodes
+        .iter()
+        .filter(|node| node.paths.run.join("agent/lock").exists());
+    let spawn = |node: &Node| {
+        let mut command = launch::own_command(&node.paths);
+        (
+            node.id,
+            command.args(["node", "clean"]).stdin(Stdio::null()).spawn(),
+        )
+    };
+    for (id, child) in used.map(spawn).collect::<Vec<_>>() {
+        let status = child
+            .and_then(|mut child| child.wait())
+            .context("run `skiff node clean`")?;
+        ensure!(status.success(), "cannot clean up after the pods of {id}");
+    }
+    for node in nodes.iter().filter(|node| node.id != NodeId::FIRST) {
+        paths::check_own(&node.paths.run, IN_RUN)?;
+        paths::remove(&node.paths.run, IN_RUN)?;
+    }
+    Ok(())
+}
+
+/// The child of [`halt`].
+pub(super) fn clean(node: &Paths) -> Result<()> {
+    ensure!(
+        super::attachment(node).is_some() && process::running(&node.run, "agent").next().is_none(),
+        "{:?} is not a stopped node",
+        node.data
+    );
+    skiff_node_agent::clean(&cluster::agent_config(
+        node,
+        &Default::default(),
+        &FixedSettings::default(),
+    ))
+}
+
+/// Signals one process of each node, and waits until they have exited or the time is over.
+fn end(nodes: &[Node], role: &str, signal: Signal, timeout: Duration) {
+    let begin = Instant::now();
+    let processes: Vec<_> = nodes.iter().filter_map(|node| node.process(role)).collect();
+    processes.iter().for_each(|process| process.signal(signal));
+    for process in processes {
+        process.wait(timeout.saturating_sub(begin.elapsed()));
+    }
+}

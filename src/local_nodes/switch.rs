@@ -1,0 +1,77 @@
+//! Starts and configures the switch.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use skiff_node_agent::lan::{self, SwitchConfig};
+
+use super::{Layout, Node, options, state::State};
+use crate::{
+    cli::UpArgs,
+    cluster::FixedSettings,
+    commands::server,
+    monitor::{
+        self,
+        launch::Launch,
+        notify,
+        process::{self, Process, SWITCH, SWITCH_MONITOR},
+    },
+    paths::Paths,
+};
+
+pub const SOCKET: &str = "switch.sock";
+/// The router's files, in the run directory.
+pub const DIR: &str = "switch-network";
+
+/// Starts the switch and its monitor unless both run this version, and waits until it serves. The state must have been saved.
+pub(super) fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
+    let [supervisor, switch] = process::SWITCH_ROLES.map(|role| process::surviving(&cluster.run, role));
+    if let Some(supervisor) = supervisor {
+        if switch.is_some() && !supervisor.is_outdated() && lan::sync(&cluster.run.join(SOCKET)).is_ok() {
+            return Ok(());
+        }
+        supervisor.end(monitor::STOP_TIMEOUT);
+    }
+    Launch::switch(cluster)?.recorded()?.wait(Some(timeout))
+}
+
+/// Stops the switch, and with it the network.
+pub(super) fn stop(cluster: &Paths) {
+    for role in [SWITCH_MONITOR, SWITCH] {
+        process::running(&cluster.run, role).for_each(|process| process.end(monitor::STOP_TIMEOUT));
+    }
+}
+
+/// The switch's process.
+pub fn run(cluster: &Paths) -> Result<()> {
+    server::start_logging();
+    let state = || State::read(cluster)?.context("the cluster is down");
+    let args = UpArgs::of(&state()?.options)?;
+    // Its monitor may have been killed before recording it.
+    Process::record_current(&cluster.run, SWITCH)?;
+    let fixed = FixedSettings::read(&cluster.data)?.unwrap_or_default();
+    let nodes = Node::all(cluster);
+    let processes = nodes.iter().flat_map(|node| {
+        ["server", "agent"].map(|role| Some((node.id.0, node.process(role)?.pid().cast_unsigned())))
+    });
+    let mut ingress = options::ingress(&args);
+    if args.server.disable.contains(&skiff_control::Component::Ingress) {
+        (ingress.http_port, ingress.https_port) = (None, None);
+    }
+    let config = SwitchConfig {
+        dir: cluster.run.join(DIR),
+        socket: cluster.run.join(SOCKET),
+        kubeconfig: cluster.admin_kubeconfig(),
+        range: Layout::load(cluster)?.range,
+        cluster_cidr: fixed.cluster_cidr.v4,
+        service_cidr: fixed.service_cidr.v4,
+        egress: args.node.egress.mode(),
+        api_port: args.server.port,
+        api_addresses: options::api_addresses(&args),
+        ingress,
+        node_port_addresses: args.node.node_port_address,
+        processes: processes.flatten().collect(),
+        agent_dirs: nodes.iter().map(|node| node.paths.run.join("agent")).collect(),
+    };
+    match lan::run(config, &|| Ok(state()?.topology), &|| Ok(notify::ready()?))? {}
+}
