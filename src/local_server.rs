@@ -1,6 +1,6 @@
 //! The addresses of the server on this machine, which it leaves in the run directory for the agent and for commands.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
@@ -50,6 +50,10 @@ impl LocalServer {
     /// Returns `None` unless a server with this data directory has started since the machine did.
     pub fn load(paths: &Paths) -> Option<Self> {
         let found = FORMAT.read(&paths.run.join(FILE)).ok()?;
-        found.filter(|_| paths.ca_key().exists())
+        let mut server: Self = found.filter(|_| paths.ca_key().exists())?;
+        if let Some(port) = crate::local_nodes::machine_port(paths) {
+            server.url = kubeconfig::local_url((Ipv4Addr::LOCALHOST, port).into());
+        }
+        Some(server)
     }
 }

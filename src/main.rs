@@ -172,14 +172,7 @@ fn check_command(cli: &Cli, paths: &Paths) -> Result<()> {
         !(starts_or_stops || enters_namespaces) || std::env::var_os(exec::MARKER).is_none(),
         "this command needs the host's namespaces: run it outside `skiff exec`"
     );
-    let runs_a_service = match &cli.command {
-        Command::Server(command) => command.action.is_none(),
-        command => matches!(command, Command::Agent(_) | Command::Install(_)),
-    };
-    ensure!(
-        !runs_a_service || process::has_monitor(&paths.run) || local_nodes::attachment(paths).is_none(),
-        "this cluster has several nodes on this machine, which only `skiff up` and `skiff node` can start"
-    );
+    local_nodes::command::check_allowed(&cli.command, paths)?;
     if starts_or_stops || matches!(cli.command, Command::Status(_)) {
         process::check_records(&paths.run)?;
     }

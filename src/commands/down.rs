@@ -55,8 +55,7 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
             process.end(monitor::STOP_TIMEOUT);
         }
     }
-    let _locks = lock_data_dir(paths, Duration::from_secs(1))?;
-    check_no_stray_pod(paths)?;
+    let _locks = lock_stopped(paths)?;
     // Before `clean`, after which a rootless process is UID 0 and would look for root's units and directories.
     if uninstall {
         install::remove(paths)?;
@@ -91,6 +90,12 @@ pub fn stop(paths: &Paths, args: &DownArgs, uninstall: bool) -> Result<()> {
         crate::output::say!("The services start again at boot, or with `{start}`.");
     }
     Ok(())
+}
+
+/// Locks the data directory of a node whose recorded processes have exited. Fails if others, or pods, use it from another run directory.
+pub fn lock_stopped(paths: &Paths) -> Result<Vec<File>> {
+    let locks = lock_data_dir(paths, Duration::from_secs(1))?;
+    check_no_stray_pod(paths).map(|()| locks)
 }
 
 /// Records the reclaim policies with a node's volumes, and only warns of a failure.

@@ -43,7 +43,11 @@ impl Policies {
     pub fn ask(paths: &Paths) -> Self {
         // All its servers end with this machine, and any of them answers.
         if local_nodes::Layout::exists(&paths.data) {
-            return match local_nodes::is_running(paths) {
+            let nodes = local_nodes::Node::all(paths);
+            let has_volumes = nodes
+                .iter()
+                .any(|node| volume::store(&node.paths).may_have_volumes());
+            return match has_volumes && local_nodes::is_running(paths) {
                 true => list(paths).map_or(Self::Unanswered, Self::Live),
                 false => Self::Recorded,
             };

@@ -258,9 +258,9 @@ async fn is_ready(kubeconfig: &Kubeconfig, context: &str) -> bool {
 
 /// Returns the forwarder port of the local agent, whose file is locked while it listens.
 fn forwarder(paths: &Paths) -> Option<u16> {
-    // That of one of several nodes on this machine is in another network namespace.
+    // That of one of several nodes on this machine is in another network namespace; the switch does its job.
     if local_nodes::attachment(paths).is_some() {
-        return None;
+        return local_nodes::machine_port(paths);
     }
     let path = paths.forwarder();
     let file = File::open(&path).ok()?;
@@ -288,6 +288,8 @@ pub struct Updater {
     paths: Paths,
     pki: Arc<Pki>,
     local: ServerEndpoint,
+    /// With several nodes on this machine, the port of its loopback that is the only way to their servers.
+    switch_port: Option<u16>,
     me: u64,
     issued: (SystemTime, pki::Identity),
     written: String,
@@ -307,6 +309,7 @@ impl Updater {
                 name: cluster::host_name()?,
                 url: local_url(address),
             },
+            switch_port: local_nodes::machine_port(paths),
             me: identity.id,
             written: String::new(),
         };
@@ -343,13 +346,10 @@ impl Updater {
     }
 
     fn write(&mut self, members: &[Record]) -> Result<()> {
-        // The machine reaches several servers of its own only through the switch, which has the same URL as each.
-        let members = if local_nodes::attachment(&self.paths).is_some() {
-            &[]
-        } else {
-            members
+        let (servers, current) = match self.switch_port {
+            Some(port) => (vec![forwarder_place(port)], CLUSTER.into()),
+            None => places(&self.local, self.me, members, forwarder(&self.paths)),
         };
-        let (servers, current) = places(&self.local, self.me, members, forwarder(&self.paths));
         let text = pki::kubeconfig(&self.pki.ca_pem(), &servers, &current, USER, &self.issued.1);
         if text != self.written {
             write_private(&self.paths.admin_kubeconfig(), &text)?;

@@ -12,7 +12,7 @@ use skiff_node_agent::lan;
 
 use super::{Layout, Node, NodeId, options, remove, start, state::State, stop, switch};
 use crate::{
-    cli::{FormatArgs, NodeAction, UpArgs},
+    cli::{Command, FormatArgs, NodeAction, ServerAction, UpArgs},
     monitor,
     output::{aligned, say},
     paths::Paths,
@@ -61,6 +61,23 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
         NodeAction::Clean => stop::clean(cluster),
         NodeAction::SwitchMonitor => monitor::run_for_switch(cluster),
     }
+}
+
+/// Refuses the commands that would start or remove a part of one of several nodes without the others knowing.
+pub fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
+    let bypasses = match command {
+        Command::Server(server) => matches!(
+            server.action,
+            None | Some(ServerAction::Remove { .. } | ServerAction::Reset { .. })
+        ),
+        _ => matches!(command, Command::Agent(_) | Command::Install(_)),
+    };
+    ensure!(
+        !bypasses || monitor::process::has_monitor(&paths.run) || super::attachment(paths).is_none(),
+        "this cluster has several nodes on this machine: start and remove them with `{0} up` and `{0} node`",
+        paths.command()
+    );
+    Ok(())
 }
 
 /// Runs `work` on a running cluster, while no other command changes it.

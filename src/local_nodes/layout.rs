@@ -9,7 +9,12 @@ use skiff_control::versioned::Format;
 use skiff_node_agent::{HostRoutes, lan};
 
 use super::{DIR, Node, NodeId};
-use crate::{cli::SizeArgs, cluster::FixedSettings, paths::Paths, ranges};
+use crate::{
+    cli::{API_PORT, SizeArgs},
+    cluster::FixedSettings,
+    paths::Paths,
+    ranges,
+};
 
 pub const FILE: &str = "local-nodes.json";
 const FORMAT: Format = Format {
@@ -40,6 +45,8 @@ pub(super) struct Member {
 #[derive(Serialize, Deserialize)]
 pub struct Layout {
     pub(super) range: Ipv4Net,
+    /// The servers' port. It stays when the machine's changes, because members cannot all move at once.
+    pub(super) api_port: u16,
     pub(super) members: BTreeMap<NodeId, Member>,
     /// The node that was added last.
     newest: NodeId,
@@ -114,6 +121,7 @@ impl Layout {
         };
         Ok(Some(Self {
             range: RANGES[0],
+            api_port: API_PORT,
             members: (1..=nodes).map(member).collect(),
             newest: NodeId(nodes),
         }))

@@ -18,5 +18,5 @@ pub use self::{
     layout::{FILE as LAYOUT_FILE, Layout, MAX_NODES},
     node::{DIR, Node, NodeId, attachment},
     remove::Purge,
-    state::{FILE as STATE_FILE, is_running, lock, running_options},
+    state::{FILE as STATE_FILE, is_running, lock, machine_port, running_options},
 };

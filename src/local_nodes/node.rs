@@ -80,7 +80,7 @@ impl Node {
     }
 
     /// Returns the first node and [`Self::others`].
-    pub(super) fn all(cluster: &Paths) -> Vec<Self> {
+    pub fn all(cluster: &Paths) -> Vec<Self> {
         [Self::new(cluster, NodeId::FIRST)]
             .into_iter()
             .chain(Self::others(cluster))

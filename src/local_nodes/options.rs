@@ -83,9 +83,10 @@ pub(super) fn of_node(cluster: &UpArgs, layout: &Layout, id: NodeId) -> Vec<Stri
     if let Some(dir) = &mut node.volume_dir {
         dir.push(id.to_string());
     }
-    if !layout.members[&id].is_server {
+    let machine_port = std::mem::replace(&mut server.port, layout.api_port);
+    if !layout.members[&id].is_server || machine_port != server.port {
         // So the kubeconfig also works under `skiff exec` on this node.
-        node.forwarder_port = Some(server.port);
+        node.forwarder_port = Some(machine_port);
     }
     if id != NodeId::FIRST {
         server.manifests = None;

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1 as core;
-use kube::{Api, api::DeleteParams};
+use kube::{
+    Api, ResourceExt as _,
+    api::{DeleteParams, ListParams, Preconditions},
+};
 
 use super::{DIR, Layout, Node, NodeId, state::State, stop};
 use crate::{
@@ -51,15 +54,8 @@ pub(super) fn run(
         return Err(error);
     }
     stop::shut_down(cluster, &mut state, &nodes, SHUTDOWN_TIMEOUT)?;
-    with_client(cluster, async |client| {
-        match Api::<core::Node>::all(client)
-            .delete(&id.to_string(), &DeleteParams::default())
-            .await
-        {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            deleted => deleted.map(drop).context("delete the Node"),
-        }
-    })?;
+    with_client(cluster, async |client| delete_objects(client, id).await)
+        .context("delete the Node and its pods")?;
     let skiff = node.paths.command();
     skiff_node_agent::map_ids()?;
     down::purge(&node.paths, &consent, &skiff)?;
@@ -97,6 +93,33 @@ fn find_member(cluster: &Paths, id: NodeId) -> Result<Option<u64>> {
     Ok(members
         .find(|member| member["name"] == id.to_string())
         .and_then(|member| member["id"].as_u64()))
+}
+
+/// Deletes the Node, and its pods, which the control plane would keep for a while in case they still run.
+async fn delete_objects(client: kube::Client, id: NodeId) -> Result<()> {
+    let unless_gone = |deleted| match deleted {
+        Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
+        other => other,
+    };
+    let nodes = Api::<core::Node>::all(client.clone());
+    unless_gone(
+        nodes
+            .delete(&id.to_string(), &DeleteParams::default())
+            .await
+            .map(drop),
+    )?;
+    let bound = ListParams::default().fields(&format!("spec.nodeName={id}"));
+    for pod in Api::<core::Pod>::all(client.clone()).list(&bound).await? {
+        // A replacement on another node may have the same name.
+        let same = Preconditions {
+            uid: pod.uid(),
+            resource_version: None,
+        };
+        let now = DeleteParams::default().grace_period(0).preconditions(same);
+        let pods = Api::<core::Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
+        unless_gone(pods.delete(&pod.name_any(), &now).await.map(drop))?;
+    }
+    Ok(())
 }
 
 /// Runs requests without threads, which would keep the process from entering a user namespace.

@@ -24,26 +24,21 @@ use crate::{
 /// The members' roles cannot be watched.
 const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. `options` apply unless the cluster runs.
-pub fn up(
-    cluster: &Paths,
-    mut layout: Layout,
-    fixed: &FixedSettings,
-    options: Vec<String>,
-    timeout: Duration,
-) -> Result<usize> {
+/// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. `args` apply unless the cluster runs.
+pub fn up(cluster: &Paths, mut layout: Layout, fixed: &FixedSettings, args: &UpArgs) -> Result<usize> {
     let _lock = super::lock(cluster)?;
     if Layout::exists(&cluster.data) {
         // It may have changed before the lock.
         layout = Layout::load(cluster)?;
     } else {
         layout.choose_range(fixed);
+        layout.api_port = args.server.port;
         layout.save(cluster)?;
     }
     let running = State::load(cluster)?;
     let is_fresh = running.is_none();
     let mut state = running.unwrap_or(State {
-        options,
+        options: monitor::arguments(args),
         ..State::default()
     });
     for host in state.topology.hosts.values_mut() {
@@ -56,7 +51,7 @@ pub fn up(
             false => nodes.push(Node::new(cluster, *id)),
         }
     }
-    let started = start(cluster, &layout, state, &nodes, timeout);
+    let started = start(cluster, &layout, state, &nodes, Duration::from_secs(args.timeout));
     // A lone switch would hold the ports, and keep the user from correcting the flags.
     if started.is_err() && is_fresh && nodes.iter().all(|node| node.process("server").is_none()) {
         stop::down(cluster)?;
@@ -217,8 +212,8 @@ impl Starter<'_> {
             if self.is_server(node.id) {
                 monitor::prepare(&node.paths, &args, &node.id.to_string())?;
             } else if let Ok(server) = self.live_server() {
-                // The server that it joined may be gone, or have another port now.
-                join::set_server(&node.paths, &self.url(self.layout.address(server)))?;
+                // The server that it joined may be gone.
+                join::set_server(&node.paths, &format!("https://{}", self.server_address(server)))?;
             }
         }
         Launch::node(&node.paths, &options)?.recorded().map(Some)
@@ -236,15 +231,15 @@ impl Starter<'_> {
             .context("no server runs")
     }
 
-    fn url(&self, address: Ipv4Addr) -> String {
-        format!("https://{address}:{}", self.args.server.port)
+    fn server_address(&self, id: NodeId) -> SocketAddr {
+        (self.layout.address(id), self.layout.api_port).into()
     }
 
     /// Joins on the node's behalf, through the switch, so that no token is stored or passed on.
     fn join(&self, node: &Node) -> Result<()> {
         let pki = Pki::open(&Node::new(self.cluster, self.live_server()?).paths.pki())?;
-        let (url, name) = (self.url(Ipv4Addr::LOCALHOST), node.id.to_string());
-        let address = SocketAddr::from((self.layout.address(node.id), self.args.server.port));
+        let url = kubeconfig::local_url((Ipv4Addr::LOCALHOST, self.args.server.port).into());
+        let (name, address) = (node.id.to_string(), self.server_address(node.id));
         if self.is_server(node.id) {
             members::join(
                 &node.paths,

@@ -3,6 +3,7 @@
 use std::{
     fs::{DirBuilder, File},
     os::unix::fs::DirBuilderExt as _,
+    path::Path,
 };
 
 use anyhow::{Context as _, Result};
@@ -12,7 +13,7 @@ use skiff_control::versioned::Format;
 use skiff_node_agent::lan::{self, Topology};
 
 use super::{DIR, Layout, Node, switch};
-use crate::{monitor::process, paths::Paths};
+use crate::{cli::UpArgs, monitor::process, paths::Paths};
 
 pub const FILE: &str = "topology.json";
 const FORMAT: Format = Format {
@@ -31,13 +32,13 @@ impl State {
     /// Returns `None` unless the cluster runs: the file may have outlived a reboot.
     pub fn load(cluster: &Paths) -> Result<Option<Self>> {
         match is_running(cluster) {
-            true => Self::read(cluster),
+            true => Self::read(&cluster.run),
             false => Ok(None),
         }
     }
 
-    pub fn read(cluster: &Paths) -> Result<Option<Self>> {
-        Ok(FORMAT.read(&cluster.run.join(FILE))?)
+    pub fn read(run: &Path) -> Result<Option<Self>> {
+        Ok(FORMAT.read(&run.join(FILE))?)
     }
 
     pub fn save(&self, cluster: &Paths) -> Result<()> {
@@ -69,6 +70,12 @@ pub fn is_running(cluster: &Paths) -> bool {
 /// Returns the options of the running cluster.
 pub fn running_options(cluster: &Paths) -> Result<Option<Vec<String>>> {
     Ok(State::load(cluster)?.map(|state| state.options))
+}
+
+/// Returns the machine's port of the API, if these are the directories of one of several nodes.
+pub fn machine_port(node: &Paths) -> Option<u16> {
+    let state = State::read(super::attachment(node)?.socket.parent()?).ok()??;
+    Some(UpArgs::of(&state.options).ok()?.server.port)
 }
 
 /// Keeps other commands from changing the nodes until the result is dropped.

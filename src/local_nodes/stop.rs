@@ -11,6 +11,7 @@ use nix::sys::signal::Signal;
 use super::{Node, NodeId, state::State, switch};
 use crate::{
     cluster::{self, FixedSettings},
+    commands::down,
     monitor::{self, launch, process},
     paths::{self, IN_RUN, Paths},
 };
@@ -49,10 +50,13 @@ pub(super) fn halt(nodes: &[Node]) -> Result<()> {
     for role in process::ROLES {
         end(nodes, role, Signal::SIGKILL, monitor::STOP_TIMEOUT);
     }
+    for node in nodes {
+        down::lock_stopped(&node.paths)?;
+    }
     // In children, because each enters the mount namespace of its node's pods.
-    let used = nodes
-        .iter()
-        .filter(|node| node.paths.run.join("agent/lock").exists());
+    let used = nodes.iter().filter(|node| {
+        node.paths.run.join("agent/lock").exists() || node.paths.data.join("agent/pods").exists()
+    });
     let spawn = |node: &Node| {
         let mut command = launch::own_command(&node.paths);
         (

@@ -45,11 +45,12 @@ pub(super) fn stop(cluster: &Paths) {
 /// The switch's process.
 pub fn run(cluster: &Paths) -> Result<()> {
     server::start_logging();
-    let state = || State::read(cluster)?.context("the cluster is down");
+    let state = || State::read(&cluster.run)?.context("the cluster is down");
     let args = UpArgs::of(&state()?.options)?;
     // Its monitor may have been killed before recording it.
     Process::record_current(&cluster.run, SWITCH)?;
     let fixed = FixedSettings::read(&cluster.data)?.unwrap_or_default();
+    let layout = Layout::load(cluster)?;
     let nodes = Node::all(cluster);
     let processes = nodes.iter().flat_map(|node| {
         ["server", "agent"].map(|role| Some((node.id.0, node.process(role)?.pid().cast_unsigned())))
@@ -62,11 +63,11 @@ pub fn run(cluster: &Paths) -> Result<()> {
         dir: cluster.run.join(DIR),
         socket: cluster.run.join(SOCKET),
         kubeconfig: cluster.admin_kubeconfig(),
-        range: Layout::load(cluster)?.range,
+        range: layout.range,
         cluster_cidr: fixed.cluster_cidr.v4,
         service_cidr: fixed.service_cidr.v4,
         egress: args.node.egress.mode(),
-        api_port: args.server.port,
+        api_port: layout.api_port,
         api_addresses: options::api_addresses(&args),
         ingress,
         node_port_addresses: args.node.node_port_address,

@@ -17,6 +17,8 @@ pub enum Role {
     Server,
     /// Node agent.
     Agent,
+    /// Connects several nodes on one machine.
+    Switch,
     /// Forks the supervisors.
     Spawner,
     /// A supervisor that has no pod yet.
@@ -106,6 +108,8 @@ pub(crate) fn of_cluster(dir: &Path) -> Vec<Process> {
             .filter(|_| command.contains(&dir))
             .and_then(|(_, rest)| match rest.split(' ').nth(3)? {
                 "monitor" => Some(Role::Monitor),
+                "node" if rest.ends_with("switch-monitor") => Some(Role::Monitor),
+                "switch" => Some(Role::Switch),
                 "server" => Some(Role::Server),
                 "agent" => Some(Role::Agent),
                 _ => None,

@@ -38,7 +38,7 @@ impl Registry {
     }
 
     /// Starts a separate registry with the same images in a network namespace, on port 5000 of `address`.
-    pub(crate) fn in_network(netns: &Netns, address: Ipv4Addr) -> Result<Self> {
+    pub fn in_network(netns: &Netns, address: Ipv4Addr) -> Result<Self> {
         let _filled = Self::shared()?;
         Self::start(false, Some(netns.clone()), (address, 5000).into())
     }

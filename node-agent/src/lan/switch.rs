@@ -256,7 +256,13 @@ impl Switch {
     async fn connect(&self, address: Ipv4Addr, existing: Option<File>) -> Result<Link> {
         let namespace = self.lan.connect(address, existing.map(Into::into)).await?;
         // Through these ports of the machine, a node would get around a partition.
-        let own_ports = self.config.api_addresses.iter().map(SocketAddr::port).collect();
+        let own_ports = self
+            .config
+            .api_addresses
+            .iter()
+            .map(SocketAddr::port)
+            .chain([self.config.api_port])
+            .collect();
         let loopback = self.lan.share_loopback(&namespace, own_ports).await;
         let resolvers = self.start_resolvers(&namespace).await;
         Ok(Link {

@@ -61,7 +61,7 @@ pub fn run(paths: &Paths, args: &UpArgs, invocation: &Invocation, forget_flags: 
     };
     let timeout = Duration::from_secs(args.timeout);
     let started = if let Some(layout) = layout {
-        let start = || local_nodes::start::up(paths, layout, &fixed, monitor::arguments(args), timeout);
+        let start = || local_nodes::start::up(paths, layout, &fixed, args);
         let count = match local_nodes::running_options(paths)? {
             Some(running) => check_options_apply(paths, &running, args).and_then(|()| start())?,
             None => flags.remember(paths, start)?,

@@ -5,6 +5,7 @@ mod first_hour;
 mod images;
 mod manifests;
 mod named;
+mod nodes;
 mod with;
 
 use anyhow::Result;
