@@ -1,6 +1,10 @@
 //! Forwards the machine's API port to the first server that accepts. TLS is end to end.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::FutureExt as _;
 use skiff_netns_proxy::{
@@ -17,8 +21,15 @@ use tokio::{
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[derive(Clone)]
+pub(super) struct Server {
+    pub address: SocketAddr,
+    /// The network namespace of its node.
+    pub node: Arc<Namespace>,
+}
+
 /// The servers, in the order of preference.
-type Servers = watch::Receiver<Vec<SocketAddr>>;
+type Servers = watch::Receiver<Vec<Server>>;
 
 pub(super) async fn serve(listener: TcpListener, router: Arc<Namespace>, servers: Servers) {
     let accept = |client: TcpStream, _| match DESCRIPTORS.take(Pool::Forwarder, Holder::Process, 2) {
@@ -32,16 +43,34 @@ pub(super) async fn serve(listener: TcpListener, router: Arc<Namespace>, servers
 
 /// Closes the connection when its server leaves the list, so that a watch does not stay with one that is dead or cut off.
 async fn forward(client: TcpStream, router: Arc<Namespace>, mut servers: Servers) {
+    let is_local = client
+        .peer_addr()
+        .is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
     let candidates = servers.borrow().clone();
-    for address in candidates {
-        if let Ok(Ok(server)) = timeout(CONNECT_TIMEOUT, router.tcp_connect(address, None)).await {
-            let counts = ByteCounts::default();
-            tokio::select! {
-                _ = relay(client, server, &counts) => {}
-                _ = servers.wait_for(|now| !now.contains(&address)) => {}
-            }
-            return;
+    let Some((address, server)) = dial(candidates, &router, is_local).await else {
+        return abort(&client);
+    };
+    let counts = ByteCounts::default();
+    tokio::select! {
+        _ = relay(client, server, &counts) => {}
+        _ = servers.wait_for(|now| now.iter().all(|server| server.address != address)) => {}
+    }
+}
+
+/// A client that `is_local` arrives on the server's loopback, so that the server tells it from others as with one node.
+async fn dial(
+    candidates: Vec<Server>,
+    router: &Namespace,
+    is_local: bool,
+) -> Option<(SocketAddr, TcpStream)> {
+    for Server { address, node } in candidates {
+        let connecting = match is_local {
+            true => node.tcp_connect((Ipv4Addr::LOCALHOST, address.port()).into(), None),
+            false => router.tcp_connect(address, None),
+        };
+        if let Ok(Ok(server)) = timeout(CONNECT_TIMEOUT, connecting).await {
+            return Some((address, server));
         }
     }
-    abort(&client);
+    None
 }

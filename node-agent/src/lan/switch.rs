@@ -156,7 +156,7 @@ struct Switch {
     inherited: BTreeMap<u8, File>,
     links: BTreeMap<u8, Link>,
     blocked: Vec<(Ipv4Addr, Ipv4Addr)>,
-    servers: watch::Sender<Vec<SocketAddr>>,
+    servers: watch::Sender<Vec<api::Server>>,
     nodes: watch::Sender<Vec<Ipv4Addr>>,
     port_errors: watch::Sender<Vec<String>>,
 }
@@ -236,9 +236,11 @@ impl Switch {
                 info!(number, "node connected");
             }
         }
-        let servers = topology.serving_servers().into_iter().map(address);
-        self.servers
-            .send_replace(servers.map(|ip| (ip, port).into()).collect());
+        let servers = topology.serving_servers().into_iter().map(|number| api::Server {
+            address: (address(number), port).into(),
+            node: Arc::clone(&self.links[&number].namespace),
+        });
+        self.servers.send_replace(servers.collect());
         self.nodes
             .send_replace(topology.serving().into_iter().map(address).collect());
         while let Some(&number) = self
