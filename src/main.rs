@@ -54,6 +54,8 @@ fn main() -> ExitCode {
         Ok(paths) => paths,
         Err(error) => return failed(&error),
     };
+    // Now, because in a user namespace the defaults would be root's.
+    let named_command = cli.cluster.as_ref().map(|_| paths.command());
     let result = match &cli.command {
         Command::Up { args, forget_flags } => up::run(&paths, args, &invocation, *forget_flags),
         Command::Clusters(args) => clusters::run(&paths, args),
@@ -113,8 +115,10 @@ fn main() -> ExitCode {
     };
     match result.and_then(|()| output::finish()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if cli.cluster.is_some() => failed(&address_remedies(&error, &paths)),
-        Err(error) => failed(&error),
+        Err(error) => match named_command {
+            Some(skiff) => failed(&address_remedies(&error, &skiff)),
+            None => failed(&error),
+        },
     }
 }
 
@@ -234,9 +238,9 @@ fn exit_with_usage(error: &clap::Error) -> ! {
 }
 
 /// Adds a cluster's name to the commands that an error advises. Without it they would stop or reset the unnamed cluster.
-fn address_remedies(error: &anyhow::Error, paths: &Paths) -> anyhow::Error {
-    let address =
-        |text: String, verb| text.replace(&format!("`skiff {verb}"), &format!("`{} {verb}", paths.command()));
+/// It works on the text, because most such errors come from crates and processes that know no cluster names.
+fn address_remedies(error: &anyhow::Error, skiff: &str) -> anyhow::Error {
+    let address = |text: String, verb| text.replace(&format!("`skiff {verb}"), &format!("`{skiff} {verb}"));
     anyhow::Error::msg(
         ["down", "server", "volume"]
             .into_iter()

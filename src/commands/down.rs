@@ -168,10 +168,7 @@ mod tests {
     #[test]
     fn a_data_directory_that_somebody_works_on_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = Paths {
-            data: dir.path().into(),
-            run: dir.path().join("run"),
-        };
+        let paths = Paths::new(dir.path().into(), dir.path().join("run"));
         assert!(lock_data_dir(&paths, Duration::ZERO).unwrap().is_empty());
         for path in [paths.server_lock(), paths.forwarder()] {
             let held = File::create(path).unwrap();

@@ -157,10 +157,7 @@ mod tests {
     fn a_reset_that_is_interrupted_after_any_step_is_finished_by_the_next_and_loses_nothing() {
         for moved in 0..=STATE.len() + 1 {
             let dir = tempfile::tempdir().unwrap();
-            let paths = Paths {
-                data: dir.path().into(),
-                run: dir.path().join("run"),
-            };
+            let paths = Paths::new(dir.path().into(), dir.path().join("run"));
             let unfinished = dir.path().join(UNFINISHED);
             create_dir(&unfinished).unwrap();
             File::create(paths.server_lock()).unwrap();

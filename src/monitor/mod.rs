@@ -569,10 +569,7 @@ mod tests {
     #[test]
     fn what_a_killed_monitor_has_left_goes_on_until_its_program_is_replaced_by_ours() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = Paths {
-            data: dir.path().into(),
-            run: dir.path().into(),
-        };
+        let paths = Paths::new(dir.path().into(), dir.path().into());
         let program = dir.path().join("skiff");
         // Copy in a child: a program cannot be executed while another thread's fork still has it open for writing.
         let copied = Command::new("cp")
@@ -629,10 +626,7 @@ mod tests {
     #[test]
     fn a_log_is_begun_anew_under_who_writes_to_it_and_its_last_line_is_found() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = Paths {
-            data: dir.path().into(),
-            run: dir.path().into(),
-        };
+        let paths = Paths::new(dir.path().into(), dir.path().into());
         fs::create_dir(paths.logs()).unwrap();
         let path = log_file(&paths, "server");
         assert!(last_line(&paths, "server").starts_with("see "));

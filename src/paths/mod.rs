@@ -22,6 +22,8 @@ pub struct Paths {
     pub data: PathBuf,
     /// Runtime state: sockets, PIDs, pods.
     pub run: PathBuf,
+    /// Set if the cluster was selected by name.
+    name: Option<String>,
 }
 
 /// The maximum length of a Unix socket's path (unix(7)), minus the part that is appended to the run directory.
@@ -50,7 +52,11 @@ impl Paths {
 
     /// Takes both directories as they are.
     pub fn new(data: PathBuf, run: PathBuf) -> Self {
-        Self { data, run }
+        Self {
+            data,
+            run,
+            name: None,
+        }
     }
 
     pub fn check_run_dir_length(&self) -> Result<()> {
@@ -64,7 +70,10 @@ impl Paths {
 
     /// Returns the directories of a named cluster, where these are the unnamed one's.
     pub fn named(&self, name: &str, run: Option<PathBuf>) -> Result<Self> {
-        Self::resolve(Some(named::data_dir(&self.data, name)), run)
+        Ok(Self {
+            name: Some(name.to_owned()),
+            ..Self::resolve(Some(named::data_dir(&self.data, name)), run)?
+        })
     }
 
     /// Fails if either directory is in use with another partner or in the other role, or if another user created the run directory.
@@ -143,14 +152,14 @@ impl Paths {
         let named = |variable| std::env::var_os(variable).map(PathBuf::from);
         let plain = Self::resolve(named("SKIFF_DATA_DIR"), named("SKIFF_RUN_DIR")).ok();
         let mut command = "skiff".to_owned();
-        let base = named::base(&self.data);
+        let base = self.name.as_ref().and(named::base(&self.data));
         let data = base.unwrap_or(&self.data);
         let must_override_name = base.is_none() && named(named::VARIABLE).is_some();
         if must_override_name || plain.as_ref().is_none_or(|plain| plain.data != data) {
             command.push_str(&format!(" --data-dir {}", data.display()));
         }
-        if let Some(name) = base.and(self.data.file_name()) {
-            command.push_str(&format!(" --name {}", name.display()));
+        if let Some(name) = &self.name {
+            command.push_str(&format!(" --name {name}"));
         }
         let run = named("SKIFF_RUN_DIR").filter(|_| base.is_none());
         let paired = Self::resolve(Some(self.data.clone()), run).ok();
@@ -313,6 +322,16 @@ mod tests {
         assert_eq!(
             with(Some("/r")).command(),
             "skiff --data-dir /elsewhere --run-dir /r"
+        );
+    }
+
+    #[test]
+    fn only_a_cluster_that_was_selected_by_name_has_one_in_its_command() {
+        let at = |data: &str| Paths::resolve(Some(data.into()), None).unwrap();
+        assert_eq!(at("/x/clusters/a").command(), "skiff --data-dir /x/clusters/a");
+        assert_eq!(
+            at("/x").named("a", None).unwrap().command(),
+            "skiff --data-dir /x --name a"
         );
     }
 

@@ -114,7 +114,7 @@ impl RunDirLocator {
     }
 
     /// Fails if either directory is in use with another partner.
-    pub fn check(&self, Paths { data, run }: &Paths) -> Result<()> {
+    pub fn check(&self, Paths { data, run, .. }: &Paths) -> Result<()> {
         match usage(run, data) {
             Usage::Active => return Ok(()),
             Usage::Taken(Some(other)) => bail!(
@@ -137,7 +137,7 @@ impl RunDirLocator {
 
     /// Records the pair in both directories, which must exist. Of two commands that race for either, one fails.
     pub fn claim(&self, paths: &Paths) -> Result<()> {
-        let Paths { data, run } = paths;
+        let Paths { data, run, .. } = paths;
         let is_recorded = recorded(data).as_ref() == Some(run);
         let _data = (!is_recorded).then(|| lock(data)).transpose()?;
         let _run = (is_recorded || !is_same(data, run))
@@ -161,7 +161,7 @@ impl RunDirLocator {
 
     /// Fails unless the run directory shows all pods of the node. No other can take its place until the result is dropped.
     pub fn pin(&self, paths: &Paths) -> Result<File> {
-        let Paths { data, run } = paths;
+        let Paths { data, run, .. } = paths;
         let pinned = File::open(data).and_then(|dir| dir.lock_shared().map(|()| dir));
         let pinned = pinned.with_context(|| format!("lock {data:?}"))?;
         self.check(paths)?;
@@ -286,7 +286,7 @@ mod tests {
         for dir in [&data, &run] {
             fs::create_dir_all(dir).unwrap();
         }
-        Paths { data, run }
+        Paths::new(data, run)
     }
 
     #[test]

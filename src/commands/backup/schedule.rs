@@ -230,10 +230,7 @@ mod tests {
     }
 
     fn parse(dir: &tempfile::TempDir, flags: &str) -> Result<Schedule> {
-        let paths = Paths {
-            data: dir.path().into(),
-            run: dir.path().into(),
-        };
+        let paths = Paths::new(dir.path().into(), dir.path().into());
         let words: Vec<_> = flags.split(' ').map(str::to_owned).collect();
         // As the monitor passes them on.
         let words = crate::monitor::arguments(&UpArgs::of(&words)?);

@@ -371,10 +371,7 @@ mod tests {
     #[test]
     fn what_runs_goes_on_when_its_options_are_not_known_any_more() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = Paths {
-            data: dir.path().into(),
-            run: dir.path().into(),
-        };
+        let paths = Paths::new(dir.path().into(), dir.path().into());
         let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
         let monitor = Process::of(child.id() as i32).unwrap();
         let error = replace(&paths, monitor, &options(&["--port=7443", "--gone=1"])).unwrap_err();

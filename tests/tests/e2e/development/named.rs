@@ -73,6 +73,10 @@ fn a_named_cluster_remembers_its_flags_and_outlives_the_unnamed_one(user: User) 
         &host.skiff("image list --name typo").fails(1)?,
         &["no cluster named typo"],
     )?;
+    has(
+        &host.skiff("volume export a/b --name a").fails(1)?,
+        &["`skiff --name a volume list`"],
+    )?;
     host.skiff("down --purge --yes").ok()?;
 
     let restart = |flags: &str| -> Result<String> {
