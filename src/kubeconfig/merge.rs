@@ -20,14 +20,16 @@ use crate::{
 
 /// The extension that marks a cluster entry as ours, and names its data directory.
 const OWNER: &str = "skiff.dev/merged";
+/// The extension that marks a cluster entry whose address the user chose.
+const PINNED: &str = "skiff.dev/server-given";
 const MAX_BYTES: u64 = 16 << 20;
 const EMPTY: &str = "apiVersion: v1\nkind: Config\n";
 
 /// An entry of one of the lists `clusters`, `users` and `contexts`.
 type Entry = (&'static str, Value);
 
-/// Merges `own`, a kubeconfig with one user, as the context `name`.
-pub fn run(paths: &Paths, own: &str, name: &str) -> Result<()> {
+/// Merges `own`, a kubeconfig with one user, as the context `name`. One that `is_pinned` never counts as stale.
+pub fn run(paths: &Paths, own: &str, name: &str, is_pinned: bool) -> Result<()> {
     let target = output::regular_file(&target(paths)?, "the kubeconfig must be a regular file")?;
     let dir = target.parent().unwrap_or(Path::new("."));
     std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
@@ -36,7 +38,11 @@ pub fn run(paths: &Paths, own: &str, name: &str) -> Result<()> {
         true => crate::text_file::read(&target, MAX_BYTES).with_context(|| format!("read {target:?}"))?,
         false => String::new(),
     };
-    let entries = entries(&parse(own)?, name, &paths.data);
+    let mut entries = entries(&parse(own)?, name, &paths.data);
+    let [(_, cluster), ..] = &mut entries;
+    if is_pinned && let Some(extensions) = cluster["cluster"]["extensions"].as_array_mut() {
+        extensions.push(json!({"name": PINNED, "extension": {}}));
+    }
     let merged =
         merge(&old, &entries).with_context(|| format!("merge into {target:?}, which is unchanged"))?;
     if merged.is_reformatted {
@@ -70,6 +76,7 @@ pub fn stale_contexts(paths: &Paths, own: &str) -> Option<Vec<String>> {
     let is_stale = |entry: &&Value| {
         let (old, new) = (&entry["cluster"], &current["cluster"]);
         owner(entry) == owner(&current)
+            && find(old, "extensions", &PINNED.into()).is_none()
             && find(&merged, "contexts", &entry["name"]).is_some()
             && old["server"]
                 .as_str()

@@ -25,6 +25,8 @@ fn mistakes_are_named_at_once(user: User) -> Result<()> {
             .ok()?;
     }
     host.skiff("kubeconfig --merge").ok()?;
+    host.skiff("kubeconfig --merge --context tunnel --server https://127.0.0.1:9443")
+        .ok()?;
     has(&host.kubectl("get nodes -l a=1,b=2 -o name").ok()?, &["node/"])?;
     has(
         &host.skiff("agent --local-server --node-name second").fails(1)?,
@@ -35,6 +37,10 @@ fn mistakes_are_named_at_once(user: User) -> Result<()> {
 
     host.skiff("down --purge").ok()?;
     host.up("").ok()?;
+    has(
+        &std::fs::read_to_string(host.home().join(".kube/config"))?,
+        &["127.0.0.1:9443"],
+    )?;
     let mut merged = host.kubectl_command("get nodes --kubeconfig");
     run(merged.arg(host.home().join(".kube/config")))?.ok().map(drop)
 }
