@@ -179,6 +179,21 @@ impl Resolver {
         self
     }
 
+    /// Returns the resolver of the policy `ClusterFirst`, which keeps only the search domains of this one.
+    fn cluster_first(self, namespace: &str, domain: &str, dns: std::net::Ipv4Addr) -> Self {
+        let mut search = vec![
+            format!("{namespace}.svc.{domain}"),
+            format!("svc.{domain}"),
+            domain.to_owned(),
+        ];
+        search.extend(self.search.into_iter().filter(|name| name != "."));
+        Self {
+            servers: vec![dns.to_string()],
+            search,
+            options: vec!["ndots:5".into()],
+        }
+    }
+
     fn text(&self) -> String {
         let mut text = String::new();
         if !self.search.is_empty() {
@@ -194,6 +209,13 @@ impl Resolver {
     }
 }
 
+/// Returns the `resolv.conf` of a pod in `namespace` without DNS settings of its own, given the host's.
+pub fn default_resolv_conf(of_host: &str, namespace: &str, domain: &str, dns: std::net::Ipv4Addr) -> String {
+    Resolver::parse(of_host)
+        .cluster_first(namespace, domain, dns)
+        .text()
+}
+
 fn resolv_conf(pod: &Pod, cluster: &Cluster<'_>) -> String {
     let host = Resolver::parse(cluster.host_resolv_conf);
     let spec = pod.spec.clone().unwrap_or_default();
@@ -202,20 +224,7 @@ fn resolv_conf(pod: &Pod, cluster: &Cluster<'_>) -> String {
         "None" => Resolver::default(),
         "Default" | "ClusterFirst" if host_network(pod) => host,
         "Default" => host.seen_from_a_pod(cluster.dns),
-        _ => {
-            let domain = cluster.domain;
-            let mut search = vec![
-                format!("{}.svc.{domain}", namespace(pod)),
-                format!("svc.{domain}"),
-                domain.to_owned(),
-            ];
-            search.extend(host.search.into_iter().filter(|name| name != "."));
-            Resolver {
-                servers: vec![cluster.dns.to_string()],
-                search,
-                options: vec!["ndots:5".into()],
-            }
-        }
+        _ => host.cluster_first(namespace(pod), cluster.domain, cluster.dns),
     };
     if let Some(own) = &spec.dns_config {
         resolver.servers.extend(own.nameservers.iter().flatten().cloned());

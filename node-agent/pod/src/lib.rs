@@ -45,6 +45,7 @@ mod worker;
 pub use self::{
     admit::is_namespaced,
     context::{Config, Dependencies},
+    etc::default_resolv_conf,
     fd::Fd,
     handle::Handle,
     instance_files::{discard, discard_instance},

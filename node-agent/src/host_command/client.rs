@@ -87,11 +87,7 @@ fn cover(path: &str, text: &str) -> Result<()> {
 }
 
 fn resolv_conf(of_host: &str, Grant { dns, domain, .. }: &Grant, namespace: &str) -> String {
-    let search = of_host.lines().rev().find_map(|line| line.strip_prefix("search"));
-    let search = search.unwrap_or_default();
-    format!(
-        "search {namespace}.svc.{domain} svc.{domain} {domain}{search}\nnameserver {dns}\noptions ndots:5\n"
-    )
+    skiff_pod::default_resolv_conf(of_host, namespace, domain, *dns)
 }
 
 /// Replaces the sources of host names: systemd-resolved's ignores `resolv.conf`, and mDNS takes all names that end in `.local`.
@@ -117,7 +113,11 @@ mod tests {
             domain: "c".into(),
         };
         assert_eq!(
-            resolv_conf("nameserver 127.0.0.53\nsearch old\nsearch lan\n", &grant, "n"),
+            resolv_conf(
+                "nameserver 127.0.0.53\nsearch old\nsearch lan . # home\n",
+                &grant,
+                "n"
+            ),
             "search n.svc.c svc.c c lan\nnameserver 10.96.0.10\noptions ndots:5\n"
         );
         assert_eq!(
