@@ -80,7 +80,11 @@ impl Listing {
                 {
                     pending.push((path, depth + 1));
                 } else if [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end)) {
-                    let found = trusted_metadata(&path)?;
+                    // Only a link leads out of the directory, whose ancestors are checked above.
+                    let found = match entry.file_type() {
+                        Ok(kind) if !kind.is_symlink() => protected_metadata(&path)?,
+                        _ => trusted_metadata(&path)?,
+                    };
                     ensure!(found.is_file(), "{path:?} is not a regular file");
                     let changed = (found.ctime(), found.ctime_nsec());
                     files.insert(
@@ -147,13 +151,19 @@ impl Listing {
     }
 }
 
-/// Returns the metadata, unless any user could write or replace the path: manifests are applied as cluster-admin.
-fn trusted_metadata(path: &Path) -> Result<fs::Metadata> {
+/// Returns the metadata, unless any user could write to the path.
+fn protected_metadata(path: &Path) -> Result<fs::Metadata> {
     let found = path.metadata().with_context(|| format!("read {path:?}"))?;
     ensure!(
         found.mode() & 0o002 == 0,
         "every user can write to {path:?}: run `chmod o-w` on it"
     );
+    Ok(found)
+}
+
+/// Returns the metadata, unless any user could write or replace the path: manifests are applied as cluster-admin.
+fn trusted_metadata(path: &Path) -> Result<fs::Metadata> {
+    let found = protected_metadata(path)?;
     let resolved = path.canonicalize().with_context(|| format!("read {path:?}"))?;
     for entry in path.ancestors().chain(resolved.ancestors()) {
         // Anybody can create a folder in /tmp again, after a reboot has removed it.
@@ -291,6 +301,18 @@ mod tests {
             refusal(|dir| fs::set_permissions(dir, fs::Permissions::from_mode(0o777)).unwrap())
                 .contains("chmod")
         );
+        fn create_writable(path: PathBuf) {
+            File::create(path)
+                .unwrap()
+                .set_permissions(fs::Permissions::from_mode(0o666))
+                .unwrap();
+        }
+        assert!(refusal(|dir| create_writable(dir.join("a.yaml"))).contains("chmod"));
+        let link_to_writable = |dir: &Path| {
+            create_writable(dir.join("target"));
+            symlink("target", dir.join("a.yaml")).unwrap();
+        };
+        assert!(refusal(link_to_writable).contains("chmod"));
         assert!(refusal(|dir| symlink(".", dir.join("loop")).unwrap()).contains("levels deep"));
         assert!(refusal(|dir| symlink("nowhere", dir.join("gone")).unwrap()).contains("gone"));
         assert!(
