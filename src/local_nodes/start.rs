@@ -1,6 +1,7 @@
 //! Starts nodes. Every step skips what is done, so the next start completes an interrupted one.
 
 use std::{
+    collections::btree_map::Entry,
     fs,
     net::{Ipv4Addr, SocketAddr},
     time::{Duration, Instant, SystemTime},
@@ -77,16 +78,13 @@ pub(super) fn start(
     for node in nodes {
         let member = layout.members[&node.id];
         ensure!(!member.is_leaving, "{}", half_removed(cluster, node.id));
-        if !state.topology.hosts.contains_key(&node.id.0) {
+        if let Entry::Vacant(entry) = state.topology.hosts.entry(node.id.0) {
             // An interrupted kill leaves processes in a namespace that has no link.
             stop::halt(std::slice::from_ref(node))?;
-            state.topology.hosts.insert(
-                node.id.0,
-                Host {
-                    is_server: member.is_server,
-                    partition: 0,
-                },
-            );
+            entry.insert(Host {
+                is_server: member.is_server,
+                partition: 0,
+            });
         }
         create_dirs(cluster, node)?;
     }
