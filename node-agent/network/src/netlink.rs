@@ -263,7 +263,7 @@ impl Netlink {
                 if let (Some(error), Ok(())) = (refusal, &outcome) {
                     outcome = Err(Refused::new(&request.what, error));
                     if !answered {
-                        // The whole batch was refused (at its first message): no other answer will come.
+                        // The whole batch was refused, and no other answer may come.
                         return outcome;
                     }
                 }

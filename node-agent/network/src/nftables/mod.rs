@@ -472,7 +472,7 @@ fn message(
 ) -> Request {
     let mut body = vec![family.number(), 0, 0, 0];
     body.extend(attributes.0);
-    let flags = flags | NLM_F_REQUEST | NLM_F_ACK;
+    let flags = flags | NLM_F_REQUEST;
     Request {
         what: what.into(),
         kind: (SUBSYSTEM << 8) | kind,
@@ -487,7 +487,11 @@ fn transact(changes: Vec<Request>) -> Result<(), Refused> {
     transact_on(&mut netlink, changes)
 }
 
-fn transact_on(netlink: &mut Netlink, changes: Vec<Request>) -> Result<(), Refused> {
+fn transact_on(netlink: &mut Netlink, mut changes: Vec<Request>) -> Result<(), Refused> {
+    // A few hundred acknowledgements overflow the socket's buffer. Refusals come unasked, and before this one.
+    if let Some(last) = changes.last_mut() {
+        last.flags |= NLM_F_ACK;
+    }
     let mark = |kind: u16| Request {
         what: "change nftables".into(),
         kind,

@@ -61,6 +61,7 @@ fn main() -> ExitCode {
             attaching_is_quick_and_detaching_leaves_no_interface,
             a_restarted_agent_finds_pods_and_node_namespace_again,
             a_restarted_agent_begins_with_the_rules_there_were,
+            a_policy_may_have_hundreds_of_rules,
             destroying_leaves_nothing_behind,
             an_idle_node_uses_no_cpu_time;
         services:

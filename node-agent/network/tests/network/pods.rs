@@ -317,6 +317,27 @@ pub async fn a_restarted_agent_begins_with_the_rules_there_were() -> Result<()> 
     Ok(())
 }
 
+pub async fn a_policy_may_have_hundreds_of_rules() -> Result<()> {
+    let (_dir, network) = start().await?;
+    let [client, server] = pods(&network, ["client", "server"]).await?;
+    server.serve_tcp(1200, "server").await?;
+    let allow = |port| policy::Allow {
+        others: None,
+        ports: Some(vec![policy::PortRange {
+            protocol: libc::IPPROTO_TCP as u8,
+            first: port,
+            last: port,
+        }]),
+    };
+    let rules = policy::PodRules {
+        ingress: Some((2..=1200).step_by(2).map(allow).collect()),
+        egress: None,
+    };
+    network.set_rules([(server.address.into(), rules)].into()).await?;
+    greeting(&mut client.connect((server.address, 1200).into()).await?).await?;
+    Ok(network.destroy().await?)
+}
+
 pub async fn destroying_leaves_nothing_behind() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mounts = || std::fs::read_to_string("/proc/self/mountinfo");
