@@ -26,8 +26,8 @@ use crate::{
 const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. `args` apply unless the cluster runs.
+/// The caller holds the [`super::lock`].
 pub fn up(cluster: &Paths, mut layout: Layout, fixed: &FixedSettings, args: &UpArgs) -> Result<usize> {
-    let _lock = super::lock(cluster)?;
     if Layout::exists(&cluster.data) {
         // It may have changed before the lock.
         layout = Layout::load(cluster)?;

@@ -27,10 +27,10 @@ use crate::{
 };
 
 /// Starts any process that is not running yet, waits until the node is ready, and prints the next steps.
-pub fn run(paths: &Paths, args: &UpArgs, invocation: &Invocation, forget_flags: bool) -> Result<()> {
+pub fn run(paths: &Paths, given: &UpArgs, invocation: &Invocation, forget_flags: bool) -> Result<()> {
     let begin = Instant::now();
     let [monitor, server, agent] = process::ROLES.map(|role| process::surviving(&paths.run, role));
-    let layout = local_nodes::Layout::resolve(paths, args.size)?;
+    let layout = local_nodes::Layout::resolve(paths, given.size)?;
     let has_running_nodes = local_nodes::is_running(paths);
     let is_running = has_running_nodes || monitor.or(server).or(agent).is_some();
     ensure!(
@@ -38,7 +38,7 @@ pub fn run(paths: &Paths, args: &UpArgs, invocation: &Invocation, forget_flags: 
         "skiff is already running: run `{} down` before --forget-flags",
         paths.command()
     );
-    let flags = Flags::resolve(paths, args, invocation, is_running, forget_flags)?;
+    let flags = Flags::resolve(paths, given, invocation, is_running, forget_flags)?;
     let args = &flags.args;
     // All checks precede the first write: a refused first start must not fix the cluster's settings.
     if layout.is_some() {
@@ -53,6 +53,12 @@ pub fn run(paths: &Paths, args: &UpArgs, invocation: &Invocation, forget_flags: 
     paths.create()?;
     let is_new = cluster::FixedSettings::read(&paths.data)?.is_none();
     let fixed = cluster::FixedSettings::check(&args.server, &paths.data)?;
+    let nodes_lock = layout.as_ref().map(|_| local_nodes::lock(paths)).transpose()?;
+    if nodes_lock.is_some() && local_nodes::is_running(paths) != has_running_nodes {
+        // Another command was first, so the flags and ports were chosen for a state that has passed.
+        drop((nodes_lock, flags));
+        return run(paths, given, invocation, forget_flags);
+    }
     report_ranges(&fixed, args, is_new);
     let args = &{
         let mut args = args.clone();
